@@ -1,6 +1,8 @@
-//! Turns the feature `edge` on for Linux, so that `default-features = false` gives `Client` there.
+//! Always enables the `edge` feature on Linux, so that `Client` is available there even with `default-features =
+//! false`.
 //!
-//! Cargo has no default features by target. The manifest lists the feature's dependencies for Linux to match.
+//! This needs a build script because Cargo cannot enable a feature for one target only. A build script cannot add
+//! dependencies, so `Cargo.toml` also lists the feature's dependencies for Linux.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -12,10 +12,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const PRIVATE: u32 = 0o600;
 /// The mode of a file that anybody may read.
 pub const PUBLIC: u32 = 0o644;
-/// The bytes that are written between two syncs. One large sync would delay a WAL on the same disk.
+/// The number of bytes written between two syncs. One large sync would delay a WAL on the same disk.
 const SYNC_BYTES: usize = 2 << 20;
 
-/// A file under a temporary name, which is removed on drop.
+/// A file that is written under a temporary name until `create` or `replace` moves it to its final path. Dropping it
+/// earlier deletes it.
 pub struct Staged {
     path: PathBuf,
     temporary: PathBuf,
@@ -24,7 +25,7 @@ pub struct Staged {
 }
 
 impl Staged {
-    /// Creates an empty file beside `path`, with exactly this mode.
+    /// Creates an empty temporary file in the same directory as `path`, with exactly the permissions `mode`.
     pub fn new(path: &Path, mode: u32) -> io::Result<Staged> {
         let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
         let mut temporary = path.as_os_str().to_owned();
@@ -35,18 +36,18 @@ impl Staged {
         Ok(staged)
     }
 
-    /// Gives the file its name. Fails if that name exists.
+    /// Syncs the file and renames it to its final path. Fails if that path exists.
     pub fn create(self) -> io::Result<()> {
         self.file.sync_all()?;
         match renameat_with(CWD, &self.temporary, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // NFS does not have this flag.
+            // NFS does not support `RENAME_NOREPLACE`. Fall back to a hard link, which also fails if the path exists.
             Err(rustix::io::Errno::INVAL) => fs::hard_link(&self.temporary, &self.path)?,
             renamed => renamed?,
         }
         self.sync_directory()
     }
 
-    /// Gives the file its name, in place of any file with that name.
+    /// Syncs the file and renames it to its final path, replacing any existing file.
     pub fn replace(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.temporary, &self.path)?;
@@ -77,7 +78,7 @@ impl Write for Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // After a rename there is nothing to remove.
+        // Ignore the error, because the temporary name no longer exists after a successful rename.
         let _absent = fs::remove_file(&self.temporary);
     }
 }
@@ -111,7 +112,7 @@ pub fn followed(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.into())
 }
 
-/// The failure for an I/O error on a file.
+/// Converts an I/O error on a file into a `Failure` that names the file.
 pub fn failed(path: &Path, why: &io::Error) -> Failure {
     Failure::Other(exit::FAILED, format!("{}: {why}", path.display()))
 }

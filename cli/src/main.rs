@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     let args = Args::of_process();
     let output = Output::new(args.common.json);
     for warning in &args.warnings {
-        // A warning that cannot be printed stops no command.
+        // Run the command even if the warning cannot be printed.
         let _unread = output.note(&format!("tercet: warning: {warning}"));
     }
     run(args, &output).unwrap_or_else(|failure| output.failure(&failure))

@@ -17,8 +17,8 @@ pub const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// Set once a termination signal has arrived.
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Makes a termination signal close the client before the process exits. That cancels its waits and releases anything
-/// that was granted meanwhile. A second signal exits immediately.
+/// Makes a termination signal close the client before the process exits. Closing cancels the client's waits and
+/// releases anything that was granted meanwhile. A second signal exits immediately.
 pub fn close_client(client: &Client) -> Result<(), Failure> {
     let mut signals = Signals::new(not_ignored(&ENDING)?)?;
     let mut open = Some(client.clone());
@@ -42,15 +42,15 @@ pub fn park_if_terminating() {
     }
 }
 
-/// Ends this process as the signal would have ended it.
+/// Terminates this process with the default action of `signal`.
 pub fn end_by(signal: i32) -> ! {
-    // It returns only if the signal can't be raised.
+    // This call returns only if the signal cannot be raised.
     let _alive = emulate_default_handler(signal);
     std::process::exit(128 + signal)
 }
 
-/// Returns those of `signals` that were not ignored at startup. `nohup` and background jobs of a shell start with some
-/// ignored.
+/// Returns the signals in `signals` that were not ignored at startup. A process started by `nohup` or as a shell's
+/// background job inherits some ignored signals.
 pub fn not_ignored(signals: &[i32]) -> Result<Vec<i32>, Failure> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

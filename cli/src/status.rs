@@ -1,4 +1,5 @@
-//! `tercet status`: node reachability and shard leaders, as a snapshot, as a stream of changes, or from a node's HTTP port.
+//! `tercet status` shows node reachability and shard leaders, either once or as a stream of changes. It can also fetch
+//! the status from a node's HTTP port.
 
 use crate::Done;
 use crate::args::{Common, Status};
@@ -82,7 +83,7 @@ fn watch(common: &Common, output: &Output) -> Done {
     }
 }
 
-/// A change as JSON.
+/// Converts a cluster change to JSON.
 fn change_json(change: &Change) -> Value {
     match change {
         Change::Told { node, address } => {
@@ -106,7 +107,7 @@ fn change_json(change: &Change) -> Value {
     }
 }
 
-/// A change as text.
+/// Formats a cluster change as text.
 fn change_text(change: &Change) -> String {
     let by = |leader: u32| match leader {
         0 => String::from("no leader"),
@@ -210,7 +211,7 @@ fn table(
     }
     for (node, status) in nodes.iter().zip(&statuses) {
         let Some(status) = status else { continue };
-        // io_uring is the normal case. `--json` has the backend of every node.
+        // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the backend of every node.
         if status["io"] == "epoll" {
             let why = status["io_why"].as_str().unwrap_or_default().readable();
             let _ = writeln!(out, "node {} uses epoll: {why}", node.id);
@@ -239,7 +240,7 @@ fn table(
     out
 }
 
-/// A line for each recent client that would be refused if security were required.
+/// Returns one line for each recent anonymous client. Such clients would be refused if security were required.
 fn anonymous_clients(statuses: &[Option<Value>]) -> String {
     let lists = statuses.iter().flatten().map(|it| &it["security"]["anonymous_clients"]);
     let mut clients = BTreeMap::new();
@@ -260,12 +261,12 @@ fn anonymous_clients(statuses: &[Option<Value>]) -> String {
     out
 }
 
-/// A node's security mode. A release without security reports none.
+/// Returns a node's security mode. Older releases report none, and count as open.
 fn security_mode(status: &Value) -> &str {
     status["security"]["mode"].as_str().unwrap_or("open")
 }
 
-/// A line for each shard that can't read a page of messages, and for each that has lost messages.
+/// Returns one line for each shard that cannot read a page of messages, and one for each shard that has lost messages.
 fn page_problems(view: &View, probes: &[Result<Probe, Error>], output: &Output) -> String {
     let lacking = view.groups(Group::lacks_pages).into_iter().map(|group| {
         (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))

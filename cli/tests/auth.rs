@@ -12,7 +12,7 @@ use wire::auth::{Policy, PrincipalId};
 use wire::message::{AuthIdentity, AuthPolicy, AuthRead, AuthWho, AuthWrite, Done, Hello, Welcome};
 use wire::{Header, Kind};
 
-/// The files of `tercet init`, and a server that uses them.
+/// The security files that `tercet init` creates, and a test server that uses them.
 struct Secured {
     dir: Dir,
     security: Arc<Security>,
@@ -202,7 +202,7 @@ fn the_scraper_gets_one_token_however_often_it_is_provisioned() {
     assert_eq!(code(&cluster.admin("auth can prometheus queue:pop q")), 1);
 }
 
-/// Answers one HTTP request with a document that says whether it had a token.
+/// Answers one HTTP request with JSON that reports whether the request carried a bearer token.
 fn echo_token(mut stream: impl Read + Write) {
     let lines = BufReader::new(&mut stream).lines().map(Result::unwrap);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));

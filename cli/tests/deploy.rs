@@ -1,4 +1,5 @@
-//! The install scripts that call `tercet init`: a new install is secure, and an existing one keeps its mode.
+//! Tests of the Debian and Kubernetes install scripts, which call `tercet init`. A new installation must have security
+//! enabled, and an existing one must keep its security mode.
 
 use crate::init::{mode, printed};
 use crate::rotation::Dir;
@@ -9,7 +10,7 @@ use std::process::{Command, Output};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const TOOL: &str = env!("CARGO_BIN_EXE_tercet");
 
-/// A root directory into which the Debian package was just unpacked.
+/// Creates a root directory that looks as if the Debian package had just been unpacked into it.
 fn unpacked(test: &str) -> Dir {
     let root = Dir::new(test);
     for dir in ["usr/bin", "etc/tercet", "var/lib/tercet"] {
@@ -20,7 +21,8 @@ fn unpacked(test: &str) -> Dir {
     root
 }
 
-/// Runs `postinst`, and returns the node secret if the unit is now configured with one.
+/// Runs the package's `postinst` script in `root`. Returns the contents of the node secret that `security.env` then
+/// names, or `None` if there is no `security.env`.
 fn configure(root: &Dir, old_version: &str) -> Option<String> {
     let mut command = Command::new("sh");
     command.args([&format!("{ROOT}/deploy/systemd/postinst"), "configure", old_version]);
@@ -49,7 +51,8 @@ fn the_package_leaves_an_upgraded_node_and_kept_data_open() {
     assert!(configure(&root, "").is_none());
 }
 
-/// A `kubectl` that answers from variables, and prints the commands that change something.
+/// A mock `kubectl`. It answers queries from environment variables, and prints mutating commands instead of running
+/// them.
 const KUBECTL: &str = r#"kubectl() {
     case "$1 $2" in
     "get configmap") [ "$BEFORE" != error ] && printf %s "$BEFORE" ;;

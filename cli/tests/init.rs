@@ -1,4 +1,4 @@
-//! `tercet init` and `tercet provision nodes`, which need no cluster.
+//! Tests of `tercet init` and `tercet provision nodes`, which need no cluster.
 
 use crate::rotation::Dir;
 use crate::tool::{code, json};
@@ -8,14 +8,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 use tls::NodeSecret;
 
-/// The tool, in `dir` and without settings from the environment.
+/// Builds a `tercet` command that runs in `dir` with an empty environment.
 pub fn tool(dir: &Dir, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet"));
     command.args(args).current_dir(&dir.0).env_clear();
     command
 }
 
-/// Both outputs of a command.
+/// Returns a command's standard output followed by its standard error.
 pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into()
 }
@@ -32,7 +32,7 @@ pub fn mode(dir: &Dir, name: &str) -> u32 {
     fs::metadata(dir.path(name)).unwrap().permissions().mode() & 0o777
 }
 
-/// Checks that the three files belong together, and returns the admin's connection string.
+/// Checks that the files of `tercet init` agree on the token and the CA, and returns the admin's connection string.
 fn consistent(dir: &Dir) -> ConnectionString {
     let secret = NodeSecret::parse(&read(dir, "node-secret.pem")).unwrap();
     let admin = ConnectionString::parse(&read(dir, "admin.tercet")).unwrap();
@@ -112,7 +112,8 @@ fn a_lost_admin_token_is_replaced_under_the_same_ca() {
     assert_eq!(consistent(&dir).fingerprints(), first.fingerprints());
 }
 
-/// Runs Compose's service `init`, and returns whether the nodes get a node secret.
+/// Runs `tercet provision nodes` as Compose's `init` service does, with `TERCET_SECURITY` set to `security`. Returns
+/// true if the nodes are configured with a node secret.
 fn provision(dir: &Dir, security: &str) -> bool {
     let flags = ["--dir=.", "--scraper-dir=scraper", "--defaults=image.toml", "--data-dir=data"];
     let mut command = tool(dir, &["provision", "nodes", "--servers=a", "--json"]);

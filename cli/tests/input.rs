@@ -1,4 +1,4 @@
-//! What the tool reads from its arguments, its environment and its standard input, and what it writes to a terminal.
+//! Tests of the tool's input (arguments, environment and standard input), and of its output to a terminal.
 
 use crate::fake::Fake;
 use crate::tool::{code, json, run, tercet};
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-/// A pseudo-terminal: the screen's end, and the program's.
+/// Opens a pseudo-terminal. Returns the master end for the test, and the slave end for the program.
 fn terminal() -> (File, File) {
     let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&screen).and_then(|()| unlockpt(&screen)).unwrap();

@@ -1,4 +1,4 @@
-//! The output of `tercet lock ls`, `show`, `why` and `graph`.
+//! Tests of the output of `tercet lock ls`, `show`, `why` and `graph`.
 
 use crate::fake::Fake;
 use crate::fake::locks::party;
@@ -6,7 +6,8 @@ use crate::tool::{code, json, run};
 use std::process::Output;
 use std::sync::Arc;
 
-/// Two transactions wait for each other, a third one waits behind them, and one holds a lock that nobody wants.
+/// Builds a fake cluster in which two transactions are deadlocked and a third waits behind them. One further lock is
+/// held and has no waiters.
 fn deadlocked() -> Arc<Fake> {
     let fake = Fake::new(1, 4);
     let mut memory = fake.memory.lock().unwrap();
@@ -67,7 +68,8 @@ fn a_chain_of_waits_is_followed_to_its_cycle() {
         "{why}"
     );
     let why = json(&run(&fake, &["lock", "why", "c", "--json"]));
-    // The holder of c waits in another transaction of its session, so its client may be deadlocked.
+    // The client that holds `c` waits for `a` in a different transaction. `why` must follow that wait to the deadlock
+    // between `a` and `b`.
     assert_eq!(why["waits"][0]["same_transaction"], false);
     assert_eq!(why["circles"][0].as_array().unwrap().len(), 2);
     assert_eq!(why["locks"].as_array().unwrap().len(), 3);

@@ -1,4 +1,5 @@
-//! `tercet lock run` with real commands: every process under a lock has exited before the lock can be granted again.
+//! Tests `tercet lock run` with real commands: every process started under a lock must exit before the lock can be
+//! granted again.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -31,7 +32,7 @@ impl TestDir {
         std::fs::read_to_string(self.file(name)).unwrap_or_default()
     }
 
-    /// When a file was written last.
+    /// The modification time of a file in the directory.
     fn written(&self, name: &str) -> SystemTime {
         std::fs::metadata(self.file(name)).unwrap().modified().unwrap()
     }
@@ -65,8 +66,8 @@ fn under(mut command: Command, fake: &Fake, dir: &TestDir, script: &str) -> Comm
     command
 }
 
-/// Makes the processes that tests start heed SIGINT and SIGHUP. Under `make test &` or `nohup` they would inherit them as
-/// ignored; a signal that is caught is reset to its default instead.
+/// Keeps child processes from inheriting SIGINT and SIGHUP as ignored, as they would under `make test &` or `nohup`. It
+/// installs handlers, because `exec` resets a handled signal to its default action.
 pub fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -80,7 +81,7 @@ pub fn unignore_signals() {
     });
 }
 
-/// Makes the cluster stop responding. Returns a time after which it accepts no heartbeat.
+/// Makes the fake cluster stop responding, and returns the current time. No heartbeat is accepted after that time.
 fn cut_off(fake: &Fake) -> SystemTime {
     fake.rule(|_| Act::Swallow);
     SystemTime::now()
@@ -118,13 +119,14 @@ fn pid(dir: &TestDir, file: &str) -> Pid {
     Pid::from_raw(dir.text(file).trim().parse().unwrap()).unwrap()
 }
 
-/// Whether a process runs; one that has ended and was not reaped does not.
+/// True if the process exists and is not a zombie.
 fn runs(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     stat.is_ok_and(|stat| !stat[stat.rfind(')').unwrap()..].starts_with(") Z"))
 }
 
-/// A child, a grandchild and one in a session of its own, all of which ignore SIGTERM and write for as long as they run.
+/// A script that starts three writers: a child, a grandchild, and a process in its own session. All ignore SIGTERM, and
+/// append to a file for as long as they run.
 const STUBBORN: &str = "trap '' TERM
     write() { while :; do echo x >> $1; sleep 0.01; done; }
     write one & echo $! > one.pid
@@ -137,7 +139,7 @@ fn all_write(dir: &TestDir) {
     eventually("all write", || WRITERS.iter().all(|file| dir.lines(file) > 0));
 }
 
-/// Asserts that no process wrote after `limit`.
+/// Asserts that none of the `WRITERS` files was written after the time `limit`.
 fn written_by(dir: &TestDir, limit: SystemTime) {
     std::thread::sleep(Duration::from_millis(100));
     for file in WRITERS {
@@ -348,7 +350,7 @@ fn a_command_under_nohup_outlives_its_terminal() {
 /// A script that counts SIGINTs until the file `go` exists. It never sleeps, so that two signals do not coalesce.
 const COUNTER: &str = "trap 'echo x >> got' INT; echo $$ > up; while [ ! -e go ]; do :; done";
 
-/// Stops the [`COUNTER`] script, and returns its count.
+/// Stops the [`COUNTER`] script, and returns the number of SIGINTs that it received.
 fn interrupts(dir: &TestDir) -> usize {
     eventually("it got one", || dir.lines("got") > 0);
     std::thread::sleep(Duration::from_millis(200));
@@ -356,7 +358,7 @@ fn interrupts(dir: &TestDir) -> usize {
     dir.lines("got")
 }
 
-/// A pseudo-terminal: its keyboard, and the path that a process opens.
+/// Opens a pseudo-terminal. Returns the master end, to which the test writes keystrokes, and the slave's path.
 fn terminal() -> (File, PathBuf) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
@@ -368,12 +370,13 @@ fn terminal() -> (File, PathBuf) {
 
 #[test]
 fn job_control_does_not_keep_a_command_running_without_its_lock() {
-    // Ctrl-Z, `kill -STOP %1` and `kill -9 %1`.
+    // Three rounds simulate Ctrl-Z (`None`), `kill -STOP %1` and `kill -9 %1`.
     for (round, signal) in [None, Some(Signal::STOP), Some(Signal::KILL)].into_iter().enumerate() {
         let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("job-{round}")));
         let (mut keys, path) = terminal();
         let side = || File::options().read(true).write(true).open(&path).unwrap();
-        // A shell with job control gives the tool a process group and the terminal, and stays when that stops.
+        // A shell with job control runs the tool as a foreground process group. The shell keeps running when the tool
+        // stops.
         let shell = "set -m; sh -c 'echo $$ > tool; exec \"$@\"' sh \"$@\"; while [ -e tool ]; do sleep 0.05; done";
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);
@@ -387,7 +390,7 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
             Some(signal) => kill_process_group(tool, signal).unwrap(),
         }
         let stopped = SystemTime::now();
-        // The third has a session of its own, and none of these signals reaches it.
+        // The third writer is in its own session, so only the supervisor can terminate it.
         let all = ["one.pid", "two.pid", "three.pid"];
         eventually("all are gone", || all.iter().all(|file| !runs(pid(&dir, file))));
         written_by(&dir, stopped + TTL);
@@ -442,7 +445,7 @@ fn an_interrupt_to_the_tool_or_its_group_reaches_the_command_once() {
 #[test]
 fn a_signal_reaches_what_the_command_began() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("all"));
-    // The shell waits for its child and passes nothing on.
+    // The outer shell forwards no signals, so the inner shell gets SIGTERM only if the tool signals all descendants.
     let script = "trap : TERM; sh -c 'trap \"echo x > got; exit\" TERM; echo > up; while :; do sleep 0.01; done'; exit 4";
     let child = lock_run(&fake, &dir, &[], script).spawn().unwrap();
     eventually("it runs", || dir.lines("up") == 1);

@@ -1,4 +1,4 @@
-//! The tool `tercet` as a process, against a fake cluster that speaks the real protocol.
+//! Runs the `tercet` binary against a fake cluster that speaks the real protocol.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::Signal;
@@ -84,7 +84,7 @@ fn a_popped_message_outlives_the_process_unless_it_is_acknowledged() {
     assert_eq!((code(&popped), &popped.stdout[..]), (0, &b"one"[..]));
     assert!(String::from_utf8_lossy(&popped.stderr).contains("delivery 1"));
     assert_eq!(fake.seen(SessionClose::KIND).len(), closed, "its session stays");
-    assert!(!fake.seen(Heartbeat::KIND).is_empty(), "after a last sign of life");
+    assert!(!fake.seen(Heartbeat::KIND).is_empty(), "after a last heartbeat");
     let popped = run(&fake, &["queue", "pop", "q", "--ack", "--json"]);
     assert_eq!(json(&popped)["payload"], "two");
     assert_eq!(fake.seen(QueueAck::KIND).len(), 1);
@@ -112,7 +112,7 @@ fn a_message_whose_reader_has_gone_is_not_acknowledged() {
         assert_eq!(code(&pop.args(json).stdout(full).output().unwrap()), 7);
         assert!(fake.seen(QueueAck::KIND).is_empty());
     }
-    // Without --ack the message is returned too, because nobody has read its ID and delivery number.
+    // Without --ack the message also goes back to the queue, as nobody has read its ID and delivery number.
     assert_eq!(code(&run(&fake, &["queue", "push", "q", "three"])), 0);
     let closed = fake.seen(SessionClose::KIND).len();
     let popped = tercet(&fake, &["queue", "pop", "q"]).stdout(closed_pipe()).output().unwrap();
@@ -303,7 +303,7 @@ fn the_status_tells_who_answers_and_who_leads() {
 
 #[test]
 fn status_over_http_stops_connecting_at_the_deadline() {
-    // The kernel drops connection attempts to a listener whose backlog is full.
+    // Fill the listener's backlog, so that the kernel drops further connection attempts and the tool's connect hangs.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     rustix::net::listen(&listener, 0).unwrap();
     let address = listener.local_addr().unwrap();
@@ -367,7 +367,7 @@ fn a_backup_is_taken_verified_and_reported_as_json() {
     assert!(!file.exists());
 }
 
-/// A cluster of three nodes, and a fourth node that has not joined.
+/// Creates a fake cluster of three nodes, plus a fourth node that has not joined.
 fn three_of_four() -> std::sync::Arc<Fake> {
     let fake = Fake::new(4, 3);
     let mut memory = fake.memory.lock().unwrap();
@@ -512,14 +512,14 @@ fn send(child: &Child, signal: Signal) {
     rustix::process::kill_process(rustix::process::Pid::from_child(child), signal).unwrap();
 }
 
-/// A pipe whose reader has gone.
+/// Returns the write end of a pipe whose read end is closed.
 fn closed_pipe() -> Stdio {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     writer.into()
 }
 
-/// The signal that ended a process.
+/// Waits for a process to exit, and returns the signal that killed it, if any.
 fn ended_by(child: &mut Child) -> Option<i32> {
     let begun = Instant::now();
     loop {

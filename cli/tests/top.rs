@@ -1,4 +1,4 @@
-//! `tercet top` on a terminal.
+//! Tests of `tercet top` on a terminal.
 
 use crate::fake::Fake;
 use rustix::process::{Pid, Signal, kill_process};

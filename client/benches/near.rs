@@ -16,20 +16,20 @@ const LEASE_MS: u32 = 3_600_000;
 
 const ROUNDS: u32 = 20;
 const ROUND: Duration = Duration::from_millis(30);
-/// The number of hits between two clock reads.
+/// The number of cache hits to run between two readings of the clock.
 const BATCH: usize = 4096;
 const TIMED: usize = 2_000_000;
 
 fn main() {
     let keys: Vec<Vec<u8>> = (0..KEYS).map(|n| format!("config/{n:04}").into_bytes()).collect();
     let table = filled(&keys);
-    println!("hits in a near cache, {KEYS} lines of {VALUE_BYTES} bytes");
+    println!("hits in a near cache, {KEYS} keys of {VALUE_BYTES} bytes");
     let all = [&keys[..]];
-    print("1 thread, one line", rate(&table, &[&keys[..1]]));
-    print("1 thread, all lines", rate(&table, &all));
+    print("1 thread, one key", rate(&table, &[&keys[..1]]));
+    print("1 thread, all keys", rate(&table, &all));
     let (left, right) = keys.split_at(KEYS / 2);
-    print("2 threads, each its own lines", rate(&table, &[left, right]));
-    print("2 threads, one line", rate(&table, &[&keys[..1], &keys[..1]]));
+    print("2 threads, each its own keys", rate(&table, &[left, right]));
+    print("2 threads, one key", rate(&table, &[&keys[..1], &keys[..1]]));
     let (clock, hit) = (timed(|_| {}), timed(|n| read_cached(&table, &keys[n % KEYS])));
     let [half, most, nearly_all] = hit;
     println!("  a hit takes {half} ns in the median, p99 {most} ns, p99.9 {nearly_all} ns");

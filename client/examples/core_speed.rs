@@ -18,7 +18,7 @@ use wire::{Call, HEADER_BYTES, Header};
 
 const VALUE: [u8; 128] = [7; 128];
 
-/// A put of a static key, or the closing of a session.
+/// A request in this benchmark: either a put of a static key, or a request to close the session.
 #[derive(Clone, Copy)]
 enum Put {
     Entry(&'static [u8]),
@@ -66,7 +66,7 @@ impl ShardRequest for Put {
     }
 }
 
-/// A core that knows a cluster of one node, and the connection to it.
+/// Returns a core that is connected to a one-node cluster, and the id of that connection.
 fn connected() -> (Core<Put>, LinkId) {
     let settings = Settings {
         addresses: vec![Arc::from("node:1")],

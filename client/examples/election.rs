@@ -14,7 +14,7 @@ pub const OFFICE: &str = "leader/{billing}";
 pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
     loop {
         let office = client.lock(OFFICE).note(address).acquire_within(Duration::MAX).wait()?;
-        // Observers watch the key with the lock's name.
+        // Notify the observers, which watch the cache key that has the same name as the lock.
         match client.cache().put(OFFICE, []).under(&office).wait() {
             Err(error) if error.is_transient() => {}
             written => return written.map(|_| office),
@@ -26,7 +26,7 @@ pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
 pub fn leader(client: &Client) -> Result<Option<String>, Error> {
     let office = client.locks().show(OFFICE).wait()?;
     let Some(leader) = office.held.first() else { return Ok(None) };
-    // The note has the host name and the process id before the address.
+    // Take the last word, because the library prefixes the note with the host name and the process id.
     let note = String::from_utf8_lossy(&leader.note);
     Ok(note.rsplit(' ').next().map(String::from))
 }

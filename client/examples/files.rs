@@ -13,16 +13,16 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Reads the file while nobody changes it.
+/// Reads the file under a shared lock, which excludes writers.
 pub fn read(client: &Client, path: &Path) -> Result<String, Box<dyn Error>> {
     let guard = client.lock(lock_of(path)).shared().acquire().wait()?;
     enter(path, guard.fence())?;
     let text = fs::read_to_string(path)?;
-    // If the lock is still held, it was held during the whole read.
+    // Return the text only if the lock is still held, which proves that it was held during the whole read.
     guard.lost().map_or(Ok(text), |lost| Err(lost.into()))
 }
 
-/// Changes the file while nobody else reads or changes it.
+/// Changes the file under an exclusive lock, which excludes readers and other writers.
 pub fn change(
     client: &Client,
     path: &Path,
@@ -49,8 +49,8 @@ pub fn write(path: &Path, fence: u64, text: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Locks the companion file until the result is dropped, and records `fence`. Returns the highest token seen, including
-/// this one.
+/// Locks the `.fence` file beside `path` until the returned file is dropped, and records `fence` in it. Also returns
+/// the highest fencing token seen, including `fence`.
 fn enter(path: &Path, fence: u64) -> io::Result<(File, u64)> {
     let mut fence_file = File::options();
     fence_file.read(true).write(true).create(true).truncate(false);
@@ -72,7 +72,7 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns the lock's name. The file must have the same path on all hosts.
+/// Returns the name of the file's lock, which is the file's path. The path must therefore be the same on all hosts.
 fn lock_of(path: &Path) -> &[u8] {
     path.as_os_str().as_encoded_bytes()
 }

@@ -8,15 +8,15 @@ use client::{Client, Error};
 use std::env;
 use std::time::Duration;
 
-/// The lock that stores the latch. A latch opens once, so use a new name for each run. Its `{tag}` limits the watch to
-/// one shard.
+/// The name of the lock whose value stores the latch, and of the cache key that waiters watch. The `{tag}` in the name
+/// limits that watch to one shard. A latch opens only once, so use a new name for each run.
 pub const LATCH: &str = "import/{2026-12-22}";
 /// The parts of the job. Their names, separated by spaces, must fit in 256 bytes.
 pub const PARTS: [&str; 3] = ["asia", "eu", "us"];
-/// The wait for the lock, which is longer than a crashed process can hold it.
+/// The timeout for acquiring the lock. It is longer than a crashed process can hold the lock.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Marks a part as done. Retry after an error.
+/// Marks a part of the job as done. After an error, the caller should retry.
 pub fn count_down(client: &Client, part: &str) -> Result<(), Error> {
     let guard = client.lock(LATCH).wait(WAIT).acquire().wait()?;
     let value = guard.value().wait()?;
@@ -25,12 +25,13 @@ pub fn count_down(client: &Client, part: &str) -> Result<(), Error> {
     if !done.contains(&part) {
         done.push(part);
     }
-    // Wake the waiters. They read under the lock, so they see the value that the release stores.
+    // Write the watched cache key to wake the waiters. They need the lock to read its value, so they see the value that
+    // the release below stores.
     client.cache().put(LATCH, []).ttl(WAIT).under(&guard).wait()?;
     guard.release_with(done.join(" ")).wait()
 }
 
-/// The parts that are not done yet.
+/// Returns the parts of the job that are not done yet.
 pub fn missing(client: &Client) -> Result<Vec<&'static str>, Error> {
     let guard = client.lock(LATCH).shared().wait(WAIT).acquire().wait()?;
     let value = guard.value().wait()?;
@@ -39,7 +40,7 @@ pub fn missing(client: &Client) -> Result<Vec<&'static str>, Error> {
     Ok(PARTS.into_iter().filter(|part| !is_done(part)).collect())
 }
 
-/// Waits until all parts are done. After an error, wait again.
+/// Waits until all parts of the job are done. If it returns an error, the caller can call it again.
 pub fn wait(client: &Client) -> Result<(), Error> {
     let mut bell = client.cache().watch(LATCH).wait()?;
     while !missing(client)?.is_empty() {

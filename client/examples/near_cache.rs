@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-/// The key that changes.
+/// The cache key whose value this example updates.
 pub const TEA: &str = "price/tea";
 
 /// A local map in front of the cache, which the application must invalidate.
@@ -41,7 +41,7 @@ impl ByHand {
         for change in changes {
             match change {
                 Ok(change) => drop(self.entries().remove(&change.key)),
-                // Anything may have changed meanwhile.
+                // The watch may have missed changes, so any entry may be stale.
                 Err(_) => self.entries().clear(),
             }
         }
@@ -62,7 +62,7 @@ fn main() -> Result<(), Error> {
     let mut old = [0, 0];
     for price in 0..1000 {
         let written = office.cache().put(TEA, price.to_string()).wait()?;
-        // The write is acknowledged, so any other price is stale.
+        // The write was acknowledged, so a read that returns an older version is stale.
         let shown = [near.get(TEA)?, by_hand.get(TEA)?];
         for (old, entry) in old.iter_mut().zip(shown) {
             *old += u32::from(entry.is_none_or(|entry| entry.version < written));

@@ -5,9 +5,10 @@ use client::{Client, Code, Error, LockGuard};
 use std::env;
 use std::time::Duration;
 
-/// The lock of a job that runs at most once per period.
+/// The name of the lock for a job that runs at most once per period.
 pub const CLEANUP: &str = "jobs/cleanup";
-/// The lock of a job that must complete each day. Its value is the last completed day.
+/// The name of the lock for a job that must complete each day. The lock's value stores the date of the last completed
+/// run.
 pub const REPORT: &str = "jobs/report";
 /// The maximum wait of one acquire.
 const WAIT: Duration = Duration::from_secs(600);
@@ -53,7 +54,7 @@ fn main() -> Result<(), Error> {
         println!("{} runs under fence {}", guard.name().escape_ascii(), guard.fence());
         Ok(())
     };
-    // The job is started hourly. The interval is shorter, because the next start may be slightly early.
+    // Use 50 minutes for an hourly job, so that a run that starts slightly early is not skipped.
     let cleaned = at_most_once(&client, Duration::from_secs(50 * 60), job)?;
     let reported = until_done(&client, &day, job)?;
     println!("cleaned up: {cleaned}, reported: {reported}");

@@ -1,4 +1,5 @@
-//! An outbox, a worker and a redrive. With a node at 127.0.0.1:7400: `cargo run -p client --example orders`.
+//! An example of a transactional outbox, a worker and a dead-letter redrive. Start a node at 127.0.0.1:7400, then run
+//! `cargo run -p client --example orders`.
 //!
 //! An order and its announcement are written atomically in one shard. A relay moves announcements to a topic that spans
 //! all shards, and a worker emails them. A message that keeps failing is dead-lettered, and is redriven once the cause
@@ -21,7 +22,7 @@ pub fn set_up(client: &Client) -> Result<(), Error> {
     client.topic(MAIL).create(policy).wait()
 }
 
-/// The outbox: an order is stored and announced, or neither.
+/// Stores an order and publishes it to the outbox queue, in one atomic batch.
 pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> {
     let store = client.cache().put(format!("order/{{shop}}/{order}"), customer).if_absent();
     let outbox = client.topic(OUTBOX).without_creating();
@@ -41,7 +42,7 @@ pub fn relay(client: &Client) -> Result<(), Error> {
     outbox.drain().wait()
 }
 
-/// Processes the topic's messages. `mail` returns whether it succeeded.
+/// Passes each of the topic's messages to `mail`, which returns true if it handled the message successfully.
 pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Result<(), Error> {
     let mut consumer =
         client.topic(MAIL).consumer(ConsumerOptions { prefetch: 16, ..ConsumerOptions::DEFAULT });
@@ -52,7 +53,7 @@ pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Resul
     consumer.drain().wait()
 }
 
-/// Redrives a customer's dead letters at a limited rate, and returns their number.
+/// Moves a customer's dead letters back to the queue at a limited rate, and returns how many were moved.
 pub fn redrive(client: &Client, customer: &str) -> Result<u64, Error> {
     let theirs = Selection::of(SubQueue::Dead).group(customer);
     client.topic(MAIL).redrive(theirs, NonZeroU32::new(100)).wait()

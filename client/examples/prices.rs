@@ -1,5 +1,7 @@
-//! A shop keeps a price in memory twice, in a plain map and in a near cache, and the office changes it:
-//! `cargo run -p client --example prices`, with a node at 127.0.0.1:7400 or where `TERCET_SERVERS` says.
+//! Shows that a near cache stays fresh while a plain map goes stale. One client, the shop, caches a price in both.
+//! Another client, the office, then changes the price.
+//!
+//! Run `cargo run -p client --example prices`, with a node at 127.0.0.1:7400 or at `TERCET_SERVERS`.
 
 use client::{Client, Entry, Error};
 use std::collections::HashMap;

@@ -1,5 +1,5 @@
-//! Threads of one client exclude each other, as clients do: `cargo run -p client --example threads`, with a node at
-//! 127.0.0.1:7400.
+//! A lock also gives mutual exclusion between threads that share one client. Run `cargo run -p client --example
+//! threads`, with a node at 127.0.0.1:7400.
 //!
 //! The threads allocate invoice numbers. No number is issued twice, even after a crash. A number is skipped if its
 //! thread fails before it receives the reply.
@@ -10,7 +10,7 @@ use std::thread;
 /// The lock whose value is the last number issued.
 pub const NUMBERS: &str = "invoices/number";
 
-/// Allocates the next number.
+/// Increments the counter stored as the lock's value, and returns the new number.
 pub fn draw(client: &Client) -> Result<u64, Error> {
     let guard = client.lock(NUMBERS).acquire().wait()?;
     let last = number(&guard.value().wait()?);

@@ -97,7 +97,8 @@ pub use wire::message::LockMode;
 pub use wire::topology::{Node, Placement};
 pub use wire::{Code, Detail};
 
-// The name of released versions. Unlike those in `aliases`, it also exists without `std`.
+// An alias for a name that earlier releases exported. Unlike the names in `aliases`, it is also available without
+// `std`.
 #[doc(hidden)]
 pub use self::core::Lost;
 

@@ -13,20 +13,22 @@ pub const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 /// The time for which a node may refuse the client's credential before calls fail. A new token takes
 /// up to a second to reach every node.
 pub const CREDENTIAL_GRACE: Duration = Duration::from_millis(1_500);
-/// The time for which a client reuses its permissions to choose the names of fills and replies.
+/// The time for which a client caches its own permissions. The client needs them to choose names that it is allowed to
+/// use for the locks that guard cache fills, and for reply queues.
 pub const GRANTS_TTL: Duration = Duration::from_secs(1);
 /// The timeout for a topology request, after which another node is asked.
 pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
-/// The time after which a silent connection with an outstanding request is closed. One third of the
-/// session's TTL applies if that is shorter.
+/// The time for which a connection with an outstanding request may stay silent before the client closes it. The client
+/// caps this time at one third of the session's TTL.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The time by which a replica's round trip may exceed the leader's for it to be sent reads.
+/// The maximum amount by which a replica's round-trip time may exceed the leader's. A more distant replica is sent no
+/// reads.
 pub const REPLICA_FARTHER_MAX: Duration = Duration::from_millis(20);
 /// The initial delay before a call is retried. It doubles up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The maximum delay before a call is retried.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// The time for which a call is retried while the cluster is below the call's feature level.
+/// How long a call is retried while the cluster's feature level is too low for that call.
 pub const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(3);
 /// The maximum delay before a failed address is tried again.
 pub const REST_MAX: Duration = Duration::from_secs(1);
@@ -34,48 +36,49 @@ pub const REST_MAX: Duration = Duration::from_secs(1);
 pub const REDIRECTS_AT_ONCE: u32 = 3;
 /// The maximum time that dropping the last handle waits for the session to close.
 pub const DROP_LINGER: Duration = Duration::from_millis(200);
-/// The maximum time that closing waits for the I/O thread to exit.
+/// The maximum time to wait for the I/O thread to exit when the client closes.
 pub const THREADS_END_MAX: Duration = Duration::from_secs(3);
-/// The maximum time that closing waits for a host name lookup to finish.
+/// The maximum time to wait for a host name lookup to finish when the client closes.
 pub const DIALS_END_MAX: Duration = Duration::from_millis(100);
-/// The time that a host name waits behind another name's lookup before it gets a thread of its own.
+/// The maximum time that a DNS lookup queues behind another host name's lookup before it gets its own thread.
 pub const LOOKUP_QUEUE_MAX: Duration = Duration::from_millis(100);
-/// The number of unanswered requests on a connection up to which a caller writes its own request.
-/// Beyond it, the I/O thread writes them in batches.
+/// A calling thread writes its request to the socket itself while the connection has at most this many unanswered
+/// requests. Above that, the I/O thread writes requests in batches.
 pub const DIRECT_WRITES_MAX: u32 = 2;
-/// The maximum time that a blocked caller polls for its reply before it sleeps.
+/// The maximum time that a blocked caller busy-polls for its reply before it sleeps.
 pub const SPIN_MAX: Duration = Duration::from_micros(50);
-/// The time for which a thread stops polling after another thread has taken its CPU.
+/// The time for which a thread stops busy-polling after another thread has taken its CPU.
 pub const SPIN_PAUSE: Duration = Duration::from_millis(100);
-/// The slots in a shard's call window that are reserved for releases and acknowledgements. It
-/// equals the number of such frames that a server accepts beyond a connection's credit.
+/// The number of slots reserved for releases and acknowledgements in the window of open calls to a shard. It equals the
+/// number of such frames that a server accepts beyond a connection's flow-control credit.
 pub const SLOTS_RESERVED: u64 = 64;
-/// The maximum time that a long-waiting call waits in the ordinary call window, where it can block
-/// later calls, in milliseconds. It is then sent again as a new call.
+/// The maximum time that a long-waiting call may keep its slot in the session's window of ordinary calls, in
+/// milliseconds. Keeping the slot can block later calls, so after this time the request is sent again as a new call.
 pub const WAIT_AMONG_OTHERS_MS_MAX: u32 = 1_000;
-/// The TTL of the sessions in which a gateway waits. A shard ends such a session at most 2.5 s after its last renewal.
+/// The TTL of the sessions that a gateway uses for waiting calls. A shard ends such a session at most 2.5 s after its
+/// last renewal.
 pub const WAIT_SESSION_TTL: Duration = Duration::from_secs(2);
-/// The time after which a gateway closes a wait session that it has not used.
+/// The idle time after which a gateway closes a session that it uses for waiting calls.
 pub const WAIT_SESSION_IDLE: Duration = Duration::from_secs(10);
-/// The number of wait sessions that a gateway may use.
+/// The maximum number of sessions that a gateway uses for waiting calls.
 pub const WAIT_SESSIONS: usize = 16;
-/// The number of release and acknowledgement frames that the client sends beyond a connection's
-/// credit. A server accepts 64 of them, 64 KiB in total.
+/// The number of release and acknowledgement frames that the client may send after a connection's flow-control credit
+/// is used up. A server accepts 64 such frames, 64 KiB in total.
 pub const CREDIT_GIVE_BACK: usize = 48;
-/// The number of releases and acknowledgements that may be open beyond [`CALLS_MAX`].
+/// The number of extra open calls that releases and acknowledgements may use on top of [`CALLS_MAX`].
 pub const GIVE_BACKS_MAX: usize = CALLS_MAX;
 /// The minimum interval between topology requests. It doubles up to [`FETCH_PAUSE_MAX`] while the
 /// topology is unchanged.
 pub const FETCH_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The maximum interval between topology requests.
 pub const FETCH_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The time for which a near cache's poll is retried without growing delays. A new leader delays all
-/// writes until every near cache has found it.
+/// The time for which a near cache's poll is retried without a growing backoff. Retries must be prompt, because a new
+/// leader delays all writes until every near cache has reached it.
 pub const POLL_URGENT_FOR: Duration = Duration::from_millis(1_500);
-/// The frames of a connection's credit that are reserved for heartbeats and for opening sessions.
+/// The part of a connection's flow-control credit that is reserved for heartbeats and for opening sessions, in frames.
 pub const CREDIT_RESERVED: usize = 16;
-/// The bytes of a connection's credit that are reserved for heartbeats and for opening sessions.
-/// Each such frame is much smaller than its share.
+/// The bytes of a connection's credit that are reserved for heartbeats and for opening sessions. This allows 256 bytes
+/// per reserved frame, much more than either request needs.
 pub const CREDIT_RESERVED_BYTES: usize = CREDIT_RESERVED * 256;
 /// The maximum size of a call frame's header and fixed fields, in bytes. The name and payload are
 /// additional.
@@ -89,8 +92,8 @@ pub const ADMIN_ANSWER_MAX: Duration = Duration::from_secs(5);
 pub const REACH_MAX: Duration = Duration::from_secs(20);
 /// The maximum number of attempts to read one shard during a backup.
 pub const BACKUP_TRIES_MAX: u32 = 20;
-/// The number of heartbeats per session TTL. A node confirms a full TTL only while the last renewal
-/// is at most a quarter of the TTL old.
+/// The number of heartbeats per session TTL. It must exceed 4, because a node can confirm a full TTL only while the
+/// session's last renewal is at most a quarter of the TTL old.
 pub const HEARTBEATS_PER_TTL: u32 = 6;
 /// The maximum number of locks in one `acquire_all` or `acquire_any`.
 pub const LOCKS_AT_ONCE_MAX: usize = 64;
@@ -99,11 +102,11 @@ pub const LOCKS_AT_ONCE_MAX: usize = 64;
 pub const NOTICES_MAX: usize = CALLS_MAX / 2;
 /// The duration of one long poll for a lock notification.
 pub const NOTICE_WAIT: Duration = Duration::from_secs(60);
-/// The delay before a lock notification request that no node accepted is retried.
+/// The delay before retrying a lock notification request that no node accepted.
 pub const NOTICE_REST: Duration = Duration::from_secs(1);
 /// The interval at which a topic's producers and consumers refresh its policy.
 pub const POLICY_READ_EVERY: Duration = Duration::from_millis(500);
-/// The maximum number of times that a call restarts because its topic's policy changed.
+/// The maximum number of times that a call is restarted because its topic's policy has changed.
 pub const POLICY_CHANGES_MAX: u32 = 16;
 /// The duration of one long poll by a consumer.
 pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
@@ -111,13 +114,13 @@ pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
 pub const TAKE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The time for which an overflow consumer leaves a new message to other consumers.
 pub const OVERFLOW_GRACE: Duration = Duration::from_millis(250);
-/// The maximum number of pages of a partition's message transitions that are read at once. It
-/// covers more than a leader retains.
+/// The maximum number of pages fetched in one read of a partition's history of message state changes. That many pages
+/// hold more than a leader retains.
 pub const TRANSITION_PAGES_MAX: u32 = 6;
 /// The maximum number of connections to one engine.
 pub const CONNECTIONS_MAX: u32 = 64;
 
-// Names of released versions.
+// Aliases for the names that earlier releases exported.
 #[doc(hidden)]
 pub use self::{SLOTS_RESERVED as SEATS_RESERVED, TAKE_TIMEOUT as TAKE_PATIENCE};
 
@@ -125,7 +128,7 @@ const _: () = assert!(HEARTBEATS_PER_TTL > 4);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::CachePut::FIXED <= CALL_FRAME_BYTES_MAX);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::QueuePush::FIXED <= CALL_FRAME_BYTES_MAX);
 const _: () = assert!(SLOTS_RESERVED < wire::limits::WINDOW_REPLIES_MAX);
-// That many releases, acks or nacks fit in 64 KiB, even with the longest name.
+// `CREDIT_GIVE_BACK` releases, acks or nacks must fit in 64 KiB, even with the longest name.
 const _: () =
     assert!(CREDIT_GIVE_BACK * (CALL_FRAME_BYTES_MAX + wire::limits::NAME_BYTES_MAX) <= 64 << 10);
 const _: () = assert!(FETCH_PAUSE_MIN.as_nanos() < FETCH_PAUSE_MAX.as_nanos());

@@ -6,8 +6,8 @@ use std::process::Command;
 const CORE: &[&str] = &["--no-default-features"];
 const LIBRARY: &[&str] = &["--no-default-features", "--features", "edge"];
 
-/// rkyv's format features are global to a build, so an application that archives data of its own must
-/// not get them from a client library. The client encodes by hand.
+/// Cargo unifies features across a build, and rkyv's features select its data format. If the client depended on rkyv,
+/// it could change the format of an application's own archives. So the client encodes messages without it.
 #[test]
 fn linking_the_client_brings_no_rkyv() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

@@ -9,7 +9,7 @@ use client::{Client, Config};
 use fake::{Act, Fake};
 use std::time::{Duration, Instant};
 
-/// The status of each of the client's own threads in this process.
+/// Reads the `/proc` status of each thread that the client library has started in this process.
 fn statuses() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let all = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("status")).ok());
@@ -20,7 +20,7 @@ fn threads() -> usize {
     statuses().len()
 }
 
-/// How often the I/O thread has slept and been woken.
+/// Returns the number of times that the I/O thread has slept and been woken.
 fn wake_ups() -> u64 {
     let status = statuses().remove(0);
     let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
@@ -35,7 +35,7 @@ fn no_thread_is_left() {
     }
 }
 
-/// All cases are in one test, so that no concurrent test's client is counted.
+/// All cases are in one test, because the client threads of a concurrent test would distort the counts.
 #[test]
 fn nothing_is_left_of_a_client() {
     let fake = Fake::new(12, 12);

@@ -1,11 +1,12 @@
-//! The clients that have recently used a node without a credential. An operator checks them before requiring security.
+//! Tracks the clients that recently used a node without a credential. An operator reviews this list before making
+//! credentials mandatory.
 
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The most clients in one list.
+/// The maximum number of clients in an `AnonymousClients` list.
 const LISTED_MAX: usize = 64;
 /// The time for which a client is listed after its last connection has closed.
 const LISTED_FOR: Duration = Duration::from_secs(3600);
@@ -13,27 +14,28 @@ const LISTED_FOR: Duration = Duration::from_secs(3600);
 /// The identity of a client without a credential.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Label {
-    /// The name in its hello, or its protocol.
+    /// The name in the client's hello, or the name of the protocol that it uses.
     pub name: String,
-    /// Its IP address; empty = unknown.
+    /// The client's IP address, or empty if it is unknown.
     pub address: String,
 }
 
-/// One row of the list.
+/// A client that has recently connected without a credential.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AnonymousClient {
-    /// Its identity.
+    /// The client's name and address.
     pub label: Label,
-    /// The time since its last connection closed; zero while it has one.
+    /// The time since the client's last connection closed; zero while it is connected.
     pub absent_for: Duration,
 }
 
-/// For each client, its open connections and the time at which one last closed.
+/// Maps each anonymous client to its number of open connections and the time at which one last closed.
 #[derive(Default)]
 pub struct AnonymousClients(BTreeMap<Label, (u32, Time)>);
 
 impl AnonymousClients {
-    /// Counts a connection. Returns false, and counts nothing, if the list is full of connected clients.
+    /// Records a new anonymous connection. Returns false, and records nothing, if the list is full and all its clients
+    /// are still connected.
     pub fn open(&mut self, label: &Label) -> bool {
         if self.0.len() >= LISTED_MAX && !self.0.contains_key(label) {
             let absent = self.0.iter().filter(|(_, (open, _))| *open == 0);
@@ -46,13 +48,13 @@ impl AnonymousClients {
         true
     }
 
-    /// Ends a connection that was counted.
+    /// Records the close of a connection for which `open` returned true.
     pub fn close(&mut self, now: Time, label: &Label) {
         let row = self.0.get_mut(label).expect("a connected client stays in the list");
         *row = (row.0 - 1, now);
     }
 
-    /// The clients that are connected, or were within the last hour.
+    /// Lists the anonymous clients that are connected now or were connected within the last hour.
     pub fn list(&self, now: Time) -> Vec<AnonymousClient> {
         let rows = self.0.iter().map(|(label, (open, closed_at))| AnonymousClient {
             label: label.clone(),

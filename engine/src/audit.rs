@@ -14,13 +14,13 @@ pub struct Event {
     pub principal: String,
     /// The token that the client presented. Only its id is logged.
     pub token: Option<TokenHash>,
-    /// The action: `connect`, or the request's phrase, such as `revoke lock` or `drain node`.
+    /// The action: `connect`, or a short description of the request kind, such as `revoke lock` or `drain node`.
     pub action: &'static str,
     /// The object of the action, as text. For a policy change, the list of differences.
     pub target: String,
     /// The result.
     pub outcome: Outcome,
-    /// The number of denials since the previous denial event that were left out by sampling.
+    /// The number of denials that sampling omitted since the previous denial event.
     pub skipped: u64,
 }
 
@@ -35,12 +35,12 @@ pub enum Outcome {
     Denied(Code),
     /// The request may or may not have taken effect, because the leader changed or the request was never answered.
     Unknown,
-    /// The HTTP or Redis port took the request. The engines record what they did for it.
+    /// The HTTP or Redis port accepted the request. The engines audit the resulting operations separately.
     Received,
 }
 
 impl Outcome {
-    /// A stable word for logs.
+    /// The outcome's stable name in the audit log.
     pub fn as_str(self) -> &'static str {
         match self {
             Outcome::Done => "done",

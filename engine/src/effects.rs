@@ -14,19 +14,21 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// The actions for the engine's caller to carry out. **Order**: `write` first, so that the disk works in parallel with the rest, then
-/// `peers`, `clients`, `closes`, and the others in any order.
+/// The actions for the engine's caller to carry out.
+///
+/// Start `write` first, so that the disk works while the other actions are carried out. Then handle `peers`, `clients`
+/// and `closes`, in that order. The remaining fields may follow in any order.
 #[derive(Default)]
 pub struct Effects {
     /// A WAL write. Write and sync [`Engine::in_flight`](crate::engine::Engine::in_flight), store the high-water mark if the write has one,
     /// then report `Input::Synced`. The engine requests no other write until then.
     pub write: Option<Write>,
-    /// Bytes for peers, by node id.
+    /// The bytes to send to each peer, by node id.
     pub peers: PeerOutbox,
-    /// Bytes for clients, by the index of their connection.
+    /// The bytes to send to each client, by connection index.
     pub clients: Outbox,
-    /// Client connections to close: send what is queued for them, close gracefully, then `Input::Closed`. The engine ignores
-    /// their further frames.
+    /// Client connections to close. For each, send its queued output, close it gracefully, then report `Input::Closed`.
+    /// The engine ignores further frames from these connections.
     pub closes: Vec<ConnId>,
     /// Events for the audit log.
     pub audit: Vec<audit::Event>,
@@ -41,10 +43,10 @@ pub struct Effects {
     /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
     /// as peers from now on.
     pub nodes: Option<Vec<u8>>,
-    /// The engine's clock readings for measuring an outage, to be saved in place of the previous ones. Pass them back in `Input::Started`.
-    /// Losing them is tolerated.
+    /// The engine's latest clock readings, from which it measures its downtime after a restart. Save them in place of
+    /// the previous ones, and pass them to the restarted engine in `Input::Started`. Losing them is tolerated.
     pub stamp: Option<Vec<u8>>,
-    /// The cluster is at a feature level that this node does not know: it must stop.
+    /// Set if the cluster is at a feature level that this node does not support. The node must then stop.
     pub outdated: Option<Outdated>,
     /// Frames for this node's other engines, by engine number. Deliver each as `Input::Across`. Losing one is tolerated.
     pub across: Vec<(u32, Vec<u8>)>,
@@ -60,9 +62,9 @@ pub struct Effects {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", LevelDisplay(*.level))]
 pub struct Outdated {
-    /// The cluster's level, or `None` if it cannot be decoded.
+    /// The cluster's feature level, or `None` if it cannot be decoded.
     pub level: Option<Level>,
-    /// The highest level that the node supports.
+    /// The highest feature level that the node supports.
     pub known: Level,
 }
 
@@ -81,21 +83,21 @@ impl fmt::Display for LevelDisplay {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportWanted;
 
-/// A part of a snapshot to write to disk. A group's parts come one after the other; one with offset 0
-/// begins a snapshot.
+/// A part of a snapshot to write to disk. A group's parts arrive in order, and a part with offset 0 begins a new
+/// snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotPart {
-    /// The group.
+    /// The Raft group whose snapshot this part belongs to.
     pub group: GroupId,
     /// The last index included in the snapshot.
     pub index: Index,
-    /// The term of the entry at that index.
+    /// The term of the last entry included in the snapshot.
     pub term: Term,
     /// The part's offset in the serialized state, in bytes.
     pub offset: u64,
-    /// The part of the state.
+    /// This part's bytes of the serialized state.
     pub bytes: Vec<u8>,
-    /// Whether this is the last one.
+    /// True for the snapshot's last part.
     pub last: bool,
 }
 
@@ -104,30 +106,30 @@ pub struct SnapshotPart {
 pub enum PageJob {
     /// Create or replace the file atomically. Report `Input::PageSaved` once it is durable.
     Save {
-        /// The group.
+        /// The Raft group that owns the page.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
-        /// Its bytes.
+        /// The file's contents.
         file: Vec<u8>,
     },
-    /// Read the file, then report `Input::PageLoaded`.
+    /// Read a page's file, then report `Input::PageLoaded`.
     Load {
-        /// The group.
+        /// The Raft group that owns the page.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
     },
-    /// Rename the file so that an operator can inspect it. It is damaged, and its messages were removed.
+    /// Rename a damaged page file so that an operator can inspect it. The page's messages were already removed.
     SetAside {
-        /// The group.
+        /// The Raft group that owns the page.
         group: GroupId,
         /// The page.
         page: u64,
     },
-    /// Delete the file.
+    /// Delete a page's file.
     Remove {
-        /// The group.
+        /// The Raft group that owns the page.
         group: GroupId,
         /// The page.
         page: u64,
@@ -139,30 +141,30 @@ pub enum PageJob {
 pub enum Note {
     /// This node's view of a group's leader changed.
     Leader {
-        /// The group.
+        /// The Raft group whose leader changed.
         group: GroupId,
-        /// The term of that leader.
+        /// The term to which `leader` applies.
         term: Term,
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node begins to campaign.
+    /// This node starts an election to become the group's leader.
     Campaign {
-        /// The group.
+        /// The Raft group in which the election is held.
         group: GroupId,
-        /// The term it campaigns for.
+        /// The term for which this node campaigns.
         term: Term,
     },
     /// A peer's clock rate differs too much from this node's, so lease reads are disabled for a while.
     ClockDrift {
-        /// The node.
+        /// The peer whose clock rate differs.
         node: NodeId,
         /// The rate by which the peer's clock is faster, in parts per million.
         ppm: i64,
     },
     /// The round-trip time to a peer is so long that followers' election timeouts may expire.
     SlowLink {
-        /// The node.
+        /// The peer at the other end of the slow link.
         node: NodeId,
         /// The round-trip time.
         round_trip: Duration,
@@ -187,18 +189,18 @@ pub enum Note {
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// A state check found that a replica's hash is not that of a majority.
+    /// A state check found that a replica's state hash does not match the hash reported by a majority of replicas.
     StateDiffers {
-        /// The group.
+        /// The Raft group whose replicas differ.
         group: GroupId,
-        /// The replica's node.
+        /// The node that hosts the differing replica.
         node: NodeId,
-        /// The index at which the hashes were compared.
+        /// The log index at which the state hashes were compared.
         index: Index,
     },
-    /// A follower lags so far that it gets a snapshot.
+    /// A follower is so far behind that the leader sends it a snapshot.
     SnapshotSent {
-        /// The group.
+        /// The Raft group whose snapshot is sent.
         group: GroupId,
         /// The follower.
         to: NodeId,
@@ -212,92 +214,92 @@ pub enum Note {
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// The group was down, and its leader counts that time for TTLs and delays.
+    /// The group was down, and its leader counts the downtime towards TTLs and delays.
     Outage {
-        /// The group.
+        /// The Raft group that was down.
         group: GroupId,
-        /// The time that is counted.
+        /// The downtime that is counted.
         lasted: Duration,
     },
     /// Sessions expired in this loop iteration.
     SessionsExpired {
-        /// The group.
+        /// The Raft group in which the sessions expired.
         group: GroupId,
-        /// The number of sessions.
+        /// The number of sessions that expired.
         sessions: u64,
     },
     /// The result of a requested membership change.
     ChangeAnswered {
-        /// The group.
+        /// The Raft group for which the change was requested.
         group: GroupId,
         /// The requested change.
         change: MemberChange,
         /// The change's log index, or why it was refused. [`Note::Members`] follows once the change is committed.
         answer: Result<Index, ChangeError>,
     },
-    /// A change of a group's members was applied here, or came with a snapshot.
+    /// This replica has applied a change of its group's members, or has installed a snapshot that contains one.
     Members {
-        /// The group.
+        /// The Raft group whose members changed.
         group: GroupId,
-        /// An upper bound on the change's log index.
+        /// The membership change is at or before this log index.
         index: Index,
     },
     /// A leader asked this node to create a replica of the group. The replica was created, or already existed.
     ReplicaMade {
-        /// The group.
+        /// The Raft group of the replica.
         group: GroupId,
     },
     /// The group's local replica and all its data were removed.
     ReplicaRemoved {
-        /// The group.
+        /// The Raft group whose replica was removed.
         group: GroupId,
     },
     /// A page file is missing or damaged, and is being requested from other replicas.
     PageDamaged {
-        /// The group.
+        /// The Raft group that owns the page.
         group: GroupId,
-        /// The page.
+        /// The number of the missing or damaged page.
         page: u64,
     },
-    /// No replica can read a page, and the leader has proposed to remove these messages of it.
+    /// No replica can read a page, so the leader has proposed to remove the messages whose bodies it stored.
     MessagesLost {
         /// The group.
         group: GroupId,
         /// The page.
         page: u64,
-        /// The messages.
+        /// A summary of the lost messages.
         messages: alloc::boxed::Box<crate::machine::LostMessages>,
     },
-    /// A group's queues have nearly used up their memory budget, so the largest ones refuse new messages.
+    /// A group's queues have nearly used up their memory budget, so the largest queues refuse new messages.
     QueuesFull {
-        /// The group.
+        /// The Raft group that stores the queues.
         group: GroupId,
         /// The memory used by the queues' rows, in bytes.
         bytes: u64,
     },
     /// A group's queues have nearly used up their disk budget.
     QueuesFillDisk {
-        /// The group.
+        /// The Raft group that stores the queues.
         group: GroupId,
         /// The size of the message bodies, in bytes.
         bytes: u64,
     },
-    /// Partitions have stopped delivering because of their circuit breaker or their dead letters.
+    /// Partitions have stopped delivering, because their circuit breaker tripped or their dead-letter queue is full.
     QueuesHalted {
-        /// The group.
+        /// The Raft group that stores the partitions.
         group: GroupId,
-        /// The number of partitions.
+        /// The number of partitions that have stopped delivering.
         partitions: u64,
     },
     /// The WAL has no free segment: nothing more is acknowledged until one is freed.
     WalFull {
-        /// Segments in use.
+        /// The number of segments in use.
         segments: u32,
     },
 }
 
 impl Note {
-    /// Converts a Raft event of `group`.
+    /// Converts a Raft event of `group` into a note.
     pub fn of_raft(group: GroupId, event: raft::Event) -> Note {
         match event {
             raft::Event::Leader { term, leader } => Note::Leader { group, term, leader },
@@ -307,12 +309,13 @@ impl Note {
     }
 }
 
-/// An update from one engine for the other engines of its node. Each receives every update, in order, through `Input::of`.
+/// An update from one engine for the other engines of its node. Each of those engines receives every update, in order,
+/// through `Input::of`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EngineUpdate {
     /// A group's leader changed.
     Leader {
-        /// The group.
+        /// The Raft group whose leader changed.
         group: GroupId,
         /// The leader, if known.
         leader: Option<NodeId>,
@@ -322,7 +325,7 @@ pub enum EngineUpdate {
 }
 
 impl EngineUpdate {
-    /// The update that the other engines need for `note`, if any.
+    /// Returns the update to send to this node's other engines because of `note`, if one is needed.
     pub fn of(note: &Note) -> Option<EngineUpdate> {
         match *note {
             Note::Leader { group, leader, .. } => Some(EngineUpdate::Leader { group, leader }),
@@ -344,7 +347,7 @@ pub struct PeerOutbox {
 }
 
 impl PeerOutbox {
-    /// The buffer of `node`, to append frames to.
+    /// Returns the output buffer for `node`, so that the caller can append frames.
     pub fn to(&mut self, node: u32) -> &mut Vec<u8> {
         let at = match self.peers.binary_search(&node) {
             Ok(at) => at,
@@ -359,7 +362,7 @@ impl PeerOutbox {
         self.outbox.to(self.places[at])
     }
 
-    /// Appends a copy of the last `bytes` that wait for node `from` to the buffer of node `to`.
+    /// Copies the last `bytes` bytes of node `from`'s buffer to the end of node `to`'s buffer.
     pub fn repeat(&mut self, from: u32, to: u32, bytes: usize) {
         assert!(from != to, "a frame is copied to another peer");
         self.to(to);
@@ -370,7 +373,7 @@ impl PeerOutbox {
         target.extend_from_slice(&source[source.len() - bytes..]);
     }
 
-    /// As [`Outbox::drain`].
+    /// Passes each non-empty buffer to `each` with its node id, like [`Outbox::drain`].
     pub fn drain(&mut self, mut each: impl FnMut(u32, &mut Vec<u8>)) {
         let node_ids = &self.node_ids;
         self.outbox.drain(|place, bytes| each(node_ids[place as usize], bytes));
@@ -386,7 +389,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// The buffer of `to`, to append frames to.
+    /// Returns the output buffer for destination `to`, so that the caller can append frames.
     #[inline]
     pub fn to(&mut self, to: u32) -> &mut Vec<u8> {
         let at = to as usize;
@@ -394,7 +397,7 @@ impl Outbox {
             self.buffers.resize_with(at + 1, Vec::new);
         }
         let buffer = &mut self.buffers[at];
-        // An empty buffer is not in `dirty` yet. The caller appends at least one byte, so it is added only once.
+        // An empty buffer is not in `dirty` yet. The caller appends at least one byte, so `to` is added only once.
         if buffer.is_empty() {
             self.dirty.push(to);
         }

@@ -67,19 +67,19 @@ const SNAPSHOTS_MAX: usize = 4;
 /// An engine's startup settings, which do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// This engine's number within the node, from 0.
     pub engine: u32,
-    /// How many engines this node has.
+    /// The number of engines on this node.
     pub engines: u32,
     /// The number of shards at the cluster's bootstrap or restore. Splits do not change it.
     pub shards: u32,
-    /// The replicas of each group (or as many as there are nodes), until the cluster's settings say otherwise.
+    /// The number of replicas per group, capped by the number of nodes. The cluster's settings override it.
     pub replication: usize,
-    /// The profile that this node announces. Its number of engines is taken from [`EngineConfig::engines`].
+    /// The profile that this node announces. The profile's engine count is taken from [`EngineConfig::engines`].
     pub profile: wire::cluster::Profile,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
@@ -93,22 +93,22 @@ pub struct EngineConfig {
     pub seed: u64,
     /// The key with which client-chosen names, keys and ids are hashed. It must differ at each start.
     pub secret: Secret,
-    /// The shortest time without a leader after which a follower campaigns.
+    /// The lower bound of the election timeout: the time that a follower waits without a leader before it campaigns.
     pub election_timeout_min: Duration,
-    /// The longest time without a leader after which a follower campaigns.
+    /// The upper bound of the election timeout: the time that a follower waits without a leader before it campaigns.
     pub election_timeout_max: Duration,
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// The time for which a preferred leader must keep up before leadership is transferred to it. A move waits twice as
-    /// long for a node that is down.
+    /// The time for which a group's preferred leader must keep up with the log before leadership is transferred to it.
+    /// A replica move waits twice this time for a node that is down.
     pub balance_after: Duration,
     /// The time between two checks in which the replicas of a shard compare their state.
     pub check_every: Duration,
-    /// The highest feature level that this node accepts, at most that of its build.
+    /// The highest feature level that this node accepts. It cannot exceed the highest level that the binary supports.
     pub level_max: Level,
     /// The kinds of requests and entries that the build supports.
     pub kinds: Kinds,
-    /// How reads are made linearizable.
+    /// The mechanism that makes reads linearizable.
     pub reads: ReadMode,
     /// The size of a WAL segment, in bytes.
     pub segment_bytes: u64,
@@ -125,22 +125,23 @@ pub struct EngineConfig {
 /// A node with which the cluster was bootstrapped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InitialMember {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its data directory's incarnation.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
-    /// Where clients reach it: "host:port".
+    /// The address at which clients reach the node, as "host:port".
     pub address: alloc::string::String,
 }
 
 impl EngineConfig {
-    /// This data directory's incarnation, if it is one of [`EngineConfig::initial_members`]. `None` for a node that
-    /// joined later or lost its directory, and for a rebuilt engine: none of them may found a group.
+    /// Returns this data directory's incarnation, if it is one of [`EngineConfig::initial_members`]. Returns `None` for
+    /// a node that joined later or lost its directory, and for a rebuilt engine: none of them may bootstrap a group.
     pub fn initial_member_incarnation(&self) -> Option<Incarnation> {
         self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation)
     }
 
-    /// The incarnation that this node had at bootstrap, if it was an initial member, even if those replicas are gone.
+    /// Returns this node's incarnation at bootstrap, if it was an initial member. The replicas of that incarnation may
+    /// no longer exist.
     pub fn bootstrap_incarnation(&self) -> Option<Incarnation> {
         self.initial_members.iter().find(|m| m.node == self.node).map(|m| m.incarnation)
     }
@@ -159,7 +160,8 @@ impl EngineConfig {
 pub struct Disk<'a> {
     /// Every segment file: its slot and its bytes. A fresh directory has at least two, all zeros.
     pub segments: &'a [(u32, &'a [u8])],
-    /// The slots whose files are sparse, in ascending order. This affects only when segments are zero-filled.
+    /// The slots of the WAL segments whose files are sparse, in ascending order. The list is used only to schedule the
+    /// zero-filling of segments.
     pub sparse: &'a [u32],
     /// The copies of the WAL's high-water mark.
     pub high_water_mark: Copies<'a>,
@@ -172,11 +174,11 @@ pub struct Disk<'a> {
 /// A page file, which stores message bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageFile {
-    /// The group.
+    /// The Raft group that the page belongs to.
     pub group: GroupId,
-    /// The page.
+    /// The page number.
     pub page: u64,
-    /// Its size.
+    /// The file's size, in bytes.
     pub bytes: u32,
 }
 
@@ -196,9 +198,9 @@ pub struct Engine {
     nodes: Meta,
     /// The target placement of each group's replicas, by group id.
     placement: Vec<Replicas>,
-    /// The next time at which the peers are sent the groups that this engine leads.
+    /// The next time at which this engine tells its peers which groups it leads.
     broadcast_at: Time,
-    /// The earliest time at which the meta shard's leader repeats its state to the peers.
+    /// The earliest time at which the meta shard's leader resends its state to the peers.
     nodes_at: Time,
     /// The next time at which the split in progress is advanced.
     split_at: Time,
@@ -212,16 +214,18 @@ pub struct Engine {
     /// Records that a full WAL was reported, so that it is reported only once.
     full: WalFull,
     wake_at: Time,
-    /// The time at which an empty batch confirms the last WAL batch; [`Time::MAX`] once that is done.
+    /// The time at which to write an empty WAL batch, or [`Time::MAX`] if that is already done. The empty batch proves
+    /// to recovery that the previous batch was synced.
     mark_at: Time,
     pins: Vec<Pin>,
     /// Replicas that are being removed.
     removals: Vec<Removal>,
-    /// The position of the shard that did the last slice of background work.
+    /// The position in `shards` of the shard that did the last slice of background work.
     last_worked: usize,
 }
 
-/// The target placement of all groups: the one that `nodes` stores, or else one computed from its members.
+/// Returns the target placement of all groups, as stored in `nodes`. If none is stored, computes one from the member
+/// list.
 fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     if let Some(stored) = nodes.placement() {
         return stored.to_vec();
@@ -230,7 +234,8 @@ fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     place(config.shards + 1, &members, config.replication, nodes.level())
 }
 
-/// The placement at bootstrap. It must be the same in every build and at every feature level.
+/// Computes the nodes on which each group has replicas at bootstrap. The result must be the same in every build and at
+/// every feature level.
 fn initial_placement(config: &EngineConfig) -> Vec<Replicas> {
     let initial_members: Vec<NodeId> =
         config.initial_members.iter().map(|initial_member| initial_member.node).collect();
@@ -299,7 +304,7 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Gives each shard the files of its pages. Those of a replica that is gone are removed.
+    /// Passes each shard the list of its page files. Page files of a group without a local replica are removed.
     fn find_pages(&mut self, now: Time, files: &[PageFile], effects: &mut Effects) {
         for shard in self.shards.touch_all() {
             let group = shard.group();
@@ -327,7 +332,7 @@ impl Engine {
         }
     }
 
-    /// Takes one input, seen at `now`. `now` never goes back.
+    /// Handles one input that arrived at `now`. `now` must never decrease between calls.
     pub fn on(&mut self, now: Time, input: Input<'_>, effects: &mut Effects) {
         self.shared.conns.latencies.now = now;
         match input {
@@ -413,8 +418,8 @@ impl Engine {
             if known.leader != leader && shard.raft().is_leader() {
                 self.broadcast_at = now;
             }
-            // A split's child that is not a member yet learns its leader from `Leads` messages, so keep what they
-            // reported.
+            // The replica of a newly split shard may know no leader while it is not yet a member of its Raft group. In
+            // that case, keep the leader that a `Leads` message reported.
             if leader.is_some() || !shard.is_forming() {
                 (known.leader, known.term) = (leader, shard.raft().term());
             }
@@ -467,7 +472,7 @@ impl Engine {
             .touch(at)
             .replica
             .work(&mut Step { now, shared: &mut self.shared, effects }, slice);
-        // Run the next iteration immediately, to do another slice or to send the result of this one.
+        // Run the next iteration immediately, to continue the background work or to send its results.
         self.wake_at = now;
     }
 
@@ -476,18 +481,20 @@ impl Engine {
         self.wake_at
     }
 
-    /// The bytes of the write under way. They stay where they are, unchanged, from the moment
-    /// `Effects::write` asks for them until `Input::Synced` reports them.
+    /// The bytes of the WAL write in progress. They neither move nor change from the moment `Effects::write` requests
+    /// the write until `Input::Synced` reports it.
     pub fn in_flight(&self) -> &[u8] {
         self.shared.wal.in_flight()
     }
 
-    /// The pages of the WAL to fill with zeros, and to sync, before the first write is carried out.
+    /// The WAL pages that a write torn by a crash may have touched. The caller must zero-fill and sync them before it
+    /// carries out the first write.
     pub fn torn(&self) -> &[Torn] {
         self.shared.wal.torn()
     }
 
-    /// The WAL's high-water mark, to be stored in both copies before the first write is carried out.
+    /// Returns the WAL's high-water mark. The caller must store it in both high-water mark files before the first WAL
+    /// write.
     pub fn high_water_mark(&self) -> HighWaterMark {
         self.shared.wal.high_water_mark()
     }
@@ -534,8 +541,9 @@ impl Engine {
         let Some(at) = self.position_of(group) else {
             return self.answer_absent(peer, header, body, effects);
         };
-        // Drop a message that is malformed, or whose entries do not fit the WAL: Raft sends it again. Heartbeats still
-        // get through, or a full WAL would look like a dead leader.
+        // Drop a malformed message. Also drop an append if the WAL has no room for it or too many queue pages are
+        // unsaved; Raft sends it again. Heartbeats are never dropped for lack of room, or this follower would think
+        // that its leader is dead.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
         if let Message::Append(append) = &message
             && (!self.has_room(append.entries) || self.has_page_backlog(at, append.entries))
@@ -552,8 +560,10 @@ impl Engine {
         );
     }
 
-    /// True if the WAL has room for these entries from a leader. Internal entries may use the reserve: nothing commits
-    /// without a term's first entry, and a WAL that is full of uncommitted entries is never freed.
+    /// True if the WAL has room for these entries from a leader.
+    ///
+    /// Internal entries may also use the WAL's reserved space, which prevents a deadlock. Only committed entries can be
+    /// freed, and nothing commits until the new leader's first entry, an internal one, is written.
     fn has_room(&self, entries: &[u8]) -> bool {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()
@@ -561,10 +571,12 @@ impl Engine {
             || self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries)
     }
 
-    /// True if `entries` include client entries, and the replica has too many unsaved pages to accept those.
+    /// True if `entries` must be refused because they include client entries and the replica has too many unsaved queue
+    /// pages.
     #[inline]
     fn has_page_backlog(&self, at: usize, entries: &[u8]) -> bool {
-        // The leader throttles at a lower threshold, so a follower rarely reaches this one.
+        // The limit is twice the shard's page budget. The leader throttles clients at a lower backlog, so a follower
+        // rarely has to drop entries.
         self.shards[at].replica.is_backlogged(2 * self.shared.queue_share.pages_bytes)
             && !entry::are_internal(entries)
     }

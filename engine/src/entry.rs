@@ -27,10 +27,10 @@ pub const ENTRY_HEADER_BYTES: usize = 48;
 /// The version of the entry format.
 pub const ENTRY_VERSION: u8 = 1;
 
-/// Kinds of entries that no client sends.
+/// The kinds of internal log entries, which do not come from client requests.
 pub mod kind {
     use wire::Kind;
-    /// Opens a leader's term. No payload.
+    /// The first entry of a leader's term. No payload.
     pub const NOOP: Kind = Kind(0x8000);
     /// Advances the group's clock, so that due timers fire. No payload.
     pub const TICK: Kind = Kind(0x8001);
@@ -40,14 +40,19 @@ pub mod kind {
     pub const MEMBERS: Kind = Kind(0x8003);
     /// Sets the group's feature level ([`Level`](crate::level::Level)). Payload: u32 level.
     pub const LEVEL: Kind = Kind(0x8004);
-    /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each message as a u32
-    /// length and its bytes. It counts against the limit for client entries, because the leader does not control the volume.
+    /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each
+    /// message as a u32 length and its bytes.
+    ///
+    /// The leader does not control how many of these entries there are. So they are limited like client entries, and
+    /// may not use the log space reserved for internal entries.
     pub const OUTBOX_DELIVER: Kind = Kind(0x7f00);
     /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const OUTBOX_SEND: Kind = Kind(0x7f01);
-    /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock). It counts against the limit for client
-    /// entries, because clients determine how many there are.
+    /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock).
+    ///
+    /// Clients determine how many of these entries there are. So they are limited like client entries, and may not use
+    /// the log space reserved for internal entries.
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
     pub const OUTBOX_ACK: Kind = Kind(0x8005);
@@ -64,45 +69,50 @@ pub mod kind {
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
     /// Fires a schedule that is due: [`ScheduleTick`](crate::machine::ScheduleTick).
     pub const SCHEDULE_FIRE: Kind = Kind(0x8009);
-    /// Advances the group's expiry clock ([`outage`](crate::outage)) after downtime. Payload: u64 minimum time of that clock.
+    /// Advances the group's expiry clock ([`outage`](crate::outage)) after downtime. Payload: u64 time that the clock
+    /// must at least reach.
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
     pub const PAGE_LOST: Kind = Kind(0x800d);
     /// Makes topics send the cross-shard messages that are due. Payload: u32 number of shards in the cluster.
     pub const TOPICS: Kind = Kind(0x800b);
-    /// A node of the cluster, in the meta group.
+    /// Records a node of the cluster in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
-    /// The cluster's bootstrap, in the meta group.
+    /// Records the cluster's bootstrap parameters in the meta group.
     pub const META_BOOTSTRAP: Kind = Kind(0x8011);
-    /// The layout after a split, in the meta group.
+    /// Records the new shard layout in the meta group, once a split has completed.
     pub const META_SPLIT: Kind = Kind(0x801a);
-    /// A node's profile, in the meta group.
+    /// Records a node's profile (its zone, and whether it may vote) in the meta group.
     pub const META_PROFILE: Kind = Kind(0x801b);
-    /// The settings of the bootstrap, in the meta group.
+    /// Records the cluster's initial settings in the meta group.
     pub const META_SETTINGS: Kind = Kind(0x801c);
-    /// Gives a move another target because its node is down, in the meta group.
+    /// Gives a replica move a new target node, because the current target is down. Used in the meta group.
     pub const META_REDIRECT: Kind = Kind(0x801d);
-    /// Balances the placement after redirected moves, in the meta group. It has no payload.
+    /// Rebalances the placement of replicas after `META_REDIRECT` entries have changed it. Used in the meta group. No
+    /// payload.
     pub const META_REBALANCE: Kind = Kind(0x801e);
-    /// Records the range of names that the shard owns, once. Payload: u32 shard, u32 number of shards at bootstrap.
+    /// Records the range of names that the shard owns. Each shard needs this entry only once. Payload: u32 shard, u32
+    /// number of shards at bootstrap.
     pub const SHARD_RANGE: Kind = Kind(0x8012);
-    /// The cluster's settings: [`ShardSettings`](crate::machine::ShardSettings).
+    /// Applies the cluster's settings to a shard: [`ShardSettings`](crate::machine::ShardSettings).
     pub const SHARD_SETTINGS: Kind = Kind(0x8013);
     /// Freezes the shard, for a split: [`Cut`](crate::machine::Cut).
     pub const SPLIT: Kind = Kind(0x8014);
-    /// Makes a frozen shard the owner of one half of its range. Payload: u32 shard number of that half.
+    /// Narrows a shard that is frozen for a split to one half of its hash range. Payload: u32 shard number of that
+    /// half.
     pub const SPLIT_TAKE: Kind = Kind(0x8015);
-    /// Drops rows of the other half: `machine/split/drops.rs` documents the payload.
+    /// Drops rows that the shard no longer owns after a split. `machine/split/drops.rs` documents the payload.
     pub const SPLIT_DROP: Kind = Kind(0x8016);
-    /// Ends the pause of a split, and renews the sessions. No payload.
+    /// Resumes a shard that was paused for a split, and renews its sessions. No payload.
     pub const SPLIT_RESUME: Kind = Kind(0x8017);
-    /// Ends a split: no row of the other half is left. No payload.
+    /// Ends a split, once the shard has dropped all rows that it no longer owns. No payload.
     pub const SPLIT_END: Kind = Kind(0x8018);
-    /// Has each replica hash its state, for a comparison. It has no payload.
+    /// Makes each replica hash its state, so that comparing the hashes reveals a diverged replica. No payload.
     pub const STATE_CHECK: Kind = Kind(0x8019);
 }
 
-/// Whether this kind is internal: the leader generates it, and it may use the space reserved beyond the limit for client entries.
+/// True for the kinds from `NOOP` upwards, which the leader proposes on its own behalf. Such entries may use reserved
+/// log space when client entries have reached their limit.
 pub const fn is_internal(kind: Kind) -> bool {
     kind.0 >= kind::NOOP.0
 }
@@ -110,44 +120,44 @@ pub const fn is_internal(kind: Kind) -> bool {
 /// An entry's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryHeader {
-    /// The group whose log this is.
+    /// The group whose log contains the entry.
     pub group: GroupId,
-    /// How to read the payload.
+    /// The entry's kind, which determines the format of the payload.
     pub kind: Kind,
-    /// The term in which a leader proposed it.
+    /// The term in which a leader proposed the entry.
     pub term: Term,
     /// The entry's index in the group's log.
     pub index: Index,
-    /// The group's clock when it was proposed.
+    /// The time on the group's replicated clock at which the entry was proposed.
     pub time: Elapsed,
     /// The principal that made the request, or 0 for none.
     pub principal: u32,
 }
 
-/// An entry, read in place.
+/// A log entry that borrows its encoded bytes instead of copying them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
     /// The header.
     pub header: EntryHeader,
     /// The payload.
     pub payload: &'a [u8],
-    /// The whole entry: header and payload as they are on wire and disk.
+    /// The whole encoded entry, header and payload, as it is sent to peers and stored on disk.
     pub bytes: &'a [u8],
 }
 
 /// The reason why an entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
-    /// The bytes end before the entry does.
+    /// The input ends in the middle of the entry.
     #[error("the entry is cut short")]
     Short,
     /// The checksum does not match.
     #[error("the entry's checksum does not match its bytes")]
     Checksum,
-    /// Written by a version that is not known here.
+    /// The entry has a format version that this build does not support.
     #[error("the entry has format version {got}, which is not known here")]
     Version {
-        /// The version that it names.
+        /// The format version in the entry's header.
         got: u8,
     },
 }
@@ -172,7 +182,7 @@ pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     put_u32_at(out, start, sum);
 }
 
-/// Reads the entry at the front of `bytes`, its checksum verified.
+/// Reads the entry at the front of `bytes`, and verifies its checksum.
 ///
 /// # Errors
 /// [`EntryError`] if the entry is incomplete, damaged or of an unknown version.
@@ -187,7 +197,7 @@ pub fn read(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
 /// Reads an entry without verifying its checksum. Use it for entries in memory that were verified on arrival.
 ///
 /// # Errors
-/// [`EntryError::Short`] or [`EntryError::Version`].
+/// [`EntryError::Short`] if the entry is incomplete, and [`EntryError::Version`] if its format version is unknown.
 #[inline]
 pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     let head = bytes.first_chunk::<ENTRY_HEADER_BYTES>().ok_or(EntryError::Short)?;

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-/// A node of the cluster, from 1. It is written in the node's configuration and its manifest.
+/// A node's id, starting at 1. It is stored in the node's configuration and its manifest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u32);
 
@@ -29,19 +29,19 @@ impl GroupId {
         self.shard().map_or_else(|| "meta".into(), |shard| alloc::format!("{shard}"))
     }
 
-    /// The shard's name in a sentence: `shard 3`, or `the meta shard`.
+    /// Formats the shard's name for use in a message: `shard 3`, or `the meta shard`.
     pub fn shard_name(self) -> alloc::string::String {
         self.shard()
             .map_or_else(|| "the meta shard".into(), |shard| alloc::format!("shard {shard}"))
     }
 }
 
-/// A term of a group, from 1; [`Term::ZERO`] before the first election.
+/// A Raft term, starting at 1; [`Term::ZERO`] before the first election.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Term(pub u64);
 
 impl Term {
-    /// Before the first election.
+    /// The term before the first election.
     pub const ZERO: Term = Term(0);
 
     /// The term after this one.
@@ -50,12 +50,12 @@ impl Term {
     }
 }
 
-/// An index of a group's log, from 1; [`Index::ZERO`] precedes the first entry.
+/// The index of an entry in a group's Raft log. The first entry has index 1, and [`Index::ZERO`] precedes it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Index(pub u64);
 
 impl Index {
-    /// Before the first entry.
+    /// The index before the first entry.
     pub const ZERO: Index = Index(0);
 
     /// The index after this one.
@@ -70,7 +70,8 @@ impl Index {
     }
 }
 
-/// A WAL position: the number of a batch, from 1. It never repeats. A record is durable once its batch is synced.
+/// A position in the WAL, expressed as a batch number. Numbers start at 1 and are never reused. A record is durable
+/// once its batch is synced.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position(pub u64);
 
@@ -84,7 +85,7 @@ impl Position {
 pub struct Incarnation(pub [u8; 16]);
 
 impl Incarnation {
-    /// A placeholder that no directory or replica has.
+    /// A placeholder that is never the incarnation of a real data directory or replica.
     pub const NONE: Incarnation = Incarnation([0; 16]);
 }
 
@@ -93,11 +94,11 @@ impl Incarnation {
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
-    /// No cluster yet.
+    /// The placeholder for a node that belongs to no cluster yet.
     pub const NONE: ClusterId = ClusterId([0; 16]);
 }
 
-/// A client's session.
+/// The id of a client's session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub [u8; 16]);
 
@@ -106,7 +107,7 @@ pub struct SessionId(pub [u8; 16]);
 pub struct ConnId {
     /// The connection's slot in per-connection tables.
     pub index: u32,
-    /// The number of earlier connections in that slot.
+    /// The number of earlier connections that have used the same `index`.
     pub generation: u32,
 }
 

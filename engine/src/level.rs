@@ -57,13 +57,14 @@ use wire::{Kind, Request};
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level that every build supports. It is assumed for a node that has not reported one.
+    /// The lowest feature level, which every build supports. A node is assumed to be at this level until it reports its
+    /// own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level(19);
-    /// From this level on, snapshots and manifests record their level.
+    /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
-    /// From this level on, an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered for
+    /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
     /// a fixed time.
     pub const BOUNDED_WORK: Level = Level(3);
     /// From this level on, the meta group has more voters in a large cluster. A leader of an older build would remove
@@ -83,7 +84,7 @@ impl Level {
     /// From this level on, leaders break cross-shard deadlocks, and there are semaphores, lock values and reads of
     /// locks.
     pub const EXTENDED_LOCKS: Level = Level(6);
-    /// From this level on, several faults of locks are fixed. Each use of this constant describes its fix.
+    /// From this level on, several bugs in locks are fixed. Each use of this constant describes its fix.
     pub const LOCK_FIXES: Level = Level(7);
 
     /// From this level on, near caches can hold cache entries.
@@ -96,18 +97,19 @@ impl Level {
     pub const CACHE_OWNERSHIP: Level = Level(11);
     /// From this level on, there are topics, and message bodies are stored in pages.
     pub const TOPICS: Level = Level(12);
-    /// From this level on, a backlog is limited by the disk budget and its deliveries by the memory budget. Snapshots
-    /// store it in runs.
+    /// From this level on, queued messages are limited by the disk budget, and messages in flight by the memory budget.
+    /// Snapshots store queued messages in runs.
     pub const BACKLOG_BUDGETS: Level = Level(13);
     /// From this level on, TTLs and delays count the time for which the cluster was down.
     pub const OUTAGES: Level = Level(14);
     /// From this level on, the cache counts an entry's real size, and a namespace can forbid eviction.
     pub const EVICTION_CONTROL: Level = Level(14);
-    /// From this level on, a topic has an incarnation, and servers bring its partitions to its policy.
+    /// From this level on, a topic has an incarnation, and the servers propagate a topic's policy to its partitions.
     pub const TOPIC_INCARNATIONS: Level = Level(14);
-    /// From this level on, a lock that a minimum hold time keeps closed can be broken.
+    /// From this level on, a lock that is unavailable because of its minimum hold time can be released by force.
     pub const MINIMUM_HOLDS: Level = Level(14);
-    /// From this level on, a lost page costs only its own messages, page files have a version, and schedules can name their zone.
+    /// From this level on, losing a page loses only the messages stored in it, page files have a version, and schedules
+    /// can name a time zone.
     pub const PAGE_SALVAGE: Level = Level(14);
     /// From this level on, the meta shard refuses a new node whose id collides with a member's.
     pub const NODE_IDS: Level = Level(14);
@@ -118,26 +120,32 @@ impl Level {
     /// From this level on, the meta shard keeps an access policy, and sessions belong to a principal.
     pub const PRINCIPALS: Level = Level(16);
 
-    /// From this level on, shards split, settings change live, and nodes differ in their engines and zones.
+    /// From this level on, shards can split, settings can change at run time, and nodes can have different engine
+    /// counts and zones.
     pub const SCALING: Level = Level(17);
 
-    /// From this level on, shards apply lists of cache operations, and a policy can name the permission to run scripts.
+    /// From this level on, shards apply lists of cache operations, and the access policy can grant the permission to
+    /// run scripts.
     pub const REDIS: Level = Level(18);
 
-    /// From this level on, a grant between two polls is provisional, a keyed acquire is granted once and can be cancelled, and the
-    /// state machine refuses an ack or nack of another principal's delivery.
+    /// From this level on:
+    ///
+    /// - A lock that is granted between two polls of its caller is provisional until the caller polls again.
+    /// - An acquire with an idempotency key is granted only once, and can be cancelled.
+    /// - The state machine refuses an ack or nack of a message that was delivered to another principal.
     pub const PROVISIONAL_GRANTS: Level = Level(19);
     /// From this level on, a namespace's quota or budget records the principal that may raise it.
     pub const QUOTA_OWNERS: Level = Level(19);
-    /// From this level on, a zone may hold several voters of a shard, and a move to a node that is down is redirected.
+    /// From this level on, a zone may hold several voters of a shard. Also, a replica move whose target node is down is
+    /// redirected to another node.
     pub const ZONE_SHARING: Level = Level(19);
 
-    /// The payload of an entry that raises the level.
+    /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {
         u32_bytes(self.0)
     }
 
-    /// Reads that payload.
+    /// Decodes the payload of an entry that raises the level.
     pub fn decode(payload: &[u8]) -> Option<Level> {
         let mut from = Reader::new(payload);
         let level = from.u32().ok()?;
@@ -162,27 +170,27 @@ impl fmt::Display for Level {
 pub struct Kinds {
     /// The newest level that the build knows.
     build: Level,
-    /// For tests: a kind that is treated as if this later level had introduced it.
+    /// For tests: a request kind, and the feature level to report as having introduced it instead of the real level.
     late: Option<(Kind, Level)>,
 }
 
 impl Kinds {
-    /// The kinds of this build.
+    /// The kinds that this build supports.
     pub const REAL: Kinds = Kinds { build: Level::NEWEST, late: None };
 
-    /// The kinds of a build that supports levels up to `build`, as if level `since` had introduced `kind`. The
-    /// simulator uses this to model an older build that lacks a request.
+    /// Simulates a build that supports feature levels up to `build`, and pretends that level `since` introduced `kind`.
+    /// The simulator uses this to model an older build that lacks a request.
     #[cfg(any(test, feature = "simulator"))]
     pub const fn of_build(build: Level, kind: Kind, since: Level) -> Kinds {
         Kinds { build, late: Some((kind, since)) }
     }
 
-    /// The level that introduced a kind, or `None` if this build does not support it.
+    /// Returns the feature level that introduced `kind`, or `None` if this build does not support `kind`.
     pub fn since(self, kind: Kind) -> Option<Level> {
         self.unless_late(kind, since(kind)?)
     }
 
-    /// Like [`Kinds::since`], for a request whose facts were already looked up.
+    /// Like [`Kinds::since`], but saves the lookup when the caller already has the request kind's `Facts`.
     #[inline]
     pub(crate) fn since_of(self, facts: &Facts) -> Option<Level> {
         self.unless_late(facts.kind(), Level(facts.level))
@@ -197,7 +205,7 @@ impl Kinds {
         (since <= self.build).then_some(since)
     }
 
-    /// Returns `kind`, or [`UNKNOWN_KIND`] if the modelled build is too old for it.
+    /// Returns `kind`, or [`UNKNOWN_KIND`] if a test simulates a build that predates `kind`.
     pub(crate) fn read(self, kind: Kind) -> Kind {
         match self.late {
             Some((late, since)) if late == kind && since > self.build => UNKNOWN_KIND,
@@ -234,7 +242,8 @@ fn since(kind: Kind) -> Option<Level> {
         kind::SPLIT_DROP | kind::SPLIT_RESUME | kind::SPLIT_END => Level::SCALING,
         #[cfg(any(test, feature = "simulator"))]
         kind::OUTBOX_SEND => Level::OUTBOX,
-        // This kind has its own check: no replica appends an entry that raises the level above what it supports.
+        // A `LEVEL` entry is allowed at every level. Raft checks it separately: no replica appends one that names a
+        // level above what the replica supports.
         kind::LEVEL => Level::OLDEST,
         _ => return None,
     })
@@ -246,7 +255,7 @@ mod tests {
     use alloc::vec::Vec;
     use wire::message::{CacheDelete, CachePut};
 
-    /// The kinds that a source declares: `marker`, then the number in hex.
+    /// Finds the kinds that are declared in the Rust text `source`, each as `marker` followed by a hexadecimal number.
     fn declared(source: &str, marker: &str) -> Vec<Kind> {
         let numbers = source.lines().filter_map(|line| line.trim().split_once(marker));
         let numbers = numbers.filter(|(before, _)| !before.starts_with("//"));

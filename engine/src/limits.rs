@@ -1,319 +1,354 @@
-//! Every limit of the engine, by name.
+//! Named constants for all of the engine's limits.
 
 use crate::entry::ENTRY_HEADER_BYTES;
 
-/// The longest payload of an entry, in bytes: any client's body, or a batch of renewals.
+/// The maximum payload of a log entry, in bytes. It fits any client request body, or a batch of session renewals.
 pub const ENTRY_PAYLOAD_BYTES_MAX: usize = wire::limits::FRAME_BYTES_MAX;
-/// Entries of one group that are not committed yet, in bytes. Past it a leader answers `Busy`.
+/// The maximum size of one group's uncommitted entries, in bytes. Beyond it, the leader answers `Busy`.
 pub const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 /// The additional uncommitted bytes reserved for a leader's internal entries: renewals, ticks and membership changes.
 pub const UNCOMMITTED_INTERNAL_BYTES_MAX: usize = 1 << 20;
-/// Requests that wait in a group's leader before they are proposed. Past it a leader answers `Busy`.
+/// The maximum number of requests that wait in a group's leader to be proposed. Beyond it, the leader answers `Busy`.
 pub const STAGED_MAX: usize = 4096;
-/// The size of the requests that wait in a group's leader, in bytes.
+/// The maximum total size of the requests that wait in a group's leader to be proposed, in bytes.
 pub const STAGED_BYTES_MAX: usize = 4 << 20;
-/// The additional waiting requests reserved for those that free resources: release, ack, nack, close.
+/// The number of slots beyond `STAGED_MAX` that are reserved for requests that free resources: release, ack, nack,
+/// close.
 pub const STAGED_RESERVED: usize = 256;
-/// Log that a group keeps in memory for followers that lag a little, in bytes. One that lags further
-/// gets a snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
+/// The bytes of log that a group keeps in memory for followers that lag a little. A follower that lags further gets a
+/// snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
-/// Log that a leader keeps in memory while a follower that answers is being caught up, in bytes.
+/// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
-/// Log that the parent of a split keeps in memory for its child, in bytes. Past it the child gets another snapshot.
+/// The maximum bytes of log that the parent of a split keeps in memory for its child. A child that lags further gets
+/// another snapshot.
 pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;
-/// Entries in one frame from the parent of a split to its child, in bytes.
+/// The maximum bytes of entries in one frame from the parent of a split to its child.
 pub const FEED_BYTES_MAX: usize = 2 << 20;
-/// The bytes of entries by which a split's child may lag and still be ready for the cut. It applies them while writes
-/// pause.
+/// The maximum bytes of entries by which a split's child may lag and still count as ready to take over. The child
+/// applies those entries while writes are paused.
 pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
-/// The parent's write rate halves for each multiple of this many bytes of log that is pinned for a split's child.
+/// The step by which the parent of a split is throttled when its child lags. The parent's write rate halves each time
+/// the log that it keeps for the child grows by this many bytes.
 pub const FEED_PRESSURE_BYTES: u64 = 32 << 20;
-/// Entries on their way to one follower and not answered yet, in bytes.
+/// The maximum bytes of entries that were sent to one follower and are not acknowledged yet.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// Entries in one message to a follower, in bytes.
+/// The maximum bytes of entries in one message to a follower.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;
-/// A piece of a snapshot in one message, in bytes.
+/// The maximum size of the snapshot piece in one message, in bytes.
 pub const SNAPSHOT_PIECE_BYTES_MAX: usize = 256 << 10;
-/// Pieces of a snapshot on their way to one follower and not answered yet, in bytes.
+/// The maximum bytes of a snapshot that were sent to one follower and are not acknowledged yet.
 pub const SNAPSHOT_IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
-/// Voters of a group.
+/// The maximum number of voters in a group.
 pub const VOTERS_MAX: usize = 9;
-/// Members of a group: voters and learners.
+/// The maximum number of members in a group, counting voters and learners.
 pub const MEMBERS_MAX: usize = 16;
 /// The default time between two checks in which the replicas of a shard compare their state.
 pub const CHECK_EVERY: crate::time::Duration = crate::time::Duration::from_secs(600);
-/// How many entries a learner may lack when it is promoted.
+/// The maximum number of entries by which a learner may lag when it is promoted.
 pub const LEARNER_LAG_ENTRIES_MAX: u64 = 256;
-/// The time after which a leader drops an unused snapshot, and a follower a stalled transfer, in milliseconds.
+/// The idle timeout of snapshots, in milliseconds. After this time, a leader drops an unused snapshot, and a follower
+/// abandons a stalled snapshot transfer.
 pub const SNAPSHOT_IDLE_MS_MAX: u64 = 10_000;
-/// Rows that one slice of snapshot work visits, restores or frees. Each row costs a few CPU cache misses.
+/// The maximum number of rows that one slice of snapshot work visits, restores or frees. Each row costs a few CPU cache
+/// misses.
 pub const SLICE_ROWS_MAX: usize = 128;
-/// Bytes that one slice of snapshot work writes or reads. Its last row may exceed the limit.
+/// The maximum number of bytes that one slice of snapshot work writes or reads. The slice's last row may exceed the
+/// limit.
 pub const SLICE_BYTES_MAX: usize = 64 << 10;
-/// Snapshot bytes that may wait for the disk, per thread. Beyond this, snapshot creation pauses.
+/// The maximum number of snapshot bytes per thread that may be waiting to be written to disk. Above this limit,
+/// snapshot creation pauses.
 pub const SNAPSHOT_UNWRITTEN_BYTES_MAX: u64 = 16 << 20;
 /// The time for which a backup's snapshot is kept without being read, in milliseconds.
 pub const BACKUP_IDLE_MS_MAX: u64 = 10_000;
-/// Snapshots for backups that an engine keeps in memory at a time.
+/// The maximum number of backup snapshots that an engine keeps in memory at a time.
 pub const BACKUPS_MAX: usize = 1;
-/// The size of a WAL batch, in bytes.
+/// The maximum size of a WAL batch, in bytes.
 pub const WAL_BATCH_BYTES_MAX: usize = 16 << 20;
-/// Frames of one connection that may be unanswered.
+/// A connection's credit in frames: the maximum number of its requests that may be unanswered.
 pub const CREDIT_FRAMES: u32 = 1024;
-/// Bytes of one connection's frames that may be unanswered.
+/// A connection's credit in bytes: the maximum total size of its unanswered requests.
 pub const CREDIT_BYTES: u32 = 4 << 20;
-/// Near caches that hold entries of one shard.
+/// The maximum number of near caches that hold entries of one shard.
 pub const NEAR_CACHES_MAX: usize = 4096;
-/// Entries of one shard in all near caches together.
+/// The maximum number of one shard's entries in all near caches together.
 pub const NEAR_CACHE_ENTRIES_TOTAL_MAX: usize = 1 << 20;
-/// Entries of one shard in one near cache. They are all dropped in one iteration when the near cache goes away.
+/// The maximum number of one shard's entries in one near cache. They are all dropped in one iteration when the near
+/// cache goes away.
 pub const NEAR_CACHE_ENTRIES_MAX: usize = 1 << 16;
 /// The time for which a near cache's entries stay valid after its poll, in milliseconds. A dead near cache delays a
 /// write by little more than this.
 pub const NEAR_CACHE_LEASE_MS: u32 = 500;
 /// The time for which one log entry allows the leader to grant near-cache leases, in milliseconds.
 pub const NEAR_CACHE_HORIZON_MS: u32 = 30_000;
-/// Near caches that the log lists as lease holders. If there are more, a new leader waits until all leases have
-/// expired.
+/// The maximum number of near caches that the log lists as lease holders. If there are more, a new leader waits until
+/// all leases have expired.
 pub const LEASE_HOLDERS_MAX: usize = 2048;
-/// Cache entries of one shard that near caches own. Further entries are written through.
+/// The maximum number of one shard's cache entries that near caches own. Beyond it, a near cache gets no ownership and
+/// sends its writes to the shard.
 pub const OWNED_ENTRIES_MAX: usize = 1 << 16;
-/// Owned entries that are being recalled from one near cache at a time. A request that needs another recall must retry.
+/// The maximum number of owned entries that are being recalled from one near cache at a time. A request that needs
+/// another recall must retry.
 pub const OWNED_RECALLS_MAX: usize = 128;
-/// Namespaces that have a policy.
+/// The maximum number of cache namespaces that have a policy.
 pub const NAMESPACES_MAX: usize = 128;
-/// The keys in one update to a near cache, in bytes.
+/// The maximum total size of the keys in one update to a near cache, in bytes.
 pub const NEAR_CACHE_UPDATE_BYTES_MAX: usize = 64 << 10;
 /// The size of one page of listed or changed cache entries, in bytes. A single larger entry may exceed it.
 pub const CACHE_LIST_BYTES_MAX: usize = 256 << 10;
-/// Cache entries or changes that one read scans.
+/// The maximum number of cache entries or changes that one read scans.
 pub const CACHE_SCANNED_MAX: usize = 1024;
-/// Reads of many cache entries that a group answers in one iteration. Further ones must retry.
+/// The maximum number of multi-entry cache reads that a group answers in one iteration. Further ones must retry.
 pub const CACHE_SCANS_TURN_MAX: usize = 64;
 /// The size of a replica's history of recent cache changes, in bytes.
 pub const CACHE_CHANGES_BYTES_MAX: usize = 2 << 20;
-/// The keys in one eviction entry, in bytes. The last key may exceed the limit.
+/// The limit on the total size of the keys in one eviction entry, in bytes. The last key may exceed it.
 pub const EVICTED_KEYS_BYTES_MAX: usize = 32 << 10;
-/// Cache writes in one batch.
+/// The maximum number of cache writes in one batch.
 pub const BATCH_WRITES_MAX: usize = 64;
-/// Status requests that wait in one engine at a time.
+/// The maximum number of status requests that wait in one engine at a time.
 pub const STATUS_WAITERS_MAX: usize = 64;
-/// Subscriptions of an engine's clients.
+/// The maximum number of topology subscriptions in one engine.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
-/// Subscriptions of one connection.
+/// The maximum number of topology subscriptions of one connection.
 pub const SUBSCRIPTIONS_CLIENT_MAX: usize = 16;
-/// Frames beyond the credit that are reserved for requests that free resources: release, ack, nack, close.
+/// The number of frames beyond `CREDIT_FRAMES` that are reserved for requests that free resources: release, ack, nack,
+/// close.
 pub const CREDIT_FRAMES_RESERVED: u32 = 64;
-/// Bytes beyond the credit that are reserved for those requests.
+/// The bytes beyond `CREDIT_BYTES` that are reserved for requests that free resources.
 pub const CREDIT_BYTES_RESERVED: u32 = 64 << 10;
-/// The largest value of a small reply, in bytes. Small replies are never deferred, because the credit bounds their
-/// total.
+/// The maximum size of the value in a reply that counts as small, in bytes. Small replies are never deferred, because
+/// the connection's credit bounds their total.
 pub const ANSWER_SMALL_BYTES_MAX: usize = 4 << 10;
-/// The size of an error with its text and detail, in bytes. No reply to an acquire is longer.
+/// The maximum size of an error with its text and detail, in bytes. No reply to an acquire is longer.
 pub const REFUSAL_BYTES_MAX: usize =
     wire::limits::ERROR_TEXT_BYTES_MAX + wire::limits::DETAIL_BYTES_MAX + 128;
-/// Replies to one client in one iteration, in bytes. Further large replies are deferred.
+/// Once one loop iteration has produced this many bytes of replies to a client, further large replies to that client
+/// are deferred.
 pub const ANSWERS_CLIENT_BYTES_MAX: usize = 1 << 20;
-/// Large replies to all clients of an engine in one iteration, in bytes. The last reply may exceed the limit.
+/// The limit on the total size of large replies to all clients of an engine in one iteration, in bytes. The last reply
+/// may exceed it.
 pub const ANSWERS_TURN_BYTES_MAX: usize = 4 << 20;
-/// The size of a client's output buffer beyond which large replies are deferred until it has read half, in bytes.
+/// The size of a client's output buffer, in bytes, beyond which large replies are deferred until the buffer has drained
+/// to half this size.
 pub const CLIENT_FULL_BYTES: usize = 4 << 20;
-/// The value of [`CLIENT_FULL_BYTES`] while the output buffers of all clients together are large.
+/// The lower limit that replaces [`CLIENT_FULL_BYTES`] while the total size of all clients' output buffers is over half
+/// of the thread's output limit.
 pub const CLIENT_FULL_BYTES_CROWDED: usize = 256 << 10;
-/// The size of a client's output buffer beyond which it is disconnected, in bytes. Only a client that exceeds its
-/// credit and does not read reaches it.
+/// The size of a client's output buffer beyond which the client is disconnected, in bytes. Only a client that exceeds
+/// its flow-control credit and does not read its replies reaches this limit.
 pub const CLIENT_OUTBOX_BYTES_MAX: usize = 32 << 20;
-/// Bytes that wait for a peer; past it messages to it are dropped, as a network would.
+/// The maximum size of a peer's output buffer, in bytes. Further messages to the peer are dropped, which looks like
+/// network loss.
 pub const PEER_OUTBOX_BYTES_MAX: usize = 32 << 20;
-/// Timers that one entry fires, below [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK).
+/// The maximum number of timers that one log entry fires, in a group whose feature level is below
+/// [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK).
 pub const TIMERS_PER_ENTRY_MAX: usize = 256;
-/// Steps that an entry spends on due timers and unfinished work, from feature level 3 on. A step fires a timer, returns
-/// a grant or a message, makes a grant, or ends a wait.
+/// The maximum number of steps that an entry spends on due timers and unfinished work, from feature level 3 on. A step
+/// fires a timer, returns a grant or a message, makes a grant, or ends a wait.
 pub const STEPS_PER_ENTRY_MAX: u32 = 256;
-/// Steps that a tick entry spends on due timers and unfinished work, which is its only purpose.
+/// The maximum number of steps that a tick entry spends on due timers and unfinished work. A tick entry does nothing
+/// else.
 pub const STEPS_PER_TICK_MAX: u32 = 1024;
-/// Steps that one timer may take. The rest becomes unfinished work.
+/// The maximum number of steps that one timer takes. Later entries continue the remaining work.
 pub const STEPS_PER_TIMER_MAX: u32 = 64;
-/// Steps that an entry spends on its own request. The rest becomes unfinished work.
+/// The maximum number of steps that an entry spends on its own request. Later entries continue the remaining work.
 pub const STEPS_PER_CALL_MAX: u32 = 256;
-/// Lock holders that one entry visits in its search for a deadlock cycle.
+/// The maximum number of lock holders that one entry visits in its search for a deadlock cycle.
 pub const CYCLE_VISITS_MAX: u32 = 1024;
-/// Items of unfinished work that one entry continues, each with an equal share of its steps.
+/// The maximum number of unfinished work items that one entry continues, each with an equal share of the entry's steps.
 pub const UNFINISHED_AT_ONCE: usize = 16;
-/// Sessions in one group.
+/// The maximum number of live sessions in one group.
 pub const SESSIONS_MAX: usize = 100_000;
-/// Ended sessions that a group remembers below feature level 3, so that none is opened twice.
+/// The maximum number of ended sessions that a group remembers, so that none is opened twice. It applies while the
+/// group's feature level is below 3.
 pub const SESSIONS_ENDED_MAX: usize = 4096;
-/// Sessions in one group, those included that ended within [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS): past
-/// it none is opened.
+/// The maximum number of sessions in one group, including those that ended within the last
+/// [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS). At the limit, no new session is opened.
 pub const SESSIONS_REMEMBERED_MAX: usize = 500_000;
-/// Leases in one shard: the owners of locks and deliveries that have no session.
+/// The maximum number of leases in one shard. A lease owns locks and deliveries for a caller that has no session.
 pub const LEASES_MAX: usize = 1_000_000;
-/// Idempotency records in one shard. Each takes about 32 bytes.
+/// The maximum number of idempotency records in one shard. Each takes about 32 bytes.
 pub const IDEMPOTENCY_RECORDS_MAX: usize = 8_000_000;
-/// Calls with the separate numbering for waits that one group remembers, whether or not they still wait.
+/// The maximum number of wait calls that one group remembers, including those that have finished. A wait call is a call
+/// that may block, and that is numbered separately from its session's other calls.
 pub const WAIT_CALLS_MAX: usize = 4_000_000;
-/// Waiting calls of one transaction in one group.
+/// The maximum number of waiting calls of one transaction in one group.
 pub const TRANSACTION_WAITS_MAX: usize = 256;
-/// Waiters on one lock or queue.
+/// The default limit on the number of waiters on one lock or queue.
 pub const WAITERS_MAX: usize = 65_536;
-/// Nodes of a cluster.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1024;
-/// The most engines of a node.
+/// The maximum number of engines on a node.
 pub const ENGINES_MAX: u32 = 256;
-/// The most non-voting replicas of a shard, one in each zone.
+/// The maximum number of non-voting replicas of a shard. A zone has at most one.
 pub const OBSERVERS_MAX: usize = 6;
 /// The smallest cache budget of one shard, in bytes.
 pub const CACHE_BYTES_MIN: u64 = 1 << 20;
 /// The largest cache budget of one shard, in bytes.
 pub const CACHE_BYTES_MAX: u64 = 1 << 40;
-/// The share of a node's memory up to which a change of the settings may raise its cache, in percent. Queues take a quarter by default.
+/// The maximum percentage of a node's memory that a settings change may give to the cache. It leaves room for queues,
+/// which take a quarter by default.
 pub const CACHE_MEMORY_PERCENT_MAX: u64 = 70;
-/// Grants in one group, and calls that wait for one.
+/// The default limit on the number of lock grants plus waiting acquires in one group.
 pub const GRANTS_MAX: usize = 4_000_000;
-/// Locks in one group.
+/// The default limit on the number of locks in one group.
 pub const LOCKS_MAX: usize = 1_000_000;
-/// The highest value of the setting that replaces [`LOCKS_MAX`]. [`GRANTS_MAX`] rises in proportion.
+/// The highest allowed value of the cluster setting that overrides [`LOCKS_MAX`]. [`GRANTS_MAX`] rises in proportion.
 pub const LOCKS_SETTING_MAX: usize = 16_000_000;
-/// The highest value of the setting that replaces [`QUEUES_MAX`].
+/// The highest allowed value of the cluster setting that overrides [`QUEUES_MAX`].
 pub const QUEUES_SETTING_MAX: usize = 1_000_000;
-/// The highest value of the setting that replaces [`WAITERS_MAX`].
+/// The highest allowed value of the cluster setting that overrides [`WAITERS_MAX`].
 pub const WAITERS_SETTING_MAX: usize = 1_000_000;
-/// The slots that a leader inspects at a time for the rows that a split has given away.
+/// The maximum number of table slots that a leader scans at a time for rows that the shard no longer owns after a
+/// split.
 pub const SPLIT_SLOTS_MAX: usize = 4096;
-/// The names in one entry that drops rows after a split, in bytes. The last name may exceed the limit.
+/// The limit on the total size of the names in one `SPLIT_DROP` entry, in bytes. The last name may exceed it.
 pub const SPLIT_DROP_BYTES_MAX: usize = 32 << 10;
-/// Holders that one read of a lock lists. It lists as many waiters.
+/// The maximum number of holders, and also of waiters, that one read of a lock lists.
 pub const LOCK_PARTIES_SHOWN_MAX: usize = 64;
-/// The most recent revoked grants that a session remembers.
+/// The number of most recently revoked grants that a session remembers.
 pub const REVOKED_GRANTS_REMEMBERED_MAX: usize = 16;
-/// Pending watches of locks or cache entries in one group.
+/// The maximum number of pending watches of locks or cache entries in one group.
 pub const WATCHES_MAX: usize = 65_536;
-/// Pending watches of one connection.
+/// The maximum number of pending watches of one connection.
 pub const WATCHES_CLIENT_MAX: usize = 8_192;
-/// Watches that a leader checks in one iteration.
+/// The maximum number of watches that a leader checks in one iteration.
 pub const WATCHES_TURN_MAX: usize = 1024;
-/// Slots of the lock table that one page of a listing scans.
+/// The maximum number of lock table slots that are scanned for one page of a listing.
 pub const LOCK_LIST_SLOTS_MAX: u32 = 1024;
 /// The size of one page of a lock listing, in bytes. Its last row may exceed the limit.
 pub const LOCK_LIST_BYTES_MAX: usize = 64 << 10;
-/// Ring buffers for a group's history of ended grants and waits. A lock's hash selects the ring.
+/// The number of ring buffers for a group's history of ended grants and waits. A lock's hash selects the ring.
 pub const LOCK_HISTORY_RINGS: usize = 32;
-/// Rows in one ring of the lock history.
+/// The number of rows in one ring buffer of the lock history.
 pub const LOCK_HISTORY_ROWS: usize = 32;
-/// The busiest locks of a group that a read shows.
+/// The maximum number of locks in a report of a group's busiest locks.
 pub const LOCK_BUSY_SHOWN_MAX: usize = 32;
-/// The most recent deadlocks that a group records.
+/// The number of most recent deadlocks that a group records.
 pub const LOCK_HISTORY_DEADLOCKS_MAX: usize = 16;
-/// The most recent lock revocations that a group records.
+/// The number of most recent lock revocations that a group records.
 pub const LOCK_HISTORY_REVOCATIONS_MAX: usize = 64;
-/// Plain queues in one group. Below feature level 14 each partition counts as three.
+/// The default limit on the number of plain queues in one group. Below feature level 14 each partition of a topic
+/// counts as three queues.
 pub const QUEUES_MAX: usize = 100_000;
-/// Partitions of topics in one group.
+/// The maximum number of topic partitions in one group.
 pub const SHARD_PARTITIONS_MAX: usize = 200_000;
-/// Creations, growths and deletions of topics that one group coordinates at a time.
+/// The maximum number of topic changes (creating, adding partitions or deleting) that one group coordinates at a time.
 pub const TOPIC_CHANGES_MAX: usize = 256;
-/// How long such a change waits for the next vote or for its caller's retry before it is aborted, in milliseconds.
+/// The timeout of a topic change, in milliseconds. The change is aborted if it waits this long for a partition's vote
+/// or for its caller's retry.
 pub const TOPIC_CHANGE_MS_MAX: u32 = 3_000;
-/// How often a partition asks whether its topic still has it, in milliseconds.
+/// The interval at which a partition asks whether it still belongs to its topic, in milliseconds.
 pub const TOPIC_INQUIRY_MS: u32 = 1_000;
-/// The interval of those inquiries for a partition that its topic has dropped but that still has messages, in
-/// milliseconds.
+/// The interval, in milliseconds, that replaces `TOPIC_INQUIRY_MS` for an orphaned partition: one that was removed from
+/// its topic but still has messages.
 pub const ORPHAN_INQUIRY_MS: u32 = 10_000;
-/// Topics and partitions whose cross-shard messages one entry sends.
+/// The maximum number of topics and partitions for which one entry sends cross-shard messages.
 pub const TOPICS_PER_ENTRY_MAX: usize = 256;
-/// Message groups with dead letters that a read of a partition scans. With more, the partition is assumed to have
-/// unmigrated groups.
+/// The maximum number of message groups with dead letters that a read of a partition scans. If there are more, the read
+/// assumes that some group still has to migrate to another partition.
 pub const DEAD_GROUPS_SCANNED_MAX: usize = 4_096;
-/// The size of one group's messages below [`Level::TOPICS`](crate::level::Level::TOPICS), including overhead, in bytes.
+/// The maximum total size of one shard's queue messages, including overhead, in bytes. It applies while the shard's
+/// feature level is below [`Level::TOPICS`](crate::level::Level::TOPICS).
 pub const INLINE_BYTES_MAX: u64 = 2 << 30;
-/// Queue rows that a group keeps for reuse.
+/// The maximum number of unused queue rows that a group keeps for reuse.
 pub const QUEUES_SPARE_MAX: usize = 256;
-/// A queue may use this multiple of the memory that is still free for its group's queues.
+/// Limits one queue's memory and disk: the queue may use up to this many times the unused part of its shard's budget.
 pub const QUEUE_SHARE_OF_FREE: u64 = 8;
-/// A queue delivers new messages while it uses less than this multiple of the free memory.
+/// Like `QUEUE_SHARE_OF_FREE`, for deliveries: a queue stops delivering new messages once it uses this many times the
+/// unused part of the memory budget.
 pub const DELIVERY_SHARE_OF_FREE: u64 = 4 * QUEUE_SHARE_OF_FREE;
-/// A queue delivers regardless of memory while fewer messages than this are in flight or waiting for a retry.
+/// A queue ignores the memory budget for deliveries while fewer than this many messages are in flight or waiting for a
+/// retry.
 pub const QUEUE_IN_FLIGHT_MIN: u64 = 256;
-/// Messages and grants that a session has in one group, past which it receives no more.
+/// A session receives no more messages from a shard once it holds this many in-flight messages and lock grants there,
+/// counted together.
 pub const SESSION_IN_FLIGHT_MAX: usize = 16_384;
-/// The most recent failures that a message's history records.
+/// The number of most recent failures that a message's history records.
 pub const FAILURES_KEPT_MAX: usize = 8;
-/// How much longer than its retention a message may be kept, in milliseconds.
+/// The maximum time for which a message may be kept beyond its retention period, in milliseconds.
 pub const RETENTION_LATE_MS_MAX: u64 = 100;
-/// Retained messages that expire in one step.
+/// The maximum number of retained messages that expire in one step.
 pub const RETAINED_EXPIRED_STEP_MAX: usize = 8;
-/// Messages or transitions that one call or read looks at.
+/// The maximum number of messages or message transitions that one call or read scans.
 pub const MESSAGES_SCANNED_MAX: usize = 1024;
-/// Schedules that one read shows.
+/// The maximum number of schedules that one read lists.
 pub const QUEUE_ROWS_SHOWN_MAX: usize = 64;
-/// The most recent message transitions that a replica remembers.
+/// The number of most recent message transitions that a replica remembers.
 pub const TRANSITIONS_MAX: usize = 4096;
-/// Schedules in one group.
+/// The maximum number of schedules in one group.
 pub const SCHEDULES_MAX: usize = 10_000;
-/// Ticks of schedules that a leader proposes at a time.
+/// The maximum number of schedule firings that a leader proposes at a time.
 pub const FIRINGS_AT_ONCE_MAX: usize = 16;
-/// A schedule's tick that is later than this was missed, in milliseconds.
+/// The delay beyond which a schedule's firing counts as missed, in milliseconds.
 pub const TICK_LATE_MS_MAX: u64 = 2_000;
 /// The size of a page of message bodies, in bytes. A page with a single body may be larger.
 pub const PAGE_BYTES_MAX: u32 = 1 << 20;
-/// The smallest size of a page, in bytes.
+/// The smallest size of a page of message bodies, in bytes.
 pub const PAGE_BYTES_MIN: u32 = 256;
-/// Bodies in one page.
+/// The maximum number of message bodies in one page.
 pub const PAGE_BODIES_MAX: usize = 8192;
-/// Pages from which one reply takes message bodies.
+/// The maximum number of pages from which one reply takes message bodies.
 pub const ANSWER_PAGES_MAX: usize = 8;
-/// Pages of one replica that are being written at a time; as many are being read, and half as many fetched.
+/// The maximum number of concurrent page writes of one replica. The same limit applies to page reads, and half of it to
+/// fetches from other replicas.
 pub const PAGES_AT_ONCE_MAX: usize = 8;
-/// The bytes by which a replica's unsaved pages may exceed their memory budget. Beyond this, it accepts no messages.
+/// The number of bytes by which a replica's unsaved pages may exceed their memory budget before the replica refuses new
+/// messages.
 pub const PAGES_UNSAVED_BYTES_MAX: u64 = 32 << 20;
-/// How long an answer waits for its pages, and a snapshot for the next of its pages, in milliseconds.
+/// The maximum time that a reply waits for its pages, or a snapshot for its next page, in milliseconds.
 pub const PAGE_WAIT_MS_MAX: u32 = 2_000;
-/// Unacknowledged cross-shard messages in one group's outbox.
+/// The maximum number of unacknowledged cross-shard messages in one group's outbox.
 pub const OUTBOX_MESSAGES_MAX: usize = 1024;
-/// The size of one group's outbox, in bytes.
+/// The maximum size of one group's outbox, in bytes.
 pub const OUTBOX_BYTES_MAX: usize = 1 << 20;
-/// The size of one cross-shard message, in bytes.
+/// The maximum size of one cross-shard message, in bytes.
 pub const OUTBOX_MESSAGE_BYTES_MAX: usize = 16 << 10;
-/// Cross-shard messages that are sent together and delivered by one entry.
+/// The maximum number of cross-shard messages that are sent together and delivered by one entry.
 pub const OUTBOX_BATCH_MAX: usize = 256;
 /// The size of a batch of cross-shard messages, in bytes. The last message may exceed the limit.
 pub const OUTBOX_BATCH_BYTES_MAX: usize = 64 << 10;
-/// The payload of one cross-shard probe, in bytes.
+/// The maximum payload size of one cross-shard probe, in bytes.
 pub const PROBE_BYTES_MAX: usize = 4 << 10;
-/// Transactions in the longest cross-shard deadlock cycle that is detected. The waits of a longer cycle end by timeout.
+/// The number of transactions in the longest cross-shard deadlock cycle that is detected. The waits of a longer cycle
+/// end by timeout.
 pub const CYCLE_MEMBERS_MAX: usize = 32;
-/// Probes that one search for a cross-shard deadlock may cause.
+/// The maximum number of probes that one search for a cross-shard deadlock causes.
 pub const CYCLE_PROBES_MAX: u16 = 1024;
-/// Holders of one lock that a deadlock search follows. If there are more, the next search follows others.
+/// The maximum number of one lock's holders that a deadlock search follows. If there are more, the next search follows
+/// others.
 pub const CYCLE_HOLDERS_MAX: usize = 64;
-/// Deadlock searches that a leader starts in one iteration.
+/// The maximum number of deadlock searches that a leader starts in one iteration.
 pub const CYCLE_SEARCHES_TURN_MAX: usize = 256;
-/// Deadlock cycles that wait in a leader for their confirmation.
+/// The maximum number of suspected deadlock cycles that await confirmation in a leader.
 pub const CYCLES_UNCONFIRMED_MAX: usize = 256;
-/// Waits that a leader tracks for the transactions whose home shard it leads.
+/// The maximum number of lock waits that a leader tracks for cross-shard deadlock detection. Each transaction's waits
+/// are reported to one shard, called its home shard.
 pub const CYCLE_WAITS_MAX: usize = 65_536;
-/// The maximum age of the evidence for a deadlock cycle when one of its waits is aborted, in milliseconds.
+/// The maximum age of the evidence for a deadlock cycle, in milliseconds. Older evidence is not used to abort a wait.
 pub const CYCLE_AGE_MS_MAX: u32 = 1_000;
-/// The bytes that an engine's groups send to other groups in one iteration. Further envelopes are dropped, as by a
-/// network.
+/// The maximum bytes that an engine's groups send to other groups in one loop iteration. Further messages are dropped,
+/// as if the network had lost them.
 pub const ENVELOPES_TURN_BYTES_MAX: usize = 2 << 20;
-/// Session ids in one renewal entry.
+/// The maximum number of session ids in one renewal entry.
 pub const RENEWALS_PER_ENTRY_MAX: usize = 4096;
-/// The releases and renewals that a principal may send for each request of its quota.
+/// A principal may send releases and renewals at this multiple of its request rate quota.
 pub const QUOTA_RESERVE_FACTOR: u64 = 4;
-/// The releases and renewals a second that a principal may send in addition.
+/// The number of releases and renewals per second that a principal may send beyond what `QUOTA_RESERVE_FACTOR` allows.
 pub const QUOTA_RESERVE_REQUESTS: u64 = 1_000;
-/// The longest delay that a refusal at a rate quota suggests, in milliseconds.
+/// The longest retry delay suggested to a client that exceeds a rate quota, in milliseconds.
 pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
-/// The slots of a table that one request inspects to count its principal's rows.
+/// The maximum number of table slots that one request scans to count its principal's rows.
 pub const SHARE_SLOTS_MAX: u32 = 4096;
-/// The denials a second that an engine reports to the audit log. Further ones are only counted.
+/// The maximum number of denials per second that an engine reports to the audit log. Further ones are only counted.
 pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;
-/// The bytes a second with which the meta shard's leader repeats its state to each peer. A larger state is repeated less often.
+/// The bandwidth that the meta shard's leader uses to resend its state to each peer, in bytes per second. A larger
+/// state is resent less often.
 pub const META_REPEATED_BYTES_PER_SECOND: usize = 8 << 10;
 
-// A client that stays within its credit is never disconnected, however much it requests at once.
+// The output buffer must fit the most that a client can request within its credit, so that such a client is never
+// disconnected.
 const _: () = assert!(
     CLIENT_FULL_BYTES
         + ANSWERS_CLIENT_BYTES_MAX
@@ -337,10 +372,12 @@ const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
 const _: () = assert!(LOG_KEPT_BYTES_MAX <= LOG_PINNED_BYTES_MAX);
 const _: () = assert!(VOTERS_MAX + OBSERVERS_MAX < MEMBERS_MAX);
 const _: () = assert!(OUTBOX_MESSAGE_BYTES_MAX <= OUTBOX_BATCH_BYTES_MAX);
-// Half an outbox holds a message of under 1 KiB for each partition of a topic.
+// A topic sends its control messages as soon as half of the outbox is free. So half an outbox must fit one message, of
+// under 1 KiB, for each partition.
 const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= OUTBOX_MESSAGES_MAX / 2);
 const _: () = assert!((wire::limits::PARTITIONS_MAX as usize) << 10 <= OUTBOX_BYTES_MAX / 2);
-// A repeated inquiry commits the change that the one before it started.
+// A partition periodically asks whether it still belongs to its topic. One such inquiry can start a topic change that
+// the next inquiry commits, so the change must not time out between two inquiries.
 const _: () = assert!(2 * TOPIC_INQUIRY_MS < TOPIC_CHANGE_MS_MAX);
 const _: () = assert!(OUTBOX_BATCH_BYTES_MAX + OUTBOX_MESSAGE_BYTES_MAX <= ENTRY_PAYLOAD_BYTES_MAX);
 const _: () =
@@ -357,7 +394,8 @@ const _: () = assert!(UNCOMMITTED_INTERNAL_BYTES_MAX >= 2 * RENEWALS_PER_ENTRY_M
 const _: () = assert!(ENTRY_PAYLOAD_BYTES_MAX + 1024 < wire::limits::PEER_FRAME_BYTES_MAX);
 const _: () = assert!(RENEWALS_PER_ENTRY_MAX * 16 <= ENTRY_PAYLOAD_BYTES_MAX);
 
-/// The time after its welcome within which a client that follows splits has said so.
+/// The time after the `Welcome` message within which a client must send `LayoutFollow`, to declare that it can reroute
+/// its requests after a shard split.
 pub const FOLLOWS_WITHIN: crate::time::Duration = crate::time::Duration::from_secs(1);
-/// The clients that cannot follow a split which one engine's status names.
+/// The maximum number of clients that an engine's status lists as unable to follow a split.
 pub const FIXED_CLIENTS_LISTED_MAX: usize = 64;

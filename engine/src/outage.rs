@@ -31,10 +31,10 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, u32_at};
 use wire::topology::engine_of_group;
 
-/// The part of each outage that is not counted. It covers the error of a reading: up to [`STAMP_ERROR_MAX`], and the
-/// drift between two clocks since the reading was sent.
+/// The safety margin that is subtracted from each measured outage. It covers the error of a saved clock reading (up to
+/// [`STAMP_ERROR_MAX`]), and clock drift between nodes since the reading was sent.
 pub const MARGIN: Duration = Duration::from_millis(500);
-/// A stamp is written again once it is wrong by more than this.
+/// The maximum error of the clock readings saved on disk. They are saved again once their error exceeds this.
 const STAMP_ERROR_MAX: Duration = Duration::from_millis(100);
 
 const MAGIC: u32 = u32::from_le_bytes(*b"TCST");
@@ -42,7 +42,7 @@ const VERSION: u32 = 1;
 const CHECKSUM_BYTES: usize = 4;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Identifies one boot of a host. Boot times can be compared only within one.
+/// Identifies one boot of a host. Readings of the boot-time clock are comparable only within the same boot.
 pub type BootId = [u8; 16];
 
 /// A group's expiry clock, as a leader last reported it.
@@ -53,7 +53,7 @@ pub(crate) struct Reading {
     /// The clock's value at the moment `at`.
     pub time: Elapsed,
     pub at: Time,
-    /// True if it was continued from a stamp, and no leader has reported since.
+    /// True if this reading was extrapolated from a saved stamp, and no leader has reported since.
     pub is_from_stamp: bool,
 }
 
@@ -63,7 +63,8 @@ impl Reading {
     }
 }
 
-/// An engine's readings at one moment, and the host's clocks at that moment.
+/// A saved record of an engine's expiry clock readings, with the host's boot time and wall-clock time at the same
+/// moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stamp {
     boot: BootId,
@@ -86,7 +87,7 @@ impl Stamp {
         out
     }
 
-    /// `None` if the bytes are damaged, of another version or of another cluster.
+    /// Decodes a stamp. Returns `None` if it is damaged, has another format version or belongs to another cluster.
     fn decode(bytes: &[u8], cluster: ClusterId) -> Option<Stamp> {
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let mut from = Reader::new(body);
@@ -98,7 +99,8 @@ impl Stamp {
         Some(Stamp { boot, at, unix_ms, rows: read_rows(from.rest()).collect() })
     }
 
-    /// The time since the stamp was taken. A wall clock that went back gives zero.
+    /// Returns the time since the stamp was taken, measured on the boot-time clock. After a reboot it uses the wall
+    /// clock instead, and returns zero if the wall clock went back.
     fn age(&self, boot: Option<BootId>, now: Time, unix_ms: u64) -> Duration {
         if boot == Some(self.boot) && now >= self.at {
             return now.since(self.at);
@@ -106,7 +108,8 @@ impl Stamp {
         Duration::from_millis(unix_ms.saturating_sub(self.unix_ms))
     }
 
-    /// Whether a restart would conclude nearly the same from this stamp as from a newer one of the same process.
+    /// True if a restart would compute nearly the same clock readings from this stamp as from `newer`, a later stamp of
+    /// the same process.
     fn agrees_with(&self, newer: &Stamp) -> bool {
         assert!(self.boot == newer.boot, "a process has one boot");
         let passed = newer.at.since(self.at);
@@ -121,7 +124,8 @@ impl Stamp {
     }
 }
 
-/// Turns the stamps of a node's engines into those of `engines` engines. Each reading is continued up to now, as at a start.
+/// Redistributes a node's saved expiry clock readings (stamps) when its engine count changes to `engines`. Each reading
+/// is extrapolated to the present, as at startup.
 pub fn regroup_stamps(
     stamps: &[Vec<u8>],
     cluster: ClusterId,
@@ -141,14 +145,14 @@ pub fn regroup_stamps(
     new.iter().map(|stamp| stamp.encode(cluster)).collect()
 }
 
-/// Appends a row of a stamp, or of a [`wire::peer::ExpiryClocks`].
+/// Appends one group's expiry clock, in the row format that `Stamp` and [`wire::peer::ExpiryClocks`] share.
 pub(crate) fn put_row(out: &mut Vec<u8>, group: GroupId, term: Term, time: Elapsed) {
     out.put_u32(group.0);
     out.put_u64(term.0);
     out.put_u64(time.0);
 }
 
-/// Reads such rows.
+/// Decodes rows that `put_row` wrote.
 pub(crate) fn read_rows(rows: &[u8]) -> impl Iterator<Item = (GroupId, Term, Elapsed)> {
     let mut from = Reader::new(rows);
     core::iter::from_fn(move || {
@@ -156,19 +160,22 @@ pub(crate) fn read_rows(rows: &[u8]) -> impl Iterator<Item = (GroupId, Term, Ela
     })
 }
 
-/// An engine's readings of its groups' expiry clocks.
+/// The last known expiry clock of each of an engine's groups. An expiry clock measures TTLs and delays, and includes
+/// outages.
 #[derive(Default)]
 pub(crate) struct Readings {
     by_group: BTreeMap<GroupId, Reading>,
     boot: Option<BootId>,
-    /// The stamp that this process wrote last.
+    /// The record of expiry clock readings that this process saved most recently.
     written: Option<Stamp>,
-    /// True if a leader here has begun to serve, and the other nodes are to get its clock now.
+    /// True if a leader on this engine has just begun to serve, so that its expiry clock must be sent to the other
+    /// nodes now.
     pub is_report_due: bool,
 }
 
 impl Readings {
-    /// Continues the readings of a stamp, for the groups and terms that `is_current` accepts.
+    /// Restores the readings of a saved stamp and extrapolates them to `now`, for the groups and terms that
+    /// `is_current` accepts.
     pub fn resume(
         &mut self,
         boot: Option<BootId>,
@@ -194,20 +201,22 @@ impl Readings {
         self.by_group.get(&group)
     }
 
-    /// A leader reports its expiry clock. The report of a deposed leader is ignored.
+    /// Records the expiry clock that a group's leader reported. A report from an older term than the stored reading's
+    /// is ignored.
     pub fn on_report(&mut self, now: Time, group: GroupId, term: Term, time: Elapsed) {
         if self.get(group).is_none_or(|known| known.term <= term) {
             self.by_group.insert(group, Reading { term, time, at: now, is_from_stamp: false });
         }
     }
 
-    /// The time that a group's expiry clock must show at least, by this node's measure; zero without a reading.
+    /// This node's lower bound for a group's expiry clock, or zero if it has no reading.
     pub fn measure(&self, group: GroupId, now: Time) -> Elapsed {
         let time = self.get(group).map_or(Elapsed::ZERO, |reading| reading.time_at(now));
         time.saturating_sub(MARGIN)
     }
 
-    /// A new stamp, if the one on the disk is no longer right.
+    /// Encodes the current expiry clock readings as a stamp for the caller to save. Returns `None` if there are no
+    /// readings, or if the saved stamp is still accurate.
     pub fn take_stamp(&mut self, now: Time, unix_ms: u64, cluster: ClusterId) -> Option<Vec<u8>> {
         if self.by_group.is_empty() {
             return None;
@@ -232,7 +241,8 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
     const NOON_MS: u64 = 1_800_000_000_000;
 
-    /// Readings with an expiry clock of 100 s at a boot time of 10 s, and their stamp, taken at noon.
+    /// Builds readings in which the expiry clock shows 100 s at 10 s after boot. Returns them with their encoded stamp,
+    /// taken at noon.
     fn stamped() -> (Readings, Vec<u8>) {
         let mut readings = Readings { boot: BOOT, ..Readings::default() };
         readings.on_report(Time(10 * SECOND), GROUP, Term(2), Elapsed(100 * SECOND));
@@ -240,7 +250,8 @@ mod tests {
         (readings, stamp)
     }
 
-    /// The clock, in seconds, that a node restarted with these clocks continues from a stamp.
+    /// Simulates a restart from the saved `stamp`, and returns the resulting expiry clock in seconds. The other
+    /// arguments are the host's boot id, uptime and Unix time at the restart.
     fn resumed(stamp: &[u8], boot: Option<BootId>, boot_s: u64, unix_ms: u64) -> Option<u64> {
         let mut readings = Readings::default();
         readings.resume(boot, Time(boot_s * SECOND), unix_ms, stamp, CLUSTER, |_, _| true);

@@ -29,23 +29,25 @@ use suspicion::Suspicion;
 use wire::Header;
 use wire::peer::{ClientsFull, Pulse};
 
-/// The interval between pulses, in nanoseconds.
+/// The interval between `Pulse` messages (heartbeats between engines), in nanoseconds.
 const PULSE_EVERY_NS: u64 = 100_000_000;
-/// How long a report of full connection slots holds, in milliseconds. It outlasts a few late pulses.
+/// The time for which a `ClientsFull` report stays valid, in milliseconds. It outlasts a few late pulses.
 const FULL_VALID_MS: u32 = 500;
-/// The phi value from which a peer is suspected of being dead. The probability of a false suspicion is 1 in 10^8.
+/// The failure detector's phi value at or above which a peer is suspected of being dead. The probability of a false
+/// suspicion is 1 in 10^8.
 pub const SUSPECTED: f64 = 8.0;
-/// The largest accepted difference between clock rates, in parts per million. A lease of nine tenths of the minimum
-/// election timeout tolerates a ninth, which is 111,111.
+/// The largest difference between clock rates at which lease reads are still used, in parts per million. A lease lasts
+/// nine tenths of the minimum election timeout, so it is safe up to a difference of one ninth (111,111 ppm).
 const DRIFT_PPM_MAX: u64 = 100_000;
-/// The round trips that must fit into the minimum election timeout. An election takes two, and a heartbeat half of one.
-/// With fewer, followers campaign against healthy leaders.
+/// The number of round trips that must fit into the minimum election timeout. An election takes two, and a heartbeat
+/// half of one. With fewer, followers campaign against healthy leaders.
 const ROUND_TRIPS_MIN: u32 = 4;
-/// The number of consecutive slow round trips after which a link is reported as slow. Ten are measured each second.
+/// The number of consecutive slow round trips after which a link is reported as slow. Ten round trips are measured per
+/// second.
 const SLOW_ROUND_TRIPS_MIN: usize = 20;
 /// The minimum interval between two reports of a slow link.
 const SLOW_LINK_REPORT_EVERY: Duration = Duration::from_secs(60);
-/// How long clocks are not trusted after one was seen to drift.
+/// The time for which lease reads stay disabled after a peer's clock was seen to drift.
 const DISTRUST: Duration = Duration::from_secs(60);
 
 /// The state of all of an engine's peers.
@@ -57,11 +59,11 @@ pub(crate) struct Peers {
     pub suspected: BTreeSet<NodeId>,
     /// Whether this engine has almost no free slot for client connections.
     pub is_full: bool,
-    /// True once the last slot for client connections was taken. It stays true until the first pulse without `is_full`,
-    /// so one closed connection does not reset it.
+    /// True if this engine has run out of slots for client connections. It is cleared only when pulses are sent while
+    /// `is_full` is false, so one closed connection does not reset it.
     pub is_exhausted: bool,
     by_node: BTreeMap<NodeId, Peer>,
-    /// The time of the next pulse.
+    /// The time at which the next pulse (heartbeat) is sent to the peers.
     pulse_at: Option<Time>,
     /// The time until which lease reads are disabled because of clock drift.
     distrust_until: Option<Time>,
@@ -77,7 +79,7 @@ struct Peer {
     /// The newest timestamp received from the peer, and its arrival time.
     heard: Option<(u64, Time)>,
     round_trip: Option<Duration>,
-    /// The time until which it has no room for more clients.
+    /// The time until which the peer counts as having no room for more clients.
     full_until: Option<Time>,
     /// The number of consecutive slow round trips, and the durations of the most recent ones.
     slow_round_trips: (usize, [Duration; SLOW_ROUND_TRIPS_MIN]),
@@ -86,8 +88,9 @@ struct Peer {
 }
 
 impl Peer {
-    /// The round-trip time, once it has been too long for this election timeout [`SLOW_ROUND_TRIPS_MIN`] times in a
-    /// row. It is the median, so single outliers do not matter.
+    /// Records whether the latest round trip was slow relative to the minimum election timeout. If the last
+    /// `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which single outliers do not affect.
+    /// Otherwise returns `None`.
     fn slow_round_trip(&mut self, timeout_min: Duration) -> Option<Duration> {
         let (count, took) = &mut self.slow_round_trips;
         let Some(long) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
@@ -139,14 +142,14 @@ impl Peers {
         self.by_node.get(&node).and_then(|peer| peer.level).unwrap_or(Level::OLDEST)
     }
 
-    /// A peer reports that it has no room for more clients.
+    /// Records a peer's report that it has no room for more clients.
     pub fn on_full(&mut self, now: Time, node: NodeId, report: &ClientsFull) {
         if let Some(peer) = self.by_node.get_mut(&node) {
             peer.full_until = Some(now + millis(report.valid_ms));
         }
     }
 
-    /// Whether a peer has room for the clients of one more shard.
+    /// True if a peer has enough free connection slots to serve the clients of one more shard.
     pub fn has_room(&self, now: Time, node: NodeId) -> bool {
         self.by_node.get(&node).and_then(|peer| peer.full_until).is_none_or(|until| until <= now)
     }
@@ -163,7 +166,8 @@ impl Peers {
         let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
             return;
         };
-        // A peer's engines pulse at the same moments. The gaps between their pulses say nothing of the usual interval.
+        // All engines of a peer send their pulses at the same moments. Count only the first pulse of each period, or
+        // the short gaps would distort the mean interval.
         if peer.heard.is_some_and(|(last, _)| period_of(last) >= period_of(pulse.sent_at)) {
             peer.suspicion.begin(now);
         } else {
@@ -189,13 +193,14 @@ impl Peers {
         self.distrust_until = Some(now + DISTRUST);
     }
 
-    /// Sends the pulses and updates the set of suspected peers, if that is due.
+    /// If a pulse (heartbeat) is due, sends it to the peers and updates the set of suspected peers.
     pub fn pulse(&mut self, now: Time, effects: &mut Effects) {
         if self.pulse_at.is_none_or(|at| now < at) {
             return;
         }
         self.is_exhausted &= self.is_full;
-        // Raft heartbeats also fall on multiples of their interval, so one loop iteration sends both.
+        // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned in the same way, so
+        // one loop iteration sends both.
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
         self.pulse_at = Some(next).filter(|_| !self.by_node.is_empty());
         for node in &self.linked {
@@ -238,7 +243,7 @@ impl Peers {
     }
 }
 
-/// The number of the pulse that is due at a clock reading.
+/// The number of the pulse period that contains the clock reading `nanos`.
 fn period_of(nanos: u64) -> u64 {
     nanos / PULSE_EVERY_NS
 }

@@ -22,7 +22,7 @@ use core::fmt;
 use siphasher::sip::SipHasher13;
 use wire::bytes::u64_at;
 
-/// 128 random bits.
+/// A random 128-bit key for hashing client-chosen data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Secret([u8; 16]);
 
@@ -32,10 +32,10 @@ impl Secret {
         Secret(bits)
     }
 
-    /// The hash of some bytes.
+    /// Hashes `bytes` with SipHash-1-3, keyed by this secret.
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        // `new_with_key` cannot be inlined from its crate.
+        // Use `new_with_keys`, because the simpler `new_with_key` cannot be inlined across crates.
         SipHasher13::new_with_keys(u64_at(&self.0, 0), u64_at(&self.0, 8)).hash(bytes)
     }
 }

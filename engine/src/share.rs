@@ -1,28 +1,31 @@
-//! The rule by which tenants share a limited table: each may take three quarters of what the others leave, and 1/64 of the table is
-//! reserved for administrators. Administrators and clients without a credential are bound only by the table's capacity.
+//! The rule by which tenants share a table of limited capacity.
+//!
+//! A tenant may use three quarters of the capacity that other principals are not using. The last 1/64 of the table is
+//! reserved for administrators. Administrators and clients without a credential are limited only by the table's
+//! capacity.
 
-/// The reserve is a table's capacity divided by this.
+/// `1 / RESERVE_PART` of a table's capacity is reserved for administrators.
 const RESERVE_PART: u64 = 64;
 
-/// The use of a table by all principals together.
+/// The capacity of a state machine table, and its total usage by all principals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fill {
-    /// The rows or bytes in use. They can exceed a capacity that was lowered.
+    /// The number of rows or bytes in use. It can exceed `capacity` after the capacity is lowered.
     pub used: u64,
-    /// The limit.
+    /// The table's capacity, in the same unit as `used`.
     pub capacity: u64,
 }
 
 impl Fill {
-    /// A table without a limit.
+    /// The fill level of a table that has no capacity limit.
     pub const UNLIMITED: Fill = Fill { used: 0, capacity: u64::MAX };
 
-    /// The use of a table in memory.
+    /// Creates a `Fill` from `usize` counts.
     pub fn of(used: usize, capacity: usize) -> Fill {
         Fill { used: used as u64, capacity: capacity as u64 }
     }
 
-    /// The amount that a tenant which has `own` may add.
+    /// The number of rows or bytes that a tenant may add, if it already uses `own`.
     pub fn room(self, own: u64) -> u64 {
         let (own, free) = (own.min(self.used), self.capacity.saturating_sub(self.used));
         let left_by_others = free + own;
@@ -30,13 +33,17 @@ impl Fill {
         share.saturating_sub(own).min(free.saturating_sub(self.capacity / RESERVE_PART))
     }
 
-    /// Whether a tenant may add `amount`. `own` counts what it has, and is called only if the answer depends on that.
+    /// True if a tenant may add `amount`. `own` returns the tenant's current usage, and is called only if the answer
+    /// depends on it.
     pub fn admits(self, amount: u64, own: impl FnOnce() -> u64) -> bool {
         amount <= self.room(self.used) || (amount <= self.room(0) && amount <= self.room(own()))
     }
 
-    /// Whether a tenant may add a connection beyond its share, to renew or release what it has. It may then use 7/8 of the table, as long
-    /// as the other tenants keep as much as is reserved.
+    /// True if a tenant with `own` connections may exceed its share by opening another one, in order to renew or
+    /// release what it holds.
+    ///
+    /// Two conditions leave room for other tenants. The tenant must be using less than 7/8 of the table, and more than
+    /// twice the administrators' reserve must be free.
     pub fn admits_renewal(self, own: u64) -> bool {
         let free = self.capacity.saturating_sub(self.used);
         own.min(self.used) < self.capacity - self.capacity / 8

@@ -9,83 +9,85 @@ use alloc::vec::Vec;
 /// The state of one engine.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EngineStatus {
-    /// This engine, from 0.
+    /// The engine's number within its node, starting at 0.
     pub engine: u32,
-    /// Its groups.
+    /// The status of each replica on this engine.
     pub groups: Vec<GroupStatus>,
-    /// The number of groups in which this engine should have a replica, but has none yet or does not vote yet.
+    /// The number of Raft groups that this engine should replicate, but whose local replica is still missing or is not
+    /// yet a voter.
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
-    /// Client connections.
+    /// The number of open client connections.
     pub connections: u32,
-    /// Whether it has run out of client connections, while another voting node has room.
+    /// True if the engine has run out of client connection slots, while another voting node has room.
     pub should_offload_clients: bool,
     /// The links to the other nodes.
     pub peers: Vec<LinkStatus>,
-    /// The read mode in effect. It is ReadIndex while clocks drift, whatever is configured.
+    /// The read mode in effect. While clock drift is detected, it is ReadIndex regardless of the configuration.
     pub reads: ReadMode,
     /// The latency of each kind of request that was answered.
     pub latencies: Vec<(wire::Kind, Latency)>,
-    /// Its access control.
+    /// The state and counters of access control.
     pub access: AccessStatus,
-    /// The shard layout, as far as it knows it.
+    /// The shard layout, as far as this engine knows it.
     pub layout: wire::layout::Layout,
-    /// Its connected clients that cannot follow a split.
+    /// The connected clients that cannot follow a split.
     pub fixed_clients: Vec<FixedClient>,
 }
 
-/// The connections of clients with one name and host that do not follow splits.
+/// A set of connections that share a client name and host, and cannot follow shard splits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FixedClient {
-    /// The name in their hello.
+    /// The client name in the connections' hellos.
     pub name: alloc::string::String,
-    /// Their IP address; empty = unknown.
+    /// The clients' IP address, or empty if it is unknown.
     pub address: alloc::string::String,
     /// The number of connections.
     pub connections: u32,
 }
 
-/// An engine's access control. The counters start at 0 when the engine is opened.
+/// The status of an engine's access control. The counters start at 0 when the engine is opened.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AccessStatus {
     /// The version of the policy that the engine enforces.
     pub policy_version: u64,
-    /// The time since the meta shard's leader was last heard, or since the start if it never was. Only the engine that is
-    /// responsible for the meta shard reports it.
+    /// The time since the engine last heard from the meta shard's leader, or since startup if it has heard nothing.
+    /// Only the engine that is responsible for the meta shard sets this field.
     pub policy_silence: Option<Duration>,
-    /// Whether the engine has just started, and admits no credential until it has the current policy.
+    /// True from startup until the engine has the current access policy. Meanwhile it accepts no credential.
     pub awaits_policy: bool,
-    /// The recent clients without a credential.
+    /// The clients that recently connected without a credential.
     pub anonymous: Vec<crate::anonymous::AnonymousClient>,
-    /// Open connections with a credential.
+    /// The number of open connections with a credential.
     pub authenticated: u32,
-    /// Connections that were refused or closed because their credential was not valid.
+    /// The number of connections that were refused or closed because their credential was not valid.
     pub credentials_refused: u64,
-    /// Requests that were refused for a missing permission, or for another principal's session.
+    /// The number of requests that were refused for lacking a permission, or for using another principal's session.
     pub denials: u64,
-    /// Connections and requests that were refused at a quota.
+    /// The numbers of connections and requests that were refused because a quota was reached.
     pub quota_refusals: QuotaRefusals,
 }
 
-/// The number of refusals at each kind of quota.
+/// The number of refusals caused by each kind of quota.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct QuotaRefusals {
-    /// At the quota of connections.
+    /// Refusals caused by the connection quota.
     pub connections: u64,
-    /// At the quota of requests a second.
+    /// Refusals caused by the quota of requests per second.
     pub requests: u64,
-    /// At the quota of bytes a second.
+    /// Refusals caused by the quota of bytes per second.
     pub bytes: u64,
-    /// At the quota of locks.
+    /// Refusals caused by the lock quota.
     pub locks: u64,
-    /// At the quota of waiters.
+    /// Refusals caused by the waiter quota.
     pub waiters: u64,
-    /// At the share of a table.
+    /// Refusals because a tenant had used up its share of a shared table.
     pub shares: u64,
 }
 
-/// A histogram of the time from the iteration that received a request to the one that answered it, in microseconds.
+/// A histogram of request latencies, in microseconds. Each is measured from the event loop iteration that received the
+/// request to the iteration that answered it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Latency {
     /// Bucket `i` counts latencies from `2^(i-1)` to below `2^i`. The last bucket has no upper bound.
@@ -97,7 +99,7 @@ pub struct Latency {
 /// An engine's view of another node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LinkStatus {
-    /// The node.
+    /// The other node's id.
     pub node: NodeId,
     /// True if the link to the node is established.
     pub linked: bool,
@@ -106,7 +108,7 @@ pub struct LinkStatus {
     pub phi: f64,
     /// The last measured round-trip time.
     pub round_trip: Option<Duration>,
-    /// The rate by which the node's clock is faster than this one's, in parts per million.
+    /// How much faster the peer's clock runs than the local clock, in parts per million.
     pub drift_ppm: Option<i64>,
 }
 
@@ -117,14 +119,14 @@ pub struct GroupStatus {
     pub group: GroupId,
     /// "leader", "candidate", "pre-candidate" or "follower".
     pub role: &'static str,
-    /// The term.
+    /// The replica's current Raft term.
     pub term: Term,
     /// The leader, as far as this replica knows.
     pub leader: Option<NodeId>,
     /// The preferred leader.
     pub preferred: NodeId,
-    /// The time since a majority last confirmed this leader. `None` unless it leads and has committed an entry in its
-    /// term.
+    /// The time since a majority last confirmed this replica as leader. `None` unless the replica is the leader and has
+    /// committed an entry in its term.
     pub confirmed: Option<Duration>,
     /// The time without replies from a majority after which a leader steps down.
     pub quorum_timeout: Duration,
@@ -132,13 +134,16 @@ pub struct GroupStatus {
     pub has_caught_up: bool,
     /// True from the decision to give up leadership until the next leader is known.
     pub awaits_new_leader: bool,
-    /// True for a child's replica that its parent is still feeding. Its shard may not exist yet, and it has no leader to miss.
+    /// True if this replica is a split's child that is still copying from its parent. Its shard may not exist yet, so
+    /// having no leader is normal.
     pub is_forming: bool,
     /// The phase of a split: "serving", "frozen", "clearing" or "sweeping".
     pub split_phase: &'static str,
-    /// While the shard prepares a split: the bytes of snapshot and log that its child on this node is known to lack.
+    /// The bytes of snapshot and log that the child shard's replica on this node is known to be missing. Set only while
+    /// the shard prepares a split.
     pub split_backlog_bytes: Option<u64>,
-    /// On the leader of such a shard: the voters whose child is not ready for the cut.
+    /// The voting nodes whose replica of the child shard has not caught up yet. Set only on the leader of a shard that
+    /// is preparing a split.
     pub split_waits_for: Vec<NodeId>,
     /// The highest index known to be committed.
     pub commit: Index,
@@ -148,21 +153,22 @@ pub struct GroupStatus {
     pub first_index: Index,
     /// The last index in the log.
     pub last_index: Index,
-    /// The highest index durable here.
+    /// The highest log index that is durable on this replica.
     pub durable: Index,
     /// The group's members, as far as this replica knows.
     pub members: Vec<Member>,
-    /// Whether the newest of [`GroupStatus::members`] is not committed yet.
+    /// True if the configuration in [`GroupStatus::members`] is not committed yet.
     pub changing: bool,
-    /// The nodes that are to have a voter.
+    /// The nodes that should have a voting replica, according to the placement.
     pub wanted: Vec<NodeId>,
-    /// The nodes that are to have a non-voting replica.
+    /// The nodes that should have a non-voting replica, according to the placement.
     pub observers: Vec<NodeId>,
-    /// The last index at which this replica compared hashes of the state; zero if it has not yet.
+    /// The log index at which this replica last compared its state hash with other replicas; zero before the first
+    /// comparison.
     pub checked: Index,
-    /// The nodes whose replica had another hash than the majority at its last check.
+    /// The nodes whose replica's state hash differed from the majority's at its last state check.
     pub diverged: Vec<NodeId>,
-    /// The other replicas, as the leader sees them; empty elsewhere.
+    /// The leader's view of the other replicas. Empty unless this replica is the leader.
     pub peers: Vec<PeerStatus>,
     /// The counters of cross-shard deadlock detection.
     pub deadlocks: DeadlockCounts,
@@ -170,12 +176,13 @@ pub struct GroupStatus {
     pub near_cache: NearCacheStatus,
     /// The pages of message bodies.
     pub pages: PagesStatus,
-    /// The contents of the state machine.
+    /// The sizes and counters of the state machine.
     pub machine: MachineStatus,
 }
 
 impl GroupStatus {
-    /// True if the replica leads and can serve: it has committed in its term, and a majority has confirmed it recently.
+    /// True if the replica is a leader that can serve: it has committed an entry in its term, and a majority has
+    /// recently confirmed its leadership.
     pub fn serves(&self) -> bool {
         self.confirmed.is_some_and(|ago| ago <= self.quorum_timeout)
     }
@@ -190,9 +197,9 @@ impl GroupStatus {
 /// A follower, as its leader sees it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PeerStatus {
-    /// The follower.
+    /// The follower's node id.
     pub node: NodeId,
-    /// The highest index known to be durable there.
+    /// The highest index known to be durable on the follower.
     pub match_index: Index,
     /// The next index to send.
     pub next_index: Index,
@@ -205,26 +212,26 @@ pub struct PeerStatus {
 /// A replica's counters of cross-shard deadlock detection, since it was created.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DeadlockCounts {
-    /// Probes that it sent.
+    /// The number of probes that the replica has sent.
     pub probes: u64,
-    /// Waits that the replica proposed to abort.
+    /// The number of waits that the replica has proposed to abort.
     pub broken: u64,
 }
 
 /// The number and total duration of ended lock grants, or of ended waits.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DurationTotals {
-    /// The number that have ended.
+    /// The number of grants or waits that have ended.
     pub count: u64,
-    /// Their total duration.
+    /// The total duration of the ended grants or waits.
     pub lasted: Duration,
 }
 
 impl DurationTotals {
-    /// The totals before any has ended.
+    /// A count and a duration of zero.
     pub const NONE: DurationTotals = DurationTotals { count: 0, lasted: Duration::ZERO };
 
-    /// Counts one that has ended. If its start is unknown (zero), it adds no duration.
+    /// Counts a grant or wait that has ended. If its start is unknown (zero), it adds no duration.
     pub fn add(&mut self, since: Elapsed, until: Elapsed) {
         self.count += 1;
         self.lasted += if since == Elapsed::ZERO { Duration::ZERO } else { until.since(since) };
@@ -234,79 +241,80 @@ impl DurationTotals {
 /// The state and counters of a shard's near caches.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NearCacheStatus {
-    /// The registered near caches.
+    /// The number of registered near caches.
     pub near_caches: u64,
-    /// The entries that near caches hold.
+    /// The number of entries that near caches hold.
     pub cached_entries: u64,
-    /// Writes that went ahead after waiting for invalidations, since the replica was created.
+    /// The number of writes that went ahead after waiting for invalidations, since the replica was created.
     pub drops: u64,
     /// The total time that writes waited for invalidations.
     pub waited: Duration,
     /// The longest time that a write waited for invalidations.
     pub waited_max: Duration,
-    /// Entries that near caches were allowed to keep.
+    /// The number of times that a near cache was allowed to keep an entry.
     pub granted: u64,
-    /// Entries that near caches were not allowed to keep, because they are written more often than read.
+    /// The number of times that a near cache was not allowed to keep an entry, because the entry is written more often
+    /// than read.
     pub withheld: u64,
-    /// Invalidations for near caches.
+    /// The number of invalidations issued to near caches.
     pub invalidations: u64,
-    /// Invalidations that were acknowledged.
+    /// The number of invalidations that were acknowledged.
     pub acknowledged: u64,
-    /// Invalidations that were not acknowledged before the near cache's lease expired.
+    /// The number of invalidations that were not acknowledged before the near cache's lease expired.
     pub timed_out: u64,
-    /// The number of the last near cache whose invalidation timed out.
+    /// The numeric id of the last near cache that failed to acknowledge an invalidation in time.
     pub late_near_cache: Option<u64>,
-    /// Requests to a near cache to give up an entry that it owns.
+    /// The number of requests to near caches to give up an entry that they own.
     pub recalls: u64,
-    /// The total time for which cache writes were blocked after this replica's elections.
+    /// The total time for which cache writes were blocked after this replica became leader, summed over its elections.
     pub closed: Duration,
 }
 
-/// A replica's sealed pages of bodies.
+/// The sizes and counters of a replica's sealed pages of message bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PagesStatus {
     /// The size of the pages in memory, in bytes.
     pub memory_bytes: u64,
     /// The size of the page files, in bytes.
     pub file_bytes: u64,
-    /// Pages that are in use, but are neither in memory nor on the disk.
+    /// The number of pages that are in use, but are neither in memory nor on the disk.
     pub lacking: u64,
-    /// Messages that were removed because no replica could read their page, since the shard was created.
+    /// The number of messages that were removed because no replica could read their page, since the shard was created.
     pub messages_lost: u64,
-    /// Times that a file was read, since the start.
+    /// The number of page file reads since startup.
     pub loads: u64,
 }
 
 /// The sizes and counters of a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MachineStatus {
-    /// Live sessions.
+    /// The number of live sessions.
     pub sessions: u64,
-    /// Locks that are held, or that still have other state.
+    /// The number of locks that are held, or that still have other state.
     pub locks: u64,
-    /// Grants of locks.
+    /// The number of current lock grants.
     pub lock_grants: u64,
-    /// Callers that wait for a lock.
+    /// The number of callers that wait for a lock.
     pub lock_waiters: u64,
-    /// Grants that ended with their lease, since the start.
+    /// The number of lock grants whose lease has expired since startup.
     pub lock_leases_expired: u64,
-    /// Acquires that were refused as a deadlock, since the start.
+    /// The number of acquires that were refused because of a deadlock since startup.
     pub lock_deadlocks: u64,
-    /// Grants that have ended since the start.
+    /// The number and total duration of the lock grants that have ended since startup.
     pub lock_holds: DurationTotals,
-    /// Waits for locks that have ended since the start.
+    /// The number and total duration of the lock waits that have ended since startup.
     pub lock_waits: DurationTotals,
-    /// Queues.
+    /// The number of queues.
     pub queues: u64,
-    /// Messages that are ready.
+    /// The number of messages that are ready for delivery.
     pub messages_ready: u64,
-    /// Messages that are in flight.
+    /// The number of messages that are delivered but not yet acknowledged.
     pub messages_in_flight: u64,
-    /// Messages that are delayed.
+    /// The number of delayed messages.
     pub messages_delayed: u64,
-    /// Dead letters.
+    /// The number of dead-lettered messages.
     pub messages_dead: u64,
-    /// Acknowledged messages that are retained.
+    /// The number of acknowledged messages that are retained.
     pub messages_retained: u64,
     /// The size of all message bodies, in bytes.
     pub message_bytes: u64,
@@ -314,9 +322,9 @@ pub struct MachineStatus {
     pub message_totals: wire::queues::Totals,
     /// The accounted memory of the queues' rows, in bytes.
     pub queue_memory: u64,
-    /// Partitions that have stopped delivering because of their circuit breaker or their dead letters.
+    /// The number of partitions that have stopped delivering because of their circuit breaker or their dead letters.
     pub queues_halted: u64,
-    /// Cache entries.
+    /// The number of cache entries.
     pub cache_entries: u64,
     /// The size of the cache entries, in bytes.
     pub cache_bytes: u64,
@@ -324,25 +332,26 @@ pub struct MachineStatus {
     pub evictions: u64,
     /// Cache hits since the start.
     pub cache_hits: u64,
-    /// Cache misses since the start.
+    /// The number of cache misses since the start.
     pub cache_misses: u64,
-    /// Cache entries that near caches own.
+    /// The number of cache entries that near caches own.
     pub entries_owned: u64,
     /// Write-backs of owned entries since the start.
     pub write_backs: u64,
-    /// Owned entries that their owners did not give up in time, since the start.
+    /// The number of owned entries that their near caches did not give up in time, since startup.
     pub entries_lost: u64,
-    /// A comparison with the eviction policy that is not in use.
+    /// The estimated cache hits under the current eviction policy and under the alternative one.
     pub shadow: ShadowStatus,
 }
 
-/// Cache reads since the cache became full under this leader, estimated from a sample of the keys.
+/// Hit counts that compare the two eviction policies. They are estimated from a sample of the keys, and cover the reads
+/// since the cache became full under this leader.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShadowStatus {
-    /// All reads.
+    /// The number of reads, counting hits and misses.
     pub reads: u64,
     /// The hits under the current eviction policy.
     pub hits: u64,
-    /// The hits that the other eviction policy would have had.
+    /// The estimated number of hits under the eviction policy that is not in use.
     pub other_hits: u64,
 }

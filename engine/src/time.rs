@@ -7,23 +7,23 @@
 use core::ops::Add;
 pub use core::time::Duration;
 
-/// A moment of this node's monotonic clock, in nanoseconds.
+/// A point in time on this node's monotonic clock, in nanoseconds.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Time(pub u64);
 
-/// A moment of a group's replicated clock, in nanoseconds since the group's bootstrap.
+/// A point in time on a Raft group's replicated clock, in nanoseconds since the group's bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Elapsed(pub u64);
 
 macro_rules! moment {
     ($($ty:ident)*) => {$(
         impl $ty {
-            /// The first moment.
+            /// The earliest possible time.
             pub const ZERO: $ty = $ty(0);
-            /// Later than any other: "never".
+            /// A time later than any other, used to mean "never".
             pub const MAX: $ty = $ty(u64::MAX);
 
-            /// How much later this is than `earlier`; zero if it is not later.
+            /// The duration from `earlier` to this time, or zero if this time is not later.
             pub fn since(self, earlier: $ty) -> Duration {
                 Duration::from_nanos(self.0.saturating_sub(earlier.0))
             }

@@ -12,42 +12,46 @@ use wire::request::Facts;
 /// Selects the requests whose timings an engine reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observed {
-    /// The latency from which a request is reported as slow, excluding any wait that it asked for. `None` disables these reports.
+    /// The latency at or above which a request is reported as slow. Time spent in a requested wait does not count.
+    /// `None` disables these reports.
     pub slow_after: Option<Duration>,
     /// The requests to trace.
     pub traced: Traced,
 }
 
 impl Observed {
-    /// Reports no requests.
+    /// The setting that disables both slow-request reports and tracing.
     pub const NOTHING: Observed = Observed { slow_after: None, traced: Traced::None };
 }
 
-/// Which requests are traced.
+/// Selects the requests that are traced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Traced {
-    /// No requests, even if they carry a trace id.
+    /// No request is traced, even if it carries a trace id.
     None,
-    /// Requests that carry a trace id.
+    /// Requests that carry a trace id are traced.
     Carriers,
-    /// Requests that carry a trace id, and a random sample of one in this many of the others.
+    /// Requests that carry a trace id are traced. Of the other requests, a random one in this many is traced.
     CarriersAndOneIn(u32),
 }
 
 /// A phase of a request. The phases follow each other in this order, without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TimePart {
-    /// From the loop iteration that received the request's first byte to the one that received its last.
+    /// The time from the loop iteration that received the request's first byte to the iteration that received its last
+    /// byte.
     Edge,
-    /// Until a read may be answered. A watch waits here for an update.
+    /// The time until a read may be answered. For a watch, it includes waiting for an update.
     Read,
-    /// Until a write is in the leader's log. It waits here for near caches, or for a leadership transfer to end.
+    /// The time until a write is in the leader's log. It includes waiting for near caches, or for a leadership transfer
+    /// to end.
     Propose,
-    /// Until the leader knows that the entry is durable on a majority.
+    /// The time until the leader knows that the log entry is durable on a majority.
     Commit,
-    /// Until the state machine produces the result. A request waits here for a lock or a message.
+    /// The time until the state machine produces the result. It includes waiting for a lock or a message.
     Apply,
-    /// Until the reply is ready to send. It waits here for message pages to load, or for a client that is not reading.
+    /// The time until the reply is ready to send. It includes waiting for message pages to load, or for a client that
+    /// is not reading.
     Reply,
 }
 
@@ -62,7 +66,7 @@ impl TimePart {
         TimePart::Reply,
     ];
 
-    /// Its name, in spans and in the log.
+    /// The phase's name in trace spans and in the log.
     pub fn name(self) -> &'static str {
         match self {
             TimePart::Edge => "edge",
@@ -86,27 +90,28 @@ pub enum Trace {
     Sampled,
 }
 
-/// The times of one request.
+/// The phase timings and outcome of one request.
 #[derive(Clone, Copy)]
 pub struct Timing {
     /// The static properties of the request's kind.
     pub facts: &'static Facts,
-    /// Its trace.
+    /// The trace that the request belongs to.
     pub trace: Trace,
     /// The request's log entry, if it was applied and its index was recorded.
     pub entry: Option<(GroupId, Index)>,
-    /// Why it was refused, if it was.
+    /// The error code, if the request was refused.
     pub refusal: Option<Code>,
-    /// Whether it took as long as [`Observed::slow_after`].
+    /// True if the request took at least [`Observed::slow_after`].
     pub is_slow: bool,
-    /// The time of the reply. The caller that carries out the effects may replace it with a more precise time.
+    /// The time of the reply. The code that executes the engine's effects may overwrite this field with a more precise
+    /// time.
     pub ended: Time,
     /// The start time of each phase, or [`Time::MAX`] if the request did not enter it.
     begins: [Time; TimePart::ALL.len()],
 }
 
 impl Timing {
-    /// Starts timing a request whose first byte arrived at `since`, and its last at `whole`.
+    /// Starts timing a request whose first byte arrived at `since` and whose last byte arrived at `whole`.
     pub fn new(facts: &'static Facts, since: Time, whole: Time) -> Timing {
         let mut timing = Timing {
             facts,
@@ -128,7 +133,7 @@ impl Timing {
         (*begin, self.ended) = (now.min(*begin), now);
     }
 
-    /// When its first byte was seen.
+    /// The time at which the request's first byte arrived.
     pub fn began(&self) -> Time {
         self.begins[TimePart::Edge as usize]
     }
@@ -145,7 +150,7 @@ impl Timing {
         self.parts().find(|(it, ..)| *it == part).map(|(_, begin, end)| end.since(begin))
     }
 
-    /// The request's latency, excluding the wait that it asked for: for a lock, a message or a watch update.
+    /// The request's latency, excluding time spent in a requested wait for a lock, a message or a watch update.
     pub fn latency_without_wait(&self) -> Duration {
         let is_watch = self.facts.reads && self.facts.apart;
         let asked = self.spent(if is_watch { TimePart::Read } else { TimePart::Apply });

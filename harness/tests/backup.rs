@@ -16,9 +16,9 @@ use wire::message::{Done, QueuePush, SessionOpen};
 use wire::name::shard;
 
 pub const SHARDS: u32 = 4;
-/// How long a change may take on a busy machine.
+/// The time limit for a change of the cluster to take effect, on a busy host.
 const CHANGED_WITHIN: Duration = Duration::from_secs(120);
-/// Messages in the queue, one of them in flight.
+/// The number of messages in the queue. One of them is delivered but not acked.
 const JOBS: u64 = 50;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -38,8 +38,8 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     assert!(taken.status.success(), "{taken:?}");
     let told: serde_json::Value = serde_json::from_slice(&taken.stdout).expect("JSON");
     assert_eq!((&told["shards"], &told["groups"]), (&4.into(), &5.into()));
-    // The old cluster keeps running after the backup. The numbers that it issues now are not in the backup, but must
-    // not be reused.
+    // The old cluster keeps running after the backup. The fencing tokens, versions and ids that it issues now are not
+    // in the backup, but must not be reused.
     load.wait_for_keys(acknowledged.len() + 100);
     let issued = load.end();
     assert!(issued > before.newest(), "fences and versions went on");
@@ -63,7 +63,7 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     restored.stop().expect("the node stops");
 }
 
-/// The state that was created before the load.
+/// The state that the test creates in the cluster before it starts the write load.
 struct Before {
     /// The fencing token of a lock that is never released.
     held: u64,
@@ -77,7 +77,7 @@ impl Before {
     fn make(cluster: &Cluster, client: &Client) -> Before {
         let guard = client.lock("held").acquire().wait().expect("the lock is free");
         let held = guard.fence();
-        guard.leave();
+        guard.detach();
         let queue = client.queue("jobs");
         let job = |n: u64| {
             let payload = format!("job {n}").into_bytes();
@@ -97,7 +97,8 @@ impl Before {
         self.jobs.values().copied().chain([self.held]).max().expect("there are jobs")
     }
 
-    /// Checks that the restored cluster has this state but no sessions, and issues only numbers above `issued`.
+    /// Checks that the restored cluster has the queued jobs, but neither the old sessions nor their lock. Its new
+    /// fencing tokens and message ids must exceed `issued`, the highest that the old cluster issued.
     fn check(&self, restored: &Cluster, client: &Client, issued: u64) {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
@@ -121,14 +122,14 @@ impl Before {
     }
 }
 
-/// The choice of whether a raw connection opens its session first.
+/// Selects whether a raw connection opens its session before it sends its call.
 #[derive(PartialEq, Eq)]
 enum Opens {
     Session,
     Nothing,
 }
 
-/// Pushes one job as the first call of a session. Gives its id, or why it was refused.
+/// Pushes one job as the first call of a session. Returns the message id, or the error code of the refusal.
 fn push(cluster: &Cluster, session: [u8; 16], opens: Opens) -> Result<u64, Option<Code>> {
     let refused = |error| match error {
         AskError::Refused { code, .. } => code,
@@ -161,7 +162,7 @@ struct Load {
 struct Noted {
     /// The version of each key. Each key is written once.
     versions: BTreeMap<String, u64>,
-    /// The highest fence, version or id.
+    /// The highest fencing token, version or message id that the cluster has issued.
     issued: u64,
 }
 
@@ -188,7 +189,7 @@ impl Load {
         }
     }
 
-    /// Ends the load, and returns the highest number that the cluster issued.
+    /// Ends the load, and returns the highest fencing token, version or message id that the cluster issued.
     fn end(self) -> u64 {
         self.over.store(true, Ordering::Release);
         self.threads.into_iter().for_each(|thread| thread.join().expect("no writer fails"));
@@ -235,7 +236,7 @@ fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
     cluster.stop().expect("the node stops");
 }
 
-/// Checks that every key has its recorded version, and that the next version is above `issued`.
+/// Checks that every key has its recorded version, and that a new write gets a version above `issued`.
 fn check_keys(client: &Client, versions: &BTreeMap<String, u64>, issued: u64) {
     for (key, version) in versions {
         let entry = client.cache().get(key).wait().expect("a get is answered");

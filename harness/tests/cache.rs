@@ -58,8 +58,8 @@ fn a_watch_tells_all_that_changed_after_it_began(client: &Client) {
     cache.delete("{w}/a").wait().expect("it is deleted");
     let told: Vec<_> = (0..3).map(|_| next(&mut watch)).map(|it| (it.key, it.became)).collect();
     assert_eq!(told[0].0, b"{w}/b");
-    assert!(told[0].1.is_there());
-    // The order of the deletion and the expiry depends on timing.
+    assert!(told[0].1.exists());
+    // Accept the deletion and the expiry in either order, because their order depends on timing.
     assert!(told.contains(&(b"{w}/a".to_vec(), ChangeKind::Deleted)), "{told:?}");
     assert!(told.contains(&(b"{w}/b".to_vec(), ChangeKind::Expired)), "{told:?}");
     // A prefix without a hash tag watches all shards.
@@ -94,7 +94,7 @@ fn a_batch_is_atomic(client: &Client) {
         total.put(state).push(&paid, &order.payload).wait()
     };
     pay(&order).expect("it is paid once");
-    // The batch's first write is refused, because the order's message is gone.
+    // Repeat the batch. Its ack is refused because the message is gone, so none of its writes may be applied.
     let again = pay(&order).expect_err("not twice");
     assert_eq!(again.code(), Some(Code::MessageUnknown));
     assert_eq!(again.detail(), Some(&Detail::InBatch { place: 0, version: 0 }));

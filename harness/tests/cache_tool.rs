@@ -1,4 +1,4 @@
-//! `tercet cache`, on real nodes.
+//! Tests of `tercet cache` against real nodes.
 
 use crate::common::{program, servers, three_nodes};
 use crate::near::await_cached;
@@ -72,7 +72,7 @@ fn keys_are_appended_to_and_read_together(tool: &Tool) {
 
 fn the_holders_of_a_key_are_explained_and_counted(tool: &Tool, client: &Client) {
     let near = client.near_cache(1 << 20).expect("there is a thread for it");
-    let near_cache = format!("near cache {:016x}", near.agent());
+    let near_cache = format!("near cache {:016x}", near.id());
     assert!(tool.text("why nothing", 3).contains("Not cached"));
     await_cached(&near, "a{1}");
     assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {near_cache}")));
@@ -102,7 +102,7 @@ fn the_holders_of_a_key_are_explained_and_counted(tool: &Tool, client: &Client) 
     assert_eq!(tool.text("stats", 0).lines().count(), 14);
 }
 
-/// The tool, with its servers.
+/// A runner of the `tercet` command. The field is the value of `--servers`.
 struct Tool(String);
 
 impl Tool {

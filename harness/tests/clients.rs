@@ -1,4 +1,4 @@
-//! The benchmark's scenarios that go through the client library, each for a moment on real nodes.
+//! Briefly runs, on real nodes, each benchmark scenario that uses the client library.
 
 use crate::common::three_nodes;
 use harness::cluster::{Cluster, ClusterConfig};

@@ -1,4 +1,5 @@
-//! Write-back ownership, follower reads, and a new leader's wait for leases, on real nodes with one shard.
+//! Tests write-back ownership, follower reads, and a new leader's wait for near cache leases. Runs on real nodes with
+//! one shard.
 
 use crate::common::{servers, three_nodes};
 use crate::near::await_cached;
@@ -27,8 +28,8 @@ fn keys_stay_coherent_between_owners_followers_and_new_leaders() {
     an_owner_gives_up_what_another_one_wants(&cluster, &cache);
     a_write_back_passes_the_calls_that_wait_for_it(&cluster, &cache);
     a_write_hot_key_is_not_cached_until_it_is_read_often(&cluster, &cache);
-    // The next step takes two seconds. By then `plain` has long been uncached, and the earlier lease holders are
-    // forgotten.
+    // The next step takes two seconds, and later steps rely on that delay. By its end, the policy that turns near
+    // caching off for `plain` has taken effect, and the shard has forgotten the near caches of the earlier steps.
     the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(&cluster, &cache);
     an_update_keeps_the_ttl_and_a_put_replaces_it(&cluster, &cache);
     followers_show_several_keys_as_of_one_moment(&cluster, &client);
@@ -84,7 +85,8 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
         assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
         took
     };
-    // Without a recall, the owner would keep the keys for 800 ms. A busy host may slow some of the attempts.
+    // An owner would keep its keys for 800 ms unless the cluster recalled them, so a fast attempt proves the recall.
+    // Require only one fast attempt, because a busy host may slow the others.
     let took = [0, 1, 2, 3, 4].map(recall);
     println!("two recalls took {took:?}");
     assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
@@ -92,7 +94,8 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
 
 fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
     let (client, near) = connect_near_cache(cluster);
-    // Block the wait window: one long wait, followed by as many calls as the window has sequence numbers.
+    // Fill the session's wait window. It cannot advance past the unanswered acquire, so `WINDOW_WAITS_MAX` further
+    // calls use up its sequence numbers.
     let _held = client.lock("long").acquire().wait().expect("it is free");
     let _waits = client.lock("long").wait(10 * LONG).acquire();
     for _ in 0..WINDOW_WAITS_MAX / 128 {
@@ -100,7 +103,7 @@ fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cac
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
     }
     count(&[&near], "back/window", 2);
-    // More calls than fit in a window.
+    // Send more calls than fit in the session's window of unanswered calls.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
     more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
@@ -114,7 +117,7 @@ fn a_write_hot_key_is_not_cached_until_it_is_read_often(cluster: &Cluster, cache
     await_cached(&near, "busy");
     (0..10).for_each(|_| write());
     near.get("busy").expect("it answers").expect("it is there");
-    assert_eq!((near.copy("busy"), write_hot()), (None, 1));
+    assert_eq!((near.get_cached("busy"), write_hot()), (None, 1));
     await_cached(&near, "busy");
     assert_eq!(write_hot(), 0);
     assert!(near.stats().hits_shared >= 2, "it had a copy twice");
@@ -128,7 +131,7 @@ fn the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(cluster: &Cluster, 
     assert_eq!(near.flush().expect_err("its client is gone").keys, [b"back/dead"[..].into()]);
     assert_eq!(cache.get("back/dead").wait().expect("it answers after the lease"), None);
     let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
-    assert_eq!(told.find(|became| !became.is_there()), Some(ChangeKind::Lost));
+    assert_eq!(told.find(|became| !became.exists()), Some(ChangeKind::Lost));
     until("it is counted", || counted(cluster, 1, "/machine/lines_lost") == 1);
 }
 
@@ -161,7 +164,8 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
         cluster.signal(1, Signal::STOP).expect("it stands still");
         std::thread::sleep(Duration::from_millis(2_500));
         cluster.signal(1, Signal::CONT).expect("it goes on");
-        // A slow machine may have given the key up before the pause.
+        // If the update succeeds, repeat the whole attempt. On a slow host, the near cache may have given up its
+        // ownership before the pause, so nothing was lost.
         match update() {
             Ok(value) => assert!(value.len() > 1, "it began again without an error"),
             Err(error) => return error.code() == Some(Code::NotOwner),
@@ -199,13 +203,15 @@ fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Clie
     });
 }
 
-/// Waiting for a lease to expire takes 550 ms. A busy host may be as slow, so the fast case gets several attempts.
+/// Checks that a new leader delays writes for a full lease (550 ms) only if a near cache has died. A busy host can
+/// cause a similar delay, so the case with live near caches gets several attempts.
 fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache) {
     let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
     let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
     let closed_beyond = |before| {
         let begun = Instant::now();
-        // A wait of under a millisecond never appears in the status.
+        // Wait for the node status to show the new delay. Give up after a second, because a delay of under a
+        // millisecond never appears there.
         until("the status is new", || closed() > before || begun.elapsed().as_secs() > 0);
         closed() - before
     };
@@ -216,9 +222,9 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
         let before = closed();
         move_leader(cluster);
         write("copied");
-        assert!(near_caches.iter().all(|(_, near)| near.copy("copied").is_none()));
+        assert!(near_caches.iter().all(|(_, near)| near.get_cached("copied").is_none()));
         let closed_ms = closed_beyond(before);
-        println!("closed for {closed_ms} ms beside living agents");
+        println!("closed for {closed_ms} ms beside living near caches");
         closed_ms < 250
     });
     until("an uncopied line is written while others wait", || {
@@ -235,8 +241,8 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
                 write("plain/a");
                 cache.show("copied").wait().expect("it answers").closed_ms > 0
             });
-            // A new leader transfers leadership only after a second. One dead near cache would be forgotten by then, so
-            // keep adding them.
+            // Keep creating dead near caches until leadership has moved. A recently elected leader waits a second
+            // before it transfers leadership, and would have forgotten a single dead near cache by then.
             while !moves.is_finished() {
                 dies();
             }
@@ -244,7 +250,7 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
         });
         write("copied");
         let closed_ms = closed_beyond(before);
-        println!("closed for {closed_ms} ms beside a dead agent");
+        println!("closed for {closed_ms} ms beside a dead near cache");
         others_wait && closed_ms >= 500
     });
 }
@@ -273,7 +279,7 @@ fn value(cache: &Cache, key: &str) -> String {
     String::from_utf8_lossy(&entry.value).into_owned()
 }
 
-/// Returns a counter of the shard from a node's status. It may be a few milliseconds old.
+/// Reads shard 0's counter at the JSON pointer `path` from a node's status. The value may be a few milliseconds old.
 fn counted(cluster: &Cluster, node: u32, path: &str) -> u64 {
     let status = cluster.status(node).expect("the node answers");
     let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);

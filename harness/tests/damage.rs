@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 4;
-/// How long healing may take on a busy machine.
+/// The time limit for the damaged node to recover its replicas, on a busy host.
 const HEALED_WITHIN: Duration = Duration::from_secs(120);
 /// The time limit for the first snapshot while the WAL fills up.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ fn a_wal_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
     cluster.restart(DAMAGED, &[]).expect("it starts");
     assert!(!quarantine_dir(&cluster, 2).exists(), "nothing else was set aside");
 
-    // A majority needs the healed node now.
+    // Kill node 1, so that every majority must include the recovered node.
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the healed node and the third go on");
     written_keys.assert_present(&client);
@@ -93,7 +93,7 @@ fn a_wal_whose_newest_segment_is_zeroed_is_quarantined_and_recovered_from_peers(
     });
 }
 
-/// A node loses the newest of several segments while it is stopped.
+/// Stops a node that has several WAL segments, destroys the newest with `lose`, and checks that the node recovers.
 fn without_the_newest_segment(test: &str, lose: impl Fn(&Path)) {
     let mut cluster = start(test, &["--segment-size", "20MiB"]);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
@@ -124,7 +124,8 @@ fn without_the_newest_segment(test: &str, lose: impl Fn(&Path)) {
 #[test]
 fn an_engine_whose_directory_is_gone_is_refused_instead_of_bootstrapped_again() {
     let mut cluster = start("engine-gone", &[]);
-    // Once the manifest lists the nodes, it proves that the node has served.
+    // Wait until the manifest lists the cluster's nodes. That list proves that the node has served, so a missing engine
+    // directory cannot be mistaken for a first start.
     let manifest = engine_dir(&cluster).with_file_name("MANIFEST");
     let since = Instant::now();
     while !fs::read_to_string(&manifest).is_ok_and(|text| text.contains("\nnodes = ")) {
@@ -138,7 +139,7 @@ fn an_engine_whose_directory_is_gone_is_refused_instead_of_bootstrapped_again() 
     cluster.stop().expect("the nodes stop");
 }
 
-/// Three nodes with one engine each.
+/// Starts three nodes with one engine each.
 fn start(test: &str, flags: &[&str]) -> Cluster {
     let mut config = ClusterConfig { shards: Some(SHARDS), ..three_nodes(test) };
     config.flags = ["--engines", "1"].iter().chain(flags).map(ToString::to_string).collect();
@@ -154,14 +155,14 @@ fn quarantine_dir(cluster: &Cluster, number: u32) -> PathBuf {
     engine_dir(cluster).with_file_name(format!("engine-00.damaged-{number}"))
 }
 
-/// The snapshots that are on the disk.
+/// Returns the paths of the damaged node's snapshot files.
 fn snapshots(cluster: &Cluster) -> Vec<PathBuf> {
     let rows = fs::read_dir(engine_dir(cluster).join("snapshots")).expect("a directory");
     let paths = rows.flatten().map(|row| row.path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).collect()
 }
 
-/// The number and the file of the segment that the damaged node began last.
+/// Returns the number and path of the damaged node's newest WAL segment.
 fn newest_segment(cluster: &Cluster) -> (u64, PathBuf) {
     let rows = fs::read_dir(engine_dir(cluster).join("wal")).expect("a directory");
     let segments = rows.flatten().map(|row| row.path());
@@ -174,7 +175,7 @@ fn newest_segment(cluster: &Cluster) -> (u64, PathBuf) {
     begun.max().expect("a node that served has a segment")
 }
 
-/// Flips a bit of a byte that was written, half way to the last one.
+/// Flips one bit of a nonzero byte in the middle of the file's written part.
 fn flip_in_the_middle(path: &Path) {
     let bytes = fs::read(path).expect("the file is there");
     let last = bytes.iter().rposition(|byte| *byte != 0).expect("something was written");

@@ -1,4 +1,4 @@
-//! Nodes that change their number of engines, and clusters whose nodes have unequal numbers.
+//! Tests of nodes that change their engine count, and of clusters whose nodes have different engine counts.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 6;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A backlog of this many messages has pages in files.
+/// The number of queued messages, which is enough to spill pages to disk.
 const MESSAGES: u32 = 150;
 
 fn start(test: &str, nodes: u32, more: &[&str]) -> (Cluster, Client) {
@@ -31,7 +31,7 @@ fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until every node has saved the feature level that allows regrouping.
+/// Waits until every node has saved the feature level that allows changing the engine count.
 fn wait_level(cluster: &Cluster) {
     for node in cluster.nodes() {
         wait("the manifest has the feature level", || {
@@ -45,7 +45,7 @@ fn wait_level(cluster: &Cluster) {
     }
 }
 
-/// Restarts a node, and returns its number of engines.
+/// Restarts a node with `flags`, and returns the number of engines that it then runs.
 fn restart(cluster: &mut Cluster, node: u32, flags: &[&str]) -> u64 {
     cluster.stop_node(node).expect("the node stops");
     cluster.restart(node, flags).expect("the node starts");
@@ -73,7 +73,7 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
     for (queue, number) in queues.iter().flat_map(|it| (0..MESSAGES).map(move |n| (*it, n))) {
         client.queue(queue).push(payload(number)).wait().expect("a push is acknowledged");
     }
-    // This fills the WAL, so that the shards take snapshots, which name pages.
+    // Fill the WAL, so that the shards take snapshots that refer to the queue's page files.
     for key in 0..40 {
         let put = || client.cache().put(format!("filler-{}", key % 8), vec![0; 1_000_000]).wait();
         wait("the log moves on", || put().is_ok());
@@ -116,12 +116,13 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
     wait_level(&cluster);
     let mut written_keys = WrittenKeys::put_many(&client, 100);
     let load = BackgroundLoad::begin(&cluster);
-    // Node 3 dials the others. Its count is coprime to node 1's, and shares a factor with node 2's.
+    // Node 3 opens the peer connections to nodes 1 and 2. Its 4 engines cover two cases: a peer with a coprime engine
+    // count (3), and a peer whose count shares a factor (2).
     for (node, cores) in [(1, 3), (3, 4), (2, 2)] {
         assert_eq!(restart(&mut cluster, node, &["--cores", &cores.to_string()]), cores);
         (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8]));
     }
-    // Any two nodes are a majority.
+    // Kill each node in turn, to check that every pair of nodes can form a majority.
     for node in 1..=3 {
         cluster.kill(node).expect("a node dies");
         (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8; 2]));
@@ -153,7 +154,12 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
     (100..200).for_each(|key| written_keys.put(&client, key, vec![key as u8; 100_000]));
     let dir = cluster.nodes()[0].data_dir.clone();
     let mut interrupted = 0;
-    // The kill follows the start of staging, the end of its WALs, its last file, and the first engine's replacement.
+    // Each path marks a stage of changing the engine count, and is relative to the staging directory. Each round kills
+    // the node as soon as its path exists:
+    // 1. Staging has started.
+    // 2. The staged WALs are complete.
+    // 3. The last staged file is written.
+    // 4. The first engine directory has been replaced.
     let steps = ["", "engine-00.witness", "engine-02/stamp", "../engine-03"];
     for (count, step) in [2, 2, 3, 5].into_iter().zip(steps) {
         cluster.kill(1).expect("the node dies");

@@ -1,4 +1,4 @@
-//! `tercet-bench run --servers` on real nodes that contain other data.
+//! Tests `tercet-bench run --servers` against real nodes that already store unrelated data.
 
 use crate::common::{program, servers, three_nodes};
 use client::Client;
@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Names that resemble those of the benchmark.
+/// The names of the keys, queues and locks that the benchmark must leave alone. Two resemble the benchmark's own names.
 const OTHER_NAMES: [&str; 3] = ["bench/line-0000001", "bench-00000000/line-0000001", "orders"];
 const LOADED_WITHIN: Duration = Duration::from_secs(60);
 

@@ -1,6 +1,7 @@
-//! A full disk under the real binary: node 2 of three keeps its data in a small file system of its own.
-//! That takes a mount namespace (root, or user namespaces allowed): without one these tests fail and say
-//! so, because a full disk that was never tried is no proof.
+//! Tests of a full disk with the real server. Node 2 of three keeps its data in a small file system of its own.
+//!
+//! This needs a mount namespace, and so root or user namespaces. Without one, the tests fail with an explanation,
+//! because skipping them would hide that full disks went untested.
 
 use crate::common::{program, servers, three_nodes};
 use client::Client;
@@ -17,11 +18,11 @@ const SMALL: u32 = 2;
 const EXIT_DISK_FULL: i32 = 28;
 const VALUE_BYTES: usize = 200_000;
 
-/// A tmpfs in its own mount namespace, which is removed on drop.
+/// A tmpfs in its own mount namespace. Dropping this value removes both.
 struct SmallDisk {
     at: PathBuf,
     holder: Child,
-    /// The command prefix that enters the namespace.
+    /// The command prefix that runs a program in the small disk's mount namespace.
     enter: Vec<String>,
 }
 
@@ -76,7 +77,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The namespace ends with its last process, and with it the file system.
+        // Closing stdin ends the process that keeps the mount namespace alive. The kernel removes the tmpfs once the
+        // namespace has no process left.
         drop(self.holder.stdin.take());
         let _ = self.holder.wait();
     }
@@ -117,7 +119,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     assert_eq!(status.code(), Some(EXIT_DISK_FULL));
     let last = tail.lines().last().expect("it said why");
     assert!(last.starts_with("tercetd: E202 the disk is full: "), "{last}");
-    // A second write may fail before the node has stopped, and be reported last.
+    // Search the whole log tail, because a second write may fail before the node stops, and be reported last.
     assert!(tail.contains(says), "{tail}");
 
     // Without free space, the node exits again with the same code.
@@ -125,7 +127,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     let (status, tail) = wait_end(&mut cluster);
     assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
 
-    // The others go on.
+    // The other two nodes keep serving writes.
     let last = puts + 100;
     let versions: Vec<u64> = (puts..last).map(put).collect();
     disk.grow(4 * mebibytes);
@@ -171,6 +173,7 @@ fn a_disk_without_room_for_a_segment_stops_its_node_alone_until_there_is_room() 
 
 #[test]
 fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room() {
-    // All 4 segments must exist before a snapshot is large. Otherwise either may be the first to find no room.
+    // Overwrite one key with 60 MiB first, so that all 4 WAL segments exist while snapshots are still small. Otherwise
+    // a WAL segment could hit the full disk before a snapshot does.
     fill("full-snapshot", 4 * 20 + 8, "4", (60 << 20) / VALUE_BYTES, "the snapshot of shard 0 in ");
 }

@@ -19,17 +19,17 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long anything may take here.
+/// The time limit for any single request or wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A round robin over some nodes.
+/// A stand-in for a load balancer. It opens each connection to the next node's HTTP port in turn.
 struct Balancer {
     ports: Vec<SocketAddr>,
     turn: AtomicUsize,
 }
 
 impl Balancer {
-    /// Creates a round robin over the running nodes.
+    /// Creates a round-robin balancer over the running nodes.
     fn of(cluster: &Cluster) -> Balancer {
         let running = cluster.nodes().iter().filter(|it| cluster.pid(it.node).is_some());
         Balancer { ports: running.map(|it| it.http).collect(), turn: AtomicUsize::new(0) }
@@ -75,7 +75,7 @@ impl Balancer {
         }
     }
 
-    /// A request whose answer is read later.
+    /// Sends a request, and returns the connection from which the caller reads the response later.
     fn begin(&self, line: &str) -> Http {
         let mut http = self.connect();
         http.send(line, b"").expect("the node reads");
@@ -109,7 +109,7 @@ fn start_at_level(test: &str, level: u32, flags: &[&str]) -> (Cluster, Balancer)
     (cluster, balancer)
 }
 
-/// The next event of a stream, as text.
+/// Reads the next server-sent event from a stream, as text.
 fn event(stream: &mut Http) -> String {
     let chunk = stream.chunk().expect("the stream is whole").expect("the stream goes on");
     String::from_utf8(chunk).expect("events are text")

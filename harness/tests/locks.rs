@@ -1,4 +1,4 @@
-//! The guarantees of the client's locks, and the output of `tercet lock`, on real nodes.
+//! Tests the guarantees of the client's locks, and the output of `tercet lock`, on real nodes.
 
 use crate::common::{program, servers, three_nodes};
 use client::locks::EndReason;
@@ -92,7 +92,8 @@ fn a_lock_held_at_least_keeps_others_out_after_its_release(one: &Client, two: &C
 fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     let set = |client: &Client| ["c", "a", "b"].map(|name| client.lock(name));
     let taken = two.lock("b").acquire().wait().expect("it is free");
-    // On a busy host the timeout passes before the call reaches "b", which is then tried without waiting.
+    // Accept `LockHeld` too. On a busy host, the timeout can pass before the call reaches "b", and the call then tries
+    // "b" without waiting.
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
     // The failed call has released the locks that it had acquired.
@@ -147,7 +148,7 @@ fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
         assert!(guard.fence() > fence, "who came first is served first");
         fence = guard.fence();
     }
-    // The wait queue is empty.
+    // This acquire succeeds only if the 9,900 dropped waits have left the wait queue.
     two.lock("crowd/{x}")
         .wait(LONG)
         .acquire()
@@ -161,7 +162,7 @@ fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
 fn a_holder_learns_the_reason_for_a_forced_release(one: &Client, two: &Client) {
     let held = one.lock("stuck/{x}").acquire().wait().expect("it is free");
     let next = two.lock("stuck/{x}").wait(LONG).acquire();
-    let take = |reason| two.locks().take("stuck/{x}", Some(held.fence()), reason).wait();
+    let take = |reason| two.locks().revoke("stuck/{x}", Some(held.fence()), reason).wait();
     assert_eq!(take("one is gone"), Ok(held.fence()));
     assert_eq!(code(take("again")), Some(Code::NotHolder));
     let next = next.wait().expect("it is next");
@@ -214,7 +215,8 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client)
     let a = acquire(&first, "a/{z}").wait().expect("it is free");
     let b = acquire(&second, "b/{z}").wait().expect("it is free");
     let waits = [(a, acquire(&first, "b/{z}")), (b, acquire(&second, "a/{z}"))];
-    // The victim releases its lock, so that the other transaction can proceed.
+    // Each thread releases its first lock when its wait ends. The deadlock victim thereby unblocks the other
+    // transaction.
     let each = waits.map(|(held, wait)| {
         std::thread::spawn(move || {
             let error = wait.wait().err();
@@ -242,23 +244,23 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client)
     let busiest = one.locks().busiest().into_iter().flat_map(|it| it.wait().expect("it answers"));
     let busiest = busiest.max_by(|a, b| a.rate().total_cmp(&b.rate())).expect("there are some");
     assert_eq!(busiest.name, b"busy");
-    let history = one.locks().journal("busy").wait().expect("the cluster answers");
+    let history = one.locks().history("busy").wait().expect("the cluster answers");
     assert!(history.stays.iter().all(|stay| stay.end == EndReason::Released), "{history:?}");
     assert_eq!(history.stays.len(), 32);
 }
 
 fn a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(one: &Client, two: &Client) {
     let held = one.lock("scan/{x}").acquire().wait().expect("it is free");
-    let (awaited, lost) = (held.awaited(), held.until_lost());
+    let (awaited, lost) = (held.until_contended(), held.until_lost());
     let next = two.lock("scan/{x}").wait(LONG).acquire();
     let others = awaited.wait().expect("somebody waits");
     assert_eq!((others.waiters, others.mode), (1, client::LockMode::Exclusive));
-    two.locks().take("scan/{x}", None, "one does not yield").wait().expect("it is held");
+    two.locks().revoke("scan/{x}", None, "one does not yield").wait().expect("it is held");
     let why = lost.wait().expect("it is told");
     assert_eq!(why.detail(), Some(&Detail::Reason(b"one does not yield".into())));
     assert_eq!(held.lost(), Some(why));
     let (next, begun) = (next.wait().expect("it is next"), Instant::now());
-    // A release also ends a wait for the loss of the lock.
+    // `until_lost` must also complete when the holder releases the lock itself.
     let over = next.until_lost();
     next.release().wait().expect("it was held");
     assert_eq!(over.wait().map(|why| why.code()), Ok(Some(Code::NotHolder)));
@@ -274,7 +276,7 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
     while acquires() > 1 {}
-    // After this round trip, any other request that was sent with that release has arrived.
+    // Make a round trip, so that a second release, if the dropped downgrade sent one, has arrived.
     one.lock("pages")
         .shared()
         .acquire()
@@ -318,7 +320,7 @@ fn a_lease_that_its_transaction_extends_lasts_for_all_its_guards(one: &Client) {
 fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, two: &Client) {
     let lease = Duration::from_secs(3);
     let held = two.lock("late").acquire().wait().expect("it is free");
-    // More waiters than an inspection of the lock lists.
+    // Queue more waiters than an inspection of the lock can list.
     let waits = (0..70).map(|_| one.lock("late").shared().lease(lease).wait(LONG).acquire());
     let waits: Vec<_> = waits.collect();
     std::thread::sleep(lease);
@@ -362,7 +364,7 @@ fn the_arguments_of_a_command_are_not_published(nodes: &[String]) {
         let show = ["--", &tool, "--servers", &servers, "--json", "lock", "show", "noted"];
         let shown = documents(&tercet(nodes, &[&["run", "noted"], options, &show].concat()));
         let note = shown[0]["held"][0]["note"].as_str().expect("it is held");
-        // The note begins with the host name and the process id.
+        // Strip the host name and the process id, with which every note begins.
         note.splitn(3, ' ').last().map(String::from)
     };
     assert_eq!(note(&[]).as_deref(), Some("tercet"));

@@ -49,8 +49,10 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     cluster.stop().expect("the nodes stop");
 }
 
-/// Returns the queries that must have data: those of each panel, each metric in a rule, and some known facts about
-/// these nodes.
+/// Returns the PromQL queries that must yield data:
+/// - a few comparisons with values that this test's cluster must report;
+/// - the queries of every Grafana panel;
+/// - the name of each metric that `rules.yml` uses.
 fn queries() -> Vec<String> {
     let dashboard: Value =
         serde_json::from_str(&read("grafana/dashboards/tercet.json")).expect("it is JSON");
@@ -61,7 +63,7 @@ fn queries() -> Vec<String> {
     let rules = read("rules.yml");
     let named = rules
         .split(|c: char| !c.is_alphanumeric() && !"_:".contains(c))
-        // These nodes are open, so they have no certificate.
+        // Skip the certificate metrics, because these nodes run without TLS.
         .filter(|it| it.contains("tercet_") && !it.starts_with("tercet_tls_certificate_"));
     let known = [
         "sum(up) == 6",
@@ -113,7 +115,7 @@ impl Prometheus {
         Prometheus { child: child.expect(INSTALL), url: format!("http://{address}") }
     }
 
-    /// Whether a query gives a number.
+    /// Returns true if a PromQL query yields at least one value other than NaN.
     fn has(&self, query: &str) -> bool {
         let printed = promtool(&["query", "instant", &self.url, query], Stdio::null());
         printed.is_ok_and(|rows| rows.lines().any(|row| row.contains("=>") && !row.contains("NaN")))
@@ -122,7 +124,7 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // The process may already have exited.
+        // Ignore errors, because the process may already have exited.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

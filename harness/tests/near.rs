@@ -37,7 +37,7 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
 /// Reads a key until the near cache holds it.
 pub fn await_cached(near: &NearCache, key: &str) {
     let begun = Instant::now();
-    while near.copy(key).is_none() {
+    while near.get_cached(key).is_none() {
         near.get(key).expect("the cluster answers").expect("it was written");
         assert!(begun.elapsed() < LONG, "no copy is given out");
     }
@@ -62,7 +62,8 @@ fn the_child_of_a_fork_uses_no_copy(near: &NearCache, other: &Client) {
     assert!(near.get("forked").expect("the parent goes on").is_some());
 }
 
-/// Both keys are invalidated before either is written.
+/// A batch invalidates the cached copies of both keys before it writes either, so neither is stale once the batch
+/// returns.
 fn a_batch_is_atomic_for_near_caches(near: &NearCache, other: &Client) {
     let keys = ["pair/{1}/a", "pair/{1}/b"];
     for number in 0..20 {
@@ -78,7 +79,7 @@ fn a_batch_is_atomic_for_near_caches(near: &NearCache, other: &Client) {
 
 fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, dead: Client) {
     let near = dead.near_cache(1 << 20).expect("there is randomness");
-    // No other near cache holds a key of this shard.
+    // Use a key in a shard from which no other near cache holds a key, so that only `dead` can delay the write.
     other.cache().put("a", "1").wait().expect("it is written");
     await_cached(&near, "a");
     // The client goes silent, as if its process had stopped.
@@ -89,7 +90,8 @@ fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, 
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
 }
 
-/// One thread writes increasing numbers and publishes its progress. The others read from memory, and compare.
+/// One thread writes increasing numbers to a key, while three threads read it through the near cache. No read may
+/// return less than the highest number that was written or read before it began.
 fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, writer: &Client) {
     let (highest, stops) = (std::sync::atomic::AtomicU64::new(0), AtomicBool::new(false));
     writer.cache().put("count", "0").wait().expect("it is written");
@@ -125,7 +127,8 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let (lets_go, held) = channel::<()>();
     let follower = Arc::clone(&by_hand);
     let follower = std::thread::spawn(move || {
-        // The follower blocks before its first change, until the test drops the channel's sender.
+        // This thread invalidates the `by_hand` map. It blocks before handling its first change, until the test drops
+        // `lets_go`.
         follower.follow(changes.inspect(|_| {
             let _ = held.recv();
         }));
@@ -139,7 +142,8 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     change("3");
     await_cached(&near, TEA);
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["3", "3"]);
-    // The thread that should invalidate the map is blocked.
+    // The near cache must return the new price. `by_hand` returns the old one, because its invalidating thread is
+    // blocked.
     change("4");
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["4", "3"]);
     // The shop's client is disconnected, so its near cache returns an error instead of a stale price.
@@ -148,7 +152,7 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     change("5");
     near.get(TEA).expect_err("nobody can tell it the price");
     assert_eq!(price(by_hand.get(TEA)), "3");
-    // Let the follower invalidate the map.
+    // Unblock the thread that invalidates `by_hand`.
     drop(lets_go);
     follower.join().expect("it does not panic");
     by_hand.get(TEA).expect_err("the map is empty, and the client has ended");

@@ -59,7 +59,8 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// One node, a client with a near cache, and the write-back namespace `back`.
+/// Starts one node, connects a client with a near cache, and configures `back` as a write-back namespace. The key
+/// `leased` is in the near cache on return.
 fn start(test: &str) -> (Cluster, Client, NearCache) {
     let config = ClusterConfig { nodes: 1, ..three_nodes(test) };
     let cluster = Cluster::start(config).expect("a node starts");
@@ -74,7 +75,7 @@ fn start(test: &str) -> (Cluster, Client, NearCache) {
 
 fn signal(cluster: &Cluster, signal: Signal) {
     cluster.signal(1, signal).expect("the node runs");
-    // A signal is delivered asynchronously.
+    // Give the signal time to take effect, because it is delivered asynchronously.
     std::thread::sleep(Duration::from_millis(20));
 }
 
@@ -145,7 +146,8 @@ fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
         step(&mut first);
         step(&mut others);
         assert_eq!(near.stats().misses, misses + 1);
-        // If the first task is not dropped, it stays alive but is never polled again.
+        // Abandon the read that began the fetch: either drop it, or keep it without polling it again. The other 50
+        // reads must complete in both cases.
         first.retain(|_| !is_dropped);
         signal(&cluster, Signal::CONT);
         run(others);

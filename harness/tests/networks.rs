@@ -1,7 +1,7 @@
-//! Real nodes, each in a network namespace of its own, and what goes wrong between them.
+//! Tests of network faults between real nodes, each in its own network namespace.
 //!
-//! `make networks` runs all at once, as root: each test has a network to itself, and most of them wait. What needs no
-//! namespace runs with `make test`.
+//! `make networks` runs these tests concurrently, as root: each has its own network, and most of their time is spent
+//! waiting. The tests that need no namespace run with `make test`.
 
 mod addresses;
 mod distance;
@@ -19,9 +19,8 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The time limit, on a busy host, for steps that have no guaranteed bound.
+/// The time limit for steps that have no guaranteed duration. It is long enough for a busy host.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates a network for `nodes` nodes, and moves this thread into it.
@@ -50,7 +49,7 @@ fn wait(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Durati
     begun.elapsed()
 }
 
-/// Waits until a node answers a path with this status and these words.
+/// Waits until a node answers `GET path` with this status and a body that contains `says`.
 #[track_caller]
 fn wait_answer(cluster: &Cluster, node: u32, path: &str, status: u16, says: &str) {
     let http = cluster.nodes()[node as usize - 1].http;
@@ -60,7 +59,7 @@ fn wait_answer(cluster: &Cluster, node: u32, path: &str, status: u16, says: &str
     });
 }
 
-/// The rows of a table of a node's status, once it answers.
+/// Waits until a node reports its status, and returns the JSON array named `table` from it.
 fn rows(cluster: &Cluster, node: u32, table: &str) -> Vec<Value> {
     let mut rows = None;
     wait(&format!("node {node} tells its {table}"), TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! Adding, removing and replacing real nodes with `tercet cluster`, under a checked load.
+//! Tests that add, remove and replace real nodes with `tercet cluster`, while a workload runs and checks its results.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 4;
-/// How long a change may take on a busy machine.
+/// The time limit for a membership change, on a busy host.
 const CHANGED_WITHIN: Duration = Duration::from_secs(120);
 
 #[test]
@@ -36,7 +36,8 @@ fn a_cluster_grows_replaces_a_dead_node_and_a_lost_disk_and_forgets_no_write() {
     tercet(&cluster, &["replace-node", "3", &address(&cluster, 3)]);
     wait_members(&cluster, |members| *members == BTreeSet::from([1, 3, 4]));
 
-    // Node 1 has the last disk of the initial members. Without it, all data must come from the nodes that joined.
+    // Kill node 1, the only node that still has its original disk. All data must then come from the added node and the
+    // replaced one.
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("those that joined go on");
     load.assert_no_violation();
@@ -65,7 +66,7 @@ fn all_voters(cluster: &Cluster) -> BTreeSet<u32> {
     members(cluster).into_iter().flatten().collect()
 }
 
-/// Returns the voters of each Raft group, as reported by its leader. A group with learners counts as having none.
+/// Returns the voters of each Raft group, as reported by its leader. Omits a group that still has a learner.
 fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
     let mut all = Vec::new();
     for node in cluster.nodes().iter().filter(|node| cluster.pid(node.node).is_some()) {
@@ -82,7 +83,7 @@ fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
     all
 }
 
-/// Waits until every Raft group has a leader, and voters that satisfy `right`.
+/// Waits until every Raft group has a leader, and the predicate `right` accepts each group's set of voters.
 fn wait_members(cluster: &Cluster, right: impl Fn(&BTreeSet<u32>) -> bool) {
     let since = Instant::now();
     loop {

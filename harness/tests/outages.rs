@@ -1,4 +1,5 @@
-//! Outages of the whole cluster: TTLs count that time, and the clients' loops and long waits outlast it.
+//! Tests outages of the whole cluster. The downtime must count towards TTLs. Consumers, watches and long lock waits
+//! must resume when the cluster returns.
 
 use crate::common::{program, servers, three_nodes};
 use client::topic::{Consumer, ConsumerOptions, Policy};
@@ -13,7 +14,9 @@ const TTL: Duration = Duration::from_secs(4);
 const OUTAGE: Duration = Duration::from_secs(30);
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Waits until the cluster is at the level that counts outages, and every node has saved a stamp.
+/// Waits until every node has saved its `stamp` file. The file contains the clock readings from which a restarted node
+/// measures the outage. Its presence also shows that the cluster has reached the feature level at which downtime counts
+/// towards TTLs.
 fn wait_for_stamps(cluster: &Cluster) {
     let until = Instant::now() + Duration::from_secs(60);
     while !cluster.nodes().iter().all(|node| node.data_dir.join("engine-00/stamp").exists()) {
@@ -43,7 +46,7 @@ fn a_key_whose_ttl_ended_during_an_outage_is_not_served_after_it() {
     }
 }
 
-/// A command of the tool, which is killed when this is dropped.
+/// A running `tercet` command, which is killed on drop.
 struct Tool(Child);
 
 impl Tool {
@@ -115,7 +118,8 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
     cluster.restart(1, &[]).unwrap();
 
     let [idle, plain, prefetched] = consumed.map(|it| it.join().unwrap().unwrap());
-    // A message that was prefetched by the lost session may still be in flight.
+    // The prefetching consumer may get only 3 of its 4 remaining messages. The message that it prefetched before the
+    // outage may still be in flight under its lost session.
     assert!(idle == 0 && plain == 4 && prefetched >= 3, "{idle}, {plain}, {prefetched}");
     client.cache().put("config/colour", "red").wait()?;
     client.topic("jobs").send("late").wait()?;
@@ -138,7 +142,7 @@ fn bounded_waits_report_an_outage_within_the_deadline() -> Result<(), Error> {
 
     cluster.kill(1).unwrap();
     assert!(watch.next_within(IDLE).is_err_and(|it| it.is_transient()));
-    // The read of the policy fails too, and may be reported first.
+    // Inspect up to 4 errors, because the consumer also fails to read the topic's policy, and may report that first.
     let mut errors = (0..4).filter_map(|_| consumer.next_or_error(IDLE).wait().err());
     assert!(errors.any(|it| it.to_string().contains("partition 0 does not answer")));
     Ok(())

@@ -1,4 +1,5 @@
-//! Damaged page files on real nodes: in a running cluster, in a recovery, and the formats of pages and backups.
+//! Tests damage to page files, to which queues spill their messages. Covers a running cluster and `tercetd recover`.
+//! Also checks that pages and backups keep their old formats at an old feature level.
 
 use crate::common::{program, servers, three_nodes};
 use client::topic::Policy;
@@ -28,14 +29,15 @@ fn page_file(cluster: &Cluster) -> PathBuf {
     cluster.nodes()[0].data_dir.join("engine-00/pages/g1-2.page")
 }
 
-/// A node with a backlog whose second page is in a file, and no longer in the write-ahead log.
+/// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`. On return, the messages of the second page are
+/// only in their page file, and no longer in the WAL.
 fn with_backlog(test: &str, more: &[&str]) -> Cluster {
     let flags = ["--queue-memory", "1MiB", "--segment-size", "17MiB", "--segments-max", "4"];
     let flags = flags.iter().chain(more).map(ToString::to_string).collect();
     let cluster = Cluster::start(ClusterConfig { nodes: 1, flags, ..three_nodes(test) });
     let cluster = cluster.expect("a node starts");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    // This waits for the feature level of pages.
+    // Create an unrelated topic, because that call waits until the cluster's feature level supports page files.
     client
         .topic("other")
         .create(Policy { partitions: 1, ..Policy::DEFAULT })
@@ -44,7 +46,7 @@ fn with_backlog(test: &str, more: &[&str]) -> Cluster {
     for number in 0..MESSAGES {
         client.queue("jobs").push(payload(number)).wait().expect("a push is acknowledged");
     }
-    // More than the four segments hold.
+    // Write more than the four WAL segments hold, so that the backlog is no longer in the WAL.
     for _ in 0..72 {
         let put = || client.cache().put("filler", vec![0; 1_000_000]).wait().is_ok();
         wait("the log moves on", put);
@@ -52,7 +54,7 @@ fn with_backlog(test: &str, more: &[&str]) -> Cluster {
     cluster
 }
 
-/// Flips a bit of the second page. Gives the numbers of the messages in it.
+/// Flips a bit in the second page's file. Returns the numbers of the messages in that page.
 fn damage(cluster: &Cluster) -> BTreeSet<u32> {
     let mut bytes = std::fs::read(page_file(cluster)).expect("the page has a file");
     let has = |number: &u32| bytes.windows(24).any(|it| it == &payload(*number)[..24]);
@@ -81,7 +83,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Consumes the backlog. Gives the numbers of the messages that did not come.
+/// Consumes the backlog. Returns the numbers of the messages that were not delivered.
 fn undelivered(servers: &[String]) -> BTreeSet<u32> {
     let client = Client::connect(servers.to_vec()).expect("the cluster answers");
     let mut left: BTreeSet<u32> = (0..MESSAGES).collect();

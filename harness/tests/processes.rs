@@ -12,13 +12,16 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Leaders move after five quiet seconds; other tests on the same few CPUs may keep them from being quiet.
+/// The time limit for leadership to return to the preferred nodes. A leader hands over only after five stable seconds.
+/// The limit is far longer, because other tests on the same CPUs can interrupt that period.
 const BALANCED_WITHIN: Duration = Duration::from_secs(120);
 /// The time limit for a watch to report a leader's failure, on a busy host.
 const WATCHED_WITHIN: Duration = Duration::from_secs(30);
-/// The maximum number of runs of a scenario to reach enough operations.
+/// The maximum number of times that a lock scenario is run to accumulate the required number of operations and
+/// deadlocks.
 const LOADS_MAX: u32 = 20;
-/// The time limit for a late write. Holders are paused every few seconds, and only some pauses cause one.
+/// The time limit for observing a write with a stale fencing token. The limit is long, because a lock holder is paused
+/// only every few seconds, and only some pauses cause such a write.
 const LATE_WITHIN: Duration = Duration::from_secs(120);
 
 fn start(test: &str, cores: u32) -> Cluster {
@@ -82,7 +85,8 @@ fn locks_keep_their_promises_when_everybody_wants_them() {
         };
         let cycles_wanted = if scenario == Scenario::Deadlock { 10 } else { 0 };
         let (mut operations, mut cycles) = (0, 0);
-        // A busy host needs more runs.
+        // Repeat the load until it has produced enough operations and deadlocks. One run may not suffice on a busy
+        // host.
         for _ in 0..LOADS_MAX {
             let report = load::run(&config, &cluster.addresses(), &mut |_| Go::On);
             let report = report.expect("the load runs to its end");
@@ -200,7 +204,7 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
     config.data_dir = up.join(config.data_dir.strip_prefix("/").expect("an absolute path"));
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    // The WAL holds 80 MiB.
+    // Write more than the WAL's 80 MiB, to force a snapshot.
     for key in 0..600 {
         let put = client.cache().put(format!("key/{}", key % 100), vec![key as u8; 200_000]);
         put.wait().expect("a put is acknowledged");
@@ -270,7 +274,8 @@ fn a_cluster_watch_reports_a_failed_leader_and_survives_the_loss_of_its_node() {
     cluster.kill(teller).expect("a node dies");
     let is_elsewhere = |watch: &Watch| is_led(watch) && !leaders(watch).contains(&teller);
     let (mut last, begun) = (until(&mut watch, "who told fell", &is_elsewhere), Instant::now());
-    // If that node led nothing, the watch has not yet noticed its end.
+    // Wait until the watch has switched to another node. If the killed node led no shard, the wait above may have ended
+    // before the watch noticed the kill.
     while told_by(&last).is_none() && begun.elapsed() < WATCHED_WITHIN {
         last.extend(watch.next(Duration::from_millis(100)).unwrap_or_default());
     }

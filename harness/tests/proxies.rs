@@ -1,4 +1,4 @@
-//! The files in `deploy/proxy` and `docs/examples/python`, with real nginx, HAProxy and Python.
+//! Tests the files in `deploy/proxy` and `docs/examples/python` with real nginx, HAProxy and Python.
 
 mod mocks;
 mod proxy;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// The limit for any single step.
+/// The timeout for each step of a test.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_BYTES_MAX: usize = 2 << 20;
 
@@ -28,7 +28,7 @@ fn the_recipes_work_through_haproxy_while_a_node_dies() {
 
 fn serves_three_nodes(kind: Kind) {
     let name = format!("proxy-{}", kind.program());
-    // With the default timeouts, a loaded machine causes constant elections.
+    // Use long election timeouts, because the defaults cause constant elections on a busy host.
     let flags = ["--election-timeout-min-ms=600", "--election-timeout-max-ms=1200"];
     let flags = flags.map(String::from).into();
     let config = ClusterConfig { shards: Some(3), flags, ..three_nodes(&name) };
@@ -75,7 +75,8 @@ fn keys_pass_unchanged(proxy: &Proxy) {
     for (path, _) in keys {
         assert_eq!(succeeds(proxy, &format!("GET /v1/cache/{path}"), b"").body, path.as_bytes());
     }
-    // A lock's name is one segment, so a decoded slash would match no route.
+    // The proxy must forward `%2F` undecoded. A lock's name is one path segment, so a decoded slash would match no
+    // route.
     assert_eq!(succeeds(proxy, "GET /v1/locks/a%2Fb", b"").text("/name"), "a/b");
 }
 
@@ -128,7 +129,8 @@ fn a_hang_up_leaves_the_wait_queue(proxy: &Proxy) {
     assert!(sent.elapsed() < Duration::from_secs(50), "the wait ended only by its timeout");
 }
 
-/// `recipes.py` makes the checks. It prints a line when all its workers are busy, and reads one after the kill.
+/// Runs `recipes.py`, which contains the assertions, and kills a node meanwhile. The script prints a line once all its
+/// workers are busy. This function then kills the node, and reports that on the script's stdin.
 fn the_recipes_survive_a_kill(proxy: &Proxy, cluster: &mut Cluster) {
     let mut python = Command::new("python3")
         .args(["-B", &format!("{ROOT}/harness/tests/proxies/recipes.py")])
@@ -142,7 +144,7 @@ fn the_recipes_survive_a_kill(proxy: &Proxy, cluster: &mut Cluster) {
     let mut printed = BufReader::new(python.stdout.take().expect("it is piped")).lines();
     if printed.next().is_some() {
         cluster.kill(cluster.leader_of(0).unwrap_or(1)).expect("the node ends");
-        // If the script has failed meanwhile, its status says so.
+        // Ignore a write error. It means that the script has already exited, and its exit status is checked below.
         let _ = writeln!(python.stdin.take().expect("it is piped"), "killed");
     }
     let ended = python.wait_with_output().expect("the script ends");

@@ -1,4 +1,4 @@
-//! `tercet queue`, on the real nodes of `queues.rs`.
+//! Tests of `tercet queue`, which run on the real nodes that `queues.rs` starts.
 
 use crate::common::program;
 use crate::queues::{Servers, TestResult};
@@ -42,7 +42,8 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
 
 pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> TestResult {
     text(on, "pause slip", 3);
-    // An empty message comes from an empty standard input, and from an empty last argument.
+    // Push an empty message in two ways: from an empty stdin, and from an empty last argument (note the trailing
+    // space).
     text(on, "push slip", 0);
     text(on, "push slip ", 0);
     assert_eq!(json(on, "stats slip")["ready"], 2);
@@ -81,7 +82,7 @@ pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers)
 }
 
 pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> TestResult {
-    let topic = on.client().topic("ended").as_it_is();
+    let topic = on.client().topic("ended").without_creating();
     topic.send_all(["kill $PPID; sleep 0.3; echo finished", "echo begun"]).wait()?;
     assert_eq!(text(on, "work ended -- sh", 0), "finished");
     assert_eq!(json(on, "peek ended")["payload"], "echo begun");

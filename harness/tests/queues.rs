@@ -1,4 +1,4 @@
-//! Topics do what docs/guide/queues.md says, through the library, on real nodes.
+//! Tests on real nodes that topics, used through the client library, behave as docs/guide/queues.md describes.
 
 #[allow(dead_code)] // A test has no use for an example's `main`.
 #[path = "../../client/examples/orders.rs"]
@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(60);
 const FEW: Policy = Policy { partitions: 2, ..Policy::DEFAULT };
 const ONE: ConsumerOptions = ConsumerOptions::DEFAULT;
 const AHEAD: ConsumerOptions = ConsumerOptions { prefetch: 256, ..ONE };
-/// Messages of 1 KiB in the backlog: three times `--queue-memory`.
+/// The number of 1 KiB messages in the backlog. Together they are three times `--queue-memory`.
 const BACKLOG: u32 = 24_000;
 
 pub type TestResult = Result<(), Error>;
@@ -85,7 +85,8 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
 
     // A consumer survives a restart of all nodes, and the loss of its session.
     let mortal = Config::new(on.0.clone()).session_ttl(Duration::from_secs(1)).connect()?;
-    let (session, mut idle) = (mortal.session(), mortal.topic("idle").as_it_is().consumer(AHEAD));
+    let (session, mut idle) =
+        (mortal.session(), mortal.topic("idle").without_creating().consumer(AHEAD));
     assert!(idle.next(SHORT).wait()?.is_none());
     (1..=3).for_each(|node| cluster.kill(node).expect("it dies"));
     until(|| Ok(mortal.session() != session));
@@ -141,7 +142,7 @@ fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> TestResult {
     let send = || topic.send_all(["x"; 900]).wait()?.remove(0);
     let has_warned = || (1..=3).any(|node| cluster.log_tail(node).contains("raise --queue-memory"));
     assert!(!has_warned());
-    // This fills 82 % of the memory budget for message rows.
+    // Fill 82 % of the memory budget for per-message metadata. That must trigger the warning, but no refusal yet.
     (0..15).try_for_each(|_| send().map(drop))?;
     until(|| Ok(has_warned()));
     assert_eq!((0..3).find_map(|_| code(send())), Some(Code::QueueMemory));
@@ -161,7 +162,7 @@ fn consume_backlog(cluster: &Cluster) -> TestResult {
     while all.len() < BACKLOG as usize {
         let batch = consumer.next_batch(4_096, LONG).wait()?;
         assert!(!batch.is_empty(), "only {} came", all.len());
-        Received::settle_all(&batch, AckKind::Ack).wait()?.into_iter().collect::<TestResult>()?;
+        Received::ack_all_with(&batch, AckKind::Ack).wait()?.into_iter().collect::<TestResult>()?;
         all.extend(batch.iter().map(|it| it.payload.clone()));
     }
     all.sort();
@@ -189,7 +190,7 @@ fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> TestResul
                 assert_eq!(message.payload[0], *next);
                 *next += 1;
             }
-            assert!(Received::settle_all(&batch, AckKind::Ack).wait()?.iter().all(Result::is_ok));
+            assert!(Received::ack_all_with(&batch, AckKind::Ack).wait()?.iter().all(Result::is_ok));
             Ok(handled().iter().all(|it| *it == EACH)
                 && topic.stats().wait()?.total.policy.settled == 7)
         });
@@ -429,7 +430,7 @@ fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) 
 
 fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestResult {
     let client = on.client();
-    let (topic, third) = (client.topic("build"), client.topic("build#3").as_it_is());
+    let (topic, third) = (client.topic("build"), client.topic("build#3").without_creating());
     third.send("mine").wait()?;
     let refused = topic.send("x").wait().expect_err("its partition 3 is taken");
     assert!(refused.to_string().contains("the queue \"build#3\""), "{refused}");
@@ -439,9 +440,10 @@ fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestRes
     assert!(matches!(client.topic("build#1").delete().wait(), Err(Error::Invalid { .. })));
     topic.delete().wait()?;
     assert_eq!(third.stats().wait()?.total.ready, 1);
-    // Only the servers see a schedule.
+    // Give the queue `build#1` a schedule but no messages. The client then does not notice that the name of partition 1
+    // is taken, so the server must refuse to create the topic.
     let hourly = Schedule::every(Duration::from_secs(3_600), "x");
-    client.topic("build#1").as_it_is().schedule("tick", hourly).wait()?;
+    client.topic("build#1").without_creating().schedule("tick", hourly).wait()?;
     assert_eq!(code(topic.create(FEW).wait()), Some(Code::PolicyUnfit));
     assert_eq!(topic.policy().wait()?, None);
     Ok(())
@@ -452,7 +454,7 @@ fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> TestResult {
     topic.send_all(["a", "b", "c"].map(|it| Outgoing::new(it).group("g"))).wait()?;
     let batch =
         topic.consumer(ConsumerOptions { fill: Fill::Group, ..ONE }).next_batch(9, LONG).wait()?;
-    assert_eq!(Received::settle_all(&batch, AckKind::Ack).wait()?, vec![Ok(()); 3]);
+    assert_eq!(Received::ack_all_with(&batch, AckKind::Ack).wait()?, vec![Ok(()); 3]);
     let mut reader = topic.replay().named("audit");
     assert_eq!(reader.next(1).wait()?[0].payload, "a");
     reader.commit().wait()?;

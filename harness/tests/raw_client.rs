@@ -7,7 +7,7 @@ use harness::cluster::{Cluster, ClusterConfig};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs the script. Returns its standard output, or its standard error on failure.
+/// Runs `raw_client.py`. Returns its standard output, or its standard error on failure.
 fn python(arguments: &[&str]) -> Result<String, String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/raw_client.py");
     let ran = Command::new("python3").arg(script).args(arguments).output();

@@ -19,10 +19,10 @@ fn console(page: &str, heading: &str) -> Vec<String> {
     block.lines().filter_map(|line| line.strip_prefix("$ ").map(String::from)).collect()
 }
 
-/// Creates a directory that looks like a fully built clone, with links to this test's build.
+/// Creates a directory that looks like a fully built clone of the repository, with links to this test's build output.
 fn clone(name: &str) -> PathBuf {
     let clone = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // The directory exists only after a failed run.
+    // Remove any directory left by an earlier run. Ignore errors, because there may be none.
     let _ = std::fs::remove_dir_all(&clone);
     std::fs::create_dir_all(clone.join("target")).expect("a directory");
     let built = program("tercet").parent().expect("a program is somewhere").to_owned();
@@ -34,7 +34,10 @@ fn clone(name: &str) -> PathBuf {
     clone
 }
 
-/// Returns a shell in the clone. It gets its own network namespace if possible, because README's ports may be in use.
+/// Returns a command that runs `script` with bash in the directory `clone`.
+///
+/// The shell runs in a separate network namespace if possible, because the README's ports may be in use on the host. It
+/// joins the namespace of the process `inside` if given, and creates one otherwise.
 fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
     let own = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output();
     let own = own.is_ok_and(|tried| tried.status.success());
@@ -146,7 +149,8 @@ fn the_getting_started_commands_work_verbatim() {
     }
 }
 
-/// Makes these tests take turns, also across processes. They share the limit on locked memory, and without namespaces their ports.
+/// Takes a file lock that serializes these tests, also across processes. The tests share the limit on locked memory,
+/// and they use the same ports if network namespaces are unavailable.
 fn serialize_tests() -> File {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("readme.lock");
     let file = File::create(path).expect("the target directory is writable");

@@ -56,7 +56,8 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
     drop(guard);
 
-    // A node of the old cluster returns. It must exit, or get no link if the new cluster answered it too slowly.
+    // Restart a node of the old cluster, which must not join the new one. It normally exits with E137. If the new
+    // cluster answers it too slowly, it stays disconnected instead.
     cluster.spawn(3, &[]).expect("it starts");
     let since = Instant::now();
     while !["E137 ", "no link"].iter().any(|it| cluster.log_tail(3).contains(it)) {
@@ -72,7 +73,8 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     cluster.stop().expect("they stop");
 }
 
-/// Writes keys and leaves a lock held. Returns the keys' versions, and the highest number that the cluster issued.
+/// Writes keys and leaves a lock held. Returns the keys' versions, and the highest version or fencing token that the
+/// cluster issued.
 fn write(client: &Client) -> (BTreeMap<String, u64>, u64) {
     let mut versions = BTreeMap::new();
     for n in 0..KEYS {
@@ -82,7 +84,7 @@ fn write(client: &Client) -> (BTreeMap<String, u64>, u64) {
     }
     let guard = client.lock("held").acquire().wait().expect("the lock is free");
     let issued = versions.values().copied().max().unwrap_or(0).max(guard.fence());
-    guard.leave();
+    guard.detach();
     (versions, issued)
 }
 

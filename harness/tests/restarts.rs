@@ -1,4 +1,5 @@
-//! A planned restart is no outage, and a restart during a chaos run succeeds.
+//! Tests that a rolling restart causes no outage, and that the chaos fault `TakeFiles` does not prevent a node from
+//! starting.
 
 use crate::common::three_nodes;
 use harness::chaos::faults::Injector;
@@ -10,8 +11,9 @@ use harness::crowds::restarts::{RestartLimits, restarts};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Election timeouts are so long here that a busy host cannot be mistaken for an election. `make measure WHAT=restarts`
-/// measures the real pause.
+/// The test detects an election by the pause that it causes in writes. It uses election timeouts of 3 to 4 s, so that a
+/// delay on a busy host cannot be mistaken for such a pause. `make measure WHAT=restarts` measures how long a restart
+/// really pauses writes.
 #[test]
 fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
     let flags = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"]
@@ -46,6 +48,7 @@ fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
         sleep(Duration::from_millis(200));
         hands.heal().expect("the node has started");
     }
-    // A busy machine may delay the node's status, which also spares it.
+    // The fault must be injected now that the node serves. Retry, because the injector also skips a node that is slow
+    // to report its status, which can happen on a busy host.
     assert!((0..20).any(|index| hands.begin(index, &take_files).unwrap().is_some()));
 }

@@ -1,4 +1,5 @@
-//! Zone names and newer spellings of schedules on real nodes, at the newest feature level and below it.
+//! Tests schedules that use time zone names or newer cron syntax, such as `@daily`. Covers the newest feature level,
+//! and a level that predates both.
 
 use crate::common::{program, servers, three_nodes};
 use client::topic::Schedule;
@@ -13,7 +14,7 @@ fn one_node(test: &str, flags: &[&str]) -> Cluster {
     Cluster::start(ClusterConfig { nodes: 1, flags, ..three_nodes(test) }).expect("a node starts")
 }
 
-/// Sets a schedule with a tool that has no zone files.
+/// Runs `tercet queue schedule set` without access to time zone files, and returns its JSON output.
 fn set(cluster: &Cluster, cron: &str, zone: &str) -> Value {
     let mut command = Command::new(program("tercet"));
     command.env("TZDIR", cluster.data_dir()).args(["--json", "--servers", &servers(cluster)[0]]);
@@ -56,7 +57,8 @@ fn below_their_level_no_schedule_is_stored_that_an_older_leader_could_not_read()
         Ok(()) => {
             assert_eq!(topic.schedules().wait().expect("they are listed")[0].schedule.zone, "JST-9")
         }
-        // This machine has no zone files.
+        // On a host without time zone files, the name cannot be converted to a POSIX TZ rule, so the schedule is
+        // refused.
         Err(error) => assert_eq!(error.code(), Some(Code::BadSchedule)),
     }
     cluster.stop().expect("it stops");

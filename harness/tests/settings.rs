@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::cluster::State;
 
-/// How long a step may take on a busy machine.
+/// The time limit for one step of a test, on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
@@ -118,7 +118,8 @@ fn initial_members_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
     assert!(log.contains("ignoring --cache-size 9MiB: the cluster has 7MiB"), "{log}");
 }
 
-/// Starts nodes with 3 shards, and waits until each has announced its profile.
+/// Starts nodes with 3 shards, and waits until the cluster has recorded each node's profile, which includes its memory
+/// size and zone.
 fn start(test: &str, nodes: u32, flags: &[&str]) -> Cluster {
     let common =
         "--election-timeout-min-ms 600 --election-timeout-max-ms 1200 --segment-size 20MiB";
@@ -139,7 +140,8 @@ fn state(cluster: &Cluster) -> State {
     admin::cluster_state(&servers(cluster)).expect("a node answers")
 }
 
-/// Waits until the leader of each group reports exactly the wanted voters, and returns the state that names them.
+/// Reads the cluster state, which lists the target voters of each Raft group. Waits until each group's leader reports
+/// exactly those voters, and returns the state.
 fn await_placed(cluster: &Cluster) -> State {
     let state = state(cluster);
     wait("the replicas have moved", || {

@@ -38,7 +38,8 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     guard.release().wait().unwrap();
     drop(waiter.wait().unwrap());
 
-    // An attempt that an election interrupted has spans too.
+    // Collect spans until the last traced call, the acquire, has a span with a log index. The name alone does not
+    // suffice, because an attempt that an election interrupted has spans too.
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
@@ -47,7 +48,8 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let (put, parts) = last_try(&spans, "CachePut");
     assert_eq!(names(&parts), ["edge", "propose", "commit", "apply", "reply"]);
     assert!(took(parts[2]) > Duration::ZERO, "a commit takes more than one turn");
-    // The node derives wall time from two consecutive clock readings, so allow some error.
+    // Allow some error in the span's timestamps. The node converts monotonic time to wall time by reading the two
+    // clocks one after the other.
     let slack = Duration::from_secs(1).as_nanos();
     assert!(begun - slack < times(put).0 && times(put).1 < ended + slack, "{put}");
     let (get, parts) = last_try(&spans, "CacheGet");
@@ -116,7 +118,8 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let counted = || {
         sum(&cluster.nodes()[leader as usize - 1..][..1], "tercet_core_slow_requests_total") as u64
     };
-    // On a busy machine the first requests are slow too, and one of them could be the slowest of the next line.
+    // On a busy host the setup requests are slow too. Wait until they are logged, so that the next log line excludes
+    // them.
     eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
     let (logged_before, index_before) = (all_lines().len(), last_index().expect("it answers"));
 
@@ -154,7 +157,7 @@ fn start(test: &str, flags: &[&str]) -> (Cluster, Client) {
     start_as(three_nodes(test), flags)
 }
 
-/// Nodes, and a client whose session is open.
+/// Starts the nodes, and returns them with a client whose session is already open.
 fn start_as(config: ClusterConfig, flags: &[&str]) -> (Cluster, Client) {
     let flags = flags.iter().map(ToString::to_string).collect();
     let cluster = Cluster::start(ClusterConfig { flags, ..config }).expect("the nodes start");
@@ -208,7 +211,7 @@ fn answer(mut stream: &TcpStream, status: &str) {
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").ok();
 }
 
-/// The last span of a kind of request, and its parts, which have to fill it without a gap.
+/// Returns the last span of a request kind, and its child spans. Asserts that the children cover it without a gap.
 fn last_try<'a>(spans: &'a [Value], kind: &str) -> (&'a Value, Vec<&'a Value>) {
     let whole = spans.iter().rfind(|it| it["name"] == kind).expect(kind);
     let parts: Vec<_> = spans.iter().filter(|it| it["parentSpanId"] == whole["spanId"]).collect();

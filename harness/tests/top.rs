@@ -1,4 +1,4 @@
-//! `tercet top`, on real nodes.
+//! Tests of `tercet top` against real nodes.
 
 use crate::common::{program, servers, three_nodes};
 use client::namespaces::Policy;

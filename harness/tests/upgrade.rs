@@ -1,4 +1,4 @@
-//! A live cluster gets a new version, node by node.
+//! Tests a rolling upgrade of a running cluster.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 4;
-/// How long the cluster may take to go to another level on a busy machine.
+/// The time limit for the cluster to raise its feature level, on a busy host.
 const RAISED_WITHIN: Duration = Duration::from_secs(60);
 /// The environment variable that names the older server binary for the ignored upgrade test.
 const OLDER: &str = "TERCET_OLDER";
@@ -54,14 +54,14 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     let load = BackgroundLoad::begin(&cluster);
     let mut older_level = None;
     for node in 1..=3 {
-        // Node 3 is upgraded last, so it still has the older version.
+        // Record the feature level that the older version reports. Ask node 3, because it is upgraded last.
         older_level = levels(&cluster)[2];
         cluster.serve_with(program("tercetd"));
         cluster.stop_node(node).expect("a node stops");
         cluster.restart(node, &[]).expect("it starts with this version");
         cluster.wait_leaders().expect("every shard is led");
         if node == 2 {
-            // A rollback is possible until all nodes are upgraded.
+            // Roll node 2 back, and upgrade it again. A rollback must work until all nodes are upgraded.
             cluster.serve_with(older.clone());
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with the older version again");
@@ -70,7 +70,7 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with this version");
         }
-        // With mixed versions, each version must be able to lead.
+        // Kill node 1, so that nodes 2 and 3 must lead. Over the three rounds, that tests leaders of both versions.
         cluster.kill(1).expect("a node dies");
         cluster.wait_leaders().expect("the others go on");
         written_keys.assert_present(&client);
@@ -88,7 +88,8 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
         cluster.stop_node(3).expect("a node stops");
     } else {
         let refused = cluster.restart(3, &[]).expect_err("there is no way back").to_string();
-        // The cause is the feature level, or a file format that it introduced.
+        // The older version rejects either the new feature level (E108), or a file format that the level introduced
+        // (E113).
         assert!(refused.contains("E108") || refused.contains("E113"), "{refused}");
     }
     cluster.serve_with(program("tercetd"));

@@ -1,4 +1,4 @@
-//! Watches that are slow, resumed or cut off, in the library and in the tool, on a real node.
+//! Tests of watches that are slow, resumed or cut off, through the library and the CLI, on a real node.
 
 use crate::common::{program, servers, three_nodes};
 use client::cache::{Position, Watch};
@@ -74,7 +74,7 @@ fn a_quiet_prefix_is_resumed_behind_the_traffic_of_other_keys(client: &Client) {
     assert_eq!(keys(&mut quiet, 2), ["{t}/quiet/before", "{t}/quiet/after"]);
 }
 
-/// `tercet cache watch config/`.
+/// A running `tercet cache watch config/`, and the lines of its output.
 struct Tool(Child, Lines<BufReader<ChildStdout>>);
 
 impl Tool {
@@ -124,7 +124,7 @@ fn the_tool_outlasts_an_outage_and_goes_on_from_a_position(cluster: &mut Cluster
     assert_eq!(first["value"], "while it was away");
     until_saved(&before);
     cluster.kill(1).expect("the node dies");
-    // Longer than the deadline of a poll.
+    // Keep the node down for longer than the deadline of the watch's long poll.
     std::thread::sleep(Duration::from_secs(7));
     cluster.spawn(1, &[]).and_then(|()| cluster.wait_ready(1)).expect("the node starts");
     put(cluster, "after the outage");

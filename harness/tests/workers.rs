@@ -1,4 +1,4 @@
-//! `tercet queue work` when the worker itself is killed or stopped, on a real node.
+//! Tests `tercet queue work` against a real node when the worker process is killed or stopped.
 
 use crate::common::{program, servers, three_nodes};
 use client::Client;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// Whether a process runs; one that has ended and was not reaped does not.
+/// Returns true if the process exists and is not a zombie.
 fn runs(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.contains(") Z"))
@@ -24,7 +24,7 @@ fn a_command_does_not_run_beside_the_next_delivery_of_its_message() {
     let client = Client::connect(&nodes).expect("the node answers");
     for (name, signal) in [("killed", Signal::KILL), ("stopped", Signal::STOP)] {
         client.queue(name).push("job").wait().expect("it is pushed");
-        // The command, and an orphan of it in a session of its own.
+        // The script prints two process ids: that of an orphaned child in a new Unix session, and its own.
         let script = "(setsid sleep 60 & echo $!); echo $$; exec sleep 60";
         let mut worker = Command::new(program("tercet"));
         worker.args(["--servers", &nodes[0], "queue", "work", name, "--visibility", "3s"]);

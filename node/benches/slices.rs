@@ -1,4 +1,5 @@
-//! Measures the CPU time that each slice of an incremental snapshot of a large state costs its thread.
+//! Measures how long incremental snapshots of a large state occupy their thread. A snapshot is taken, restored and
+//! freed in small steps called slices, and the benchmark reports the CPU time per step.
 //!
 //! ```text
 //! cargo bench -p node --bench slices -- MIB [STATE...]
@@ -35,11 +36,11 @@ use wire::message::{CachePut, Expect, LockAcquire, LockMode, QueuePush, SessionO
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of puts between two slices: about one loop iteration's worth under load.
+/// The number of puts between two slices of snapshot work: about as many as one loop iteration handles under load.
 const PUTS_PER_ITERATION: u64 = 64;
 /// The size of the pieces in which a shard stores a snapshot.
 const PIECE_BYTES: usize = engine::limits::SNAPSHOT_PIECE_BYTES_MAX;
-/// The number of pieces that a shard frees at a time.
+/// The number of snapshot pieces that a shard frees at a time.
 const PIECES_FREED: usize = 2;
 /// The number of identical runs.
 const RUNS: usize = 5;
@@ -129,19 +130,19 @@ impl Load {
         }
         if report {
             println!("{rows} lines of {} bytes, a tenth as many messages", self.value.len());
-            laps.print("put or push anew, growth included");
+            laps.print("put or push new entries, growth included");
         }
         rows
     }
 
-    /// Sessions, each with ten locks of its own.
+    /// Fills the state machine with sessions that each hold ten locks.
     fn fill_with_locks(&mut self, report: bool) {
         let sessions = engine::limits::SESSIONS_MAX as u64 - 1;
         for n in 1..=sessions {
             self.open(n);
             (0..10).for_each(|at| self.acquire(n, &format!("lock-{n}-{at}"), LockMode::Exclusive));
         }
-        // `SHARED_GRANTS` adds one lock with that many shared holders.
+        // If the environment variable `SHARED_GRANTS` is set, add one lock with that many shared holders.
         let shared = std::env::var("SHARED_GRANTS").ok().and_then(|n| n.parse().ok());
         (0..shared.unwrap_or(0)).for_each(|n| self.acquire(n + 1, "shared", LockMode::Shared));
         if report {
@@ -177,7 +178,7 @@ fn session(n: u64) -> [u8; 16] {
     id
 }
 
-/// The `n`th pseudo-random number below `below`.
+/// Returns the `n`th number of a pseudo-random sequence in `0..below`.
 fn draw(n: u64, below: u64) -> u64 {
     (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) % below
 }
@@ -255,7 +256,7 @@ impl Run {
     }
 }
 
-/// One run. The steps go to standard output, for [`compare`].
+/// Performs one run, and prints the measurements of its steps for [`compare`].
 fn run(mib: u64, state: &str, first: bool) {
     allocator::start().expect("a thread can be started");
     let (mut run, mut load) = (Run::new(), Load::new(state.parse().unwrap_or(0)));
@@ -310,7 +311,7 @@ fn run(mib: u64, state: &str, first: bool) {
     }
 }
 
-/// Runs the benchmark of one state several times, and prints the table.
+/// Runs the benchmark named by `state` several times, each in a new process, and prints a table of the results.
 fn compare(mib: &str, state: &str) {
     let mut all: BTreeMap<String, Vec<Vec<(Duration, u64)>>> = BTreeMap::new();
     for n in 0..RUNS {

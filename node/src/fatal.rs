@@ -21,7 +21,7 @@ pub enum Fatal {
     /// A snapshot could not be written.
     #[error("E203 writing a snapshot failed: {0}. Check the disk, then restart the node")]
     SnapshotWrite(String),
-    /// The ring failed.
+    /// The I/O backend (io_uring or epoll) failed.
     #[error("E204 the I/O backend failed: {0}. Check the kernel log, then restart the node")]
     Ring(String),
     /// The manifest could not be written.
@@ -46,7 +46,7 @@ pub struct Latch(OnceLock<(u32, Fatal)>);
 impl Latch {
     /// Records an engine's fatal error, unless one is recorded already.
     pub fn set(&self, engine: u32, reason: Fatal) {
-        // A later reason is most likely a consequence of the first.
+        // Keep only the first error, because later ones are most likely its consequences.
         let _ = self.0.set((engine, reason));
     }
 

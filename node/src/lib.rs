@@ -14,9 +14,11 @@
 //!
 //! # Invariants
 //!
-//! - A data thread takes no lock, allocates nothing per request, and makes no blocking sync. It locks the peers' addresses
-//!   to connect to a peer and when the membership changes, and with epoll a channel's lock wakes a WAL writer thread.
-//!   With TLS, rustls allocates for each record.
+//! - In the steady state, a data thread takes no lock, allocates nothing per request, and makes no blocking sync.
+//!   There are three exceptions:
+//!   - It locks the list of peer addresses when it connects to a peer, and when the membership changes.
+//!   - With epoll, it takes a channel's lock to wake a WAL writer thread.
+//!   - With TLS, rustls allocates for each record.
 //! - Malformed input closes the connection that sent it, and affects nothing else.
 //! - A failed write or sync is fatal, and is never retried.
 

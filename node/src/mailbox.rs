@@ -22,15 +22,17 @@ pub const CONTROL_MAILBOX_MAX: usize = 4096;
 pub const TIMINGS_MAX: usize = 2048;
 /// The maximum bytes of [`ToCore::Across`] frames in one mailbox.
 const ACROSS_BYTES_MAX: usize = 64 << 20;
-/// The minimum charge for such a frame, which leaves half of the mailbox to messages that must not be lost.
+/// The minimum number of bytes that one frame counts towards `ACROSS_BYTES_MAX`. Frames can therefore fill only half of
+/// the mailbox's slots, which leaves the rest to messages that must not be lost.
 const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 
-/// The limit on the [`ToCore::Across`] frames in one mailbox. A split sends a shard's whole state that way.
+/// The byte budget for [`ToCore::Across`] frames in one mailbox. It is needed because a split sends a shard's whole
+/// state in such frames.
 #[derive(Default)]
 pub struct AcrossAllowance(AtomicUsize);
 
 impl AcrossAllowance {
-    /// Reserves room for a frame of size `bytes`, or returns false.
+    /// Reserves room for a frame of size `bytes`. Returns false if there is not enough room.
     pub fn take(&self, bytes: usize) -> bool {
         let add = |used: usize| {
             Some(used + bytes.max(ACROSS_CHARGE_MIN)).filter(|used| *used <= ACROSS_BYTES_MAX)
@@ -38,7 +40,7 @@ impl AcrossAllowance {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
-    /// Returns the room of a frame that has left the mailbox.
+    /// Releases the reservation of a frame that has left the mailbox.
     pub fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes.max(ACROSS_CHARGE_MIN), Ordering::Relaxed);
     }
@@ -78,7 +80,7 @@ impl<T> Clone for Post<T> {
 }
 
 impl<T> Post<T> {
-    /// Puts a message in and rings the doorbell.
+    /// Enqueues a message, and wakes the receiver.
     ///
     /// # Errors
     /// The message itself, when the mailbox is full.
@@ -88,10 +90,10 @@ impl<T> Post<T> {
         Ok(())
     }
 
-    /// Rings the doorbell.
+    /// Wakes the receiver by writing to the mailbox's eventfd.
     pub fn ring(&self) {
         let one = 1u64.to_ne_bytes();
-        // SAFETY: `one` holds the eight bytes that are written, for the length of the call.
+        // SAFETY: the call reads only the eight bytes of `one`, which outlives the call.
         let wrote = unsafe { libc::write(self.0.bell.as_raw_fd(), one.as_ptr().cast(), one.len()) };
         // A write to an eventfd fails only if its counter is full, and then the receiver wakes anyway.
         debug_assert!(wrote == 8 || wrote == -1);
@@ -104,7 +106,7 @@ impl<T> Inbox<T> {
         self.0.queue.pop()
     }
 
-    /// The doorbell: a blocking eventfd. A read of 8 bytes waits until it rings.
+    /// Returns the blocking eventfd that senders signal. An 8-byte read from it blocks until the next signal.
     pub fn bell(&self) -> BorrowedFd<'_> {
         self.0.bell.as_fd()
     }
@@ -123,14 +125,14 @@ pub enum ToControl {
     SaveSnapshot {
         /// The engine that owns the snapshot.
         engine: u32,
-        /// The part.
+        /// The part of the snapshot to write.
         part: SnapshotPart,
     },
     /// Remove a snapshot's file.
     DropSnapshot {
         /// The engine that owns the snapshot.
         engine: u32,
-        /// The group.
+        /// The snapshot's Raft group.
         group: GroupId,
         /// The last log index that the snapshot covers.
         index: Index,
@@ -151,53 +153,55 @@ pub enum ToControl {
     },
     /// An event for the audit log.
     Audit {
-        /// The engine at which it happened.
+        /// The reporting engine.
         engine: u32,
         /// The event.
         event: engine::audit::Event,
     },
-    /// An engine's clients want the node's state: answer [`ToCore::Report`].
+    /// A client has asked an engine for the node's status. Answer with [`ToCore::Report`].
     Report {
         /// The requesting engine.
         engine: u32,
     },
     /// Find out which node listens at an address, and answer the client.
     Reach {
-        /// The client's connection, which the data plane has released.
+        /// The client's connection, which the data plane hands over to the control plane.
         asker: Socket,
         /// The request.
         question: Question,
-        /// Counts against the sending thread's limit on queued probes and roll calls, until it is dropped.
+        /// A token that counts this message against the sending thread's limit on queued probes and roll calls.
+        /// Dropping it frees the slot.
         permit: Arc<()>,
     },
     /// Answer a roll call, which may come from a member of any cluster.
     RollCall {
-        /// The caller's connection, which the data plane has let go of.
+        /// The caller's connection, which the data plane hands over to the control plane.
         caller: Socket,
-        /// The call.
+        /// The received roll call.
         call: wire::peer::RollCall,
-        /// Counts against the sending thread's limit on queued probes and roll calls, until it is dropped.
+        /// A token that counts this message against the sending thread's limit on queued probes and roll calls.
+        /// Dropping it frees the slot.
         permit: Arc<()>,
     },
-    /// The peers that engine 0 is linked to, whenever that changes.
+    /// The set of peers to which engine 0 has a live link. It is sent whenever the set changes.
     Linked(std::collections::BTreeSet<engine::ids::NodeId>),
-    /// Save a changed member list in the manifest. The data plane itself forwards it between its engines.
+    /// Save a changed member list in the manifest. The data plane itself distributes the list to its engines.
     Nodes {
         /// A snapshot of the meta group's state.
         nodes: Arc<[u8]>,
     },
     /// The answer to [`ToCore::Status`].
     Status {
-        /// The ticket of the question.
+        /// The id from the `ToCore::Status` request.
         ticket: u64,
-        /// The state.
+        /// The status of one engine.
         status: EngineStatus,
     },
 }
 
 /// A parsed [`wire::peer::Reach`] request.
 pub struct Question {
-    /// The request's id, for the answer.
+    /// The request's id, which the reply echoes.
     pub request: u64,
     /// The address to probe.
     pub address: String,
@@ -205,7 +209,7 @@ pub struct Question {
 
 /// A message to a data thread.
 pub enum ToCore {
-    /// The node's free memory and disk space, for engine 0.
+    /// The node's free memory and disk space. It is sent to engine 0, which hosts the meta shard.
     Headroom(engine::engine::Headroom),
     /// A WAL segment is ready for writing.
     SegmentReady {
@@ -218,7 +222,7 @@ pub enum ToCore {
     SnapshotSaved {
         /// The engine that owns the snapshot.
         engine: u32,
-        /// The group.
+        /// The snapshot's Raft group.
         group: GroupId,
         /// The last log index that the snapshot covers.
         index: Index,
@@ -227,18 +231,18 @@ pub enum ToCore {
     PageSaved {
         /// The engine that owns the page.
         engine: u32,
-        /// The group.
+        /// The page's Raft group.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
     },
     /// A page's file was read.
     PageLoaded {
         /// The engine that owns the page.
         engine: u32,
-        /// The group.
+        /// The page's Raft group.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
         /// The file's contents, or `None` if it could not be read.
         file: Option<Vec<u8>>,
@@ -249,24 +253,24 @@ pub enum ToCore {
     Across {
         /// The engine that hosts the group.
         engine: u32,
-        /// A frame.
+        /// The encoded frame.
         frame: Vec<u8>,
     },
-    /// The node's state, for the clients of an engine.
+    /// The answer to `ToControl::Report`: the node's status, for the engine to send to the clients that asked for it.
     Report {
-        /// The engine that asked.
+        /// The engine that requested the status document.
         engine: u32,
-        /// The document of `GET /status`.
+        /// The JSON document that `GET /status` returns.
         json: Vec<u8>,
     },
     /// Answer with [`ToControl::Status`] for each engine of the thread.
     Status {
-        /// An id that the answer repeats.
+        /// A request id, which is echoed in the reply.
         ticket: u64,
     },
     /// The node is about to stop, so the engine transfers the leadership of its groups.
     Resign {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
     },
     /// A socket whose first frame names an engine of this thread, with the bytes read so far.

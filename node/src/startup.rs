@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Startup(Arc<Mutex<String>>);
 
 impl Startup {
-    /// Sets the description: a clause about the node, such as "it is reading its WALs".
+    /// Sets the description of the current startup step. `what` is a clause about the node, such as "it is reading its
+    /// WALs".
     pub fn set(&self, what: impl Into<String>) {
         *self.text() = what.into();
     }
 
-    /// Why the node is not ready.
+    /// A message that explains why the node is not ready.
     pub fn why(&self) -> String {
         format!("the node is starting: {}", self.text())
     }

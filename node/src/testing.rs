@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Every manifest that [`CODEC`] has encoded in this process.
 static MANIFESTS: Mutex<Vec<Manifest>> = Mutex::new(Vec::new());
 
-/// A stand-in for the server's codec. The text of a manifest is its index in a list in memory.
+/// A test replacement for the server's manifest codec. It stores each manifest in `MANIFESTS`, and encodes only the
+/// index.
 pub const CODEC: Codec = Codec {
     encode: |manifest| {
         let mut manifests = MANIFESTS.lock().expect("the lock is not poisoned");
@@ -21,7 +22,7 @@ pub const CODEC: Codec = Codec {
     },
 };
 
-/// A directory of this test's own, removed with everything in it when it is dropped.
+/// A directory that is private to one test. Dropping it removes the directory and its contents.
 pub struct TempDir(PathBuf);
 
 impl TempDir {

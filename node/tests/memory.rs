@@ -1,4 +1,5 @@
-//! Freed memory goes back to the system, without the thread that freed it. The cache pins little of what it has freed.
+//! Tests that freed memory returns to the operating system while the thread that freed it is idle, and that surviving
+//! cache entries keep little freed memory resident.
 #![allow(clippy::unwrap_used)] // in a test a panic is the finding, in its helpers too
 
 use engine::entry::kind;
@@ -62,7 +63,7 @@ impl Cache {
         self.machine.apply(Elapsed::ZERO, request.facts().kind(), &body, &mut Vec::new());
     }
 
-    /// The bytes of the allocator's slices in which the values of these keys lie.
+    /// The total size of the allocator's 64 KiB slices that contain the values of these keys, in bytes.
     fn pinned<'k>(&self, keys: impl Iterator<Item = &'k String>) -> usize {
         const SLICE: usize = 64 << 10;
         let slice_of = |key: &String| match self.machine.get(key.as_bytes(), Elapsed::ZERO) {

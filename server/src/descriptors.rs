@@ -5,31 +5,33 @@
 use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
 
-/// HTTP connections that are reserved for health probes, metrics and the status document.
+/// The number of HTTP connections reserved for health probes, metrics and the status document.
 pub const SLOTS_RESERVED: usize = 16;
-/// The lowest limit on HTTP connections.
+/// The minimum value of the HTTP connection limit.
 pub const CONNECTIONS_MIN: u32 = 64;
 /// The default limit on HTTP connections, if the open-file limit allows it.
 const CONNECTIONS_DEFAULT: u32 = 10_000 + SLOTS_RESERVED as u32;
 
-/// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
+/// The fixed number of descriptors per node, for its logs, its lock file and its listeners.
 const FILES_OF_NODE: u64 = 32;
-/// Descriptors of a gateway's event loop and of its client's poller.
+/// The number of descriptors for a gateway's event loop and its client's poller.
 const FILES_OF_GATEWAY: u64 = 5;
-/// By default, HTTP connections get the open-file limit divided by this.
+/// By default, HTTP connections may use 1/N of the open-file limit, where N is this value.
 const HTTP_ONE_IN: u64 = 8;
-/// With more than one gateway thread, they together get at most the open-file limit divided by this.
+/// The gateway threads together may use 1/N of the open-file limit, where N is this value. One thread is always
+/// allowed.
 const GATEWAYS_ONE_IN: u64 = 32;
-/// The gateways of principals get at most the open-file limit divided by this, but each thread may have
-/// [`PRINCIPALS_MIN`].
+/// The gateways of authenticated principals together may use 1/N of the open-file limit, where N is this value. Each
+/// thread is always allowed `PRINCIPALS_MIN` such gateways.
 const PRINCIPALS_ONE_IN: u64 = 8;
-/// The least number of principals for which a thread can keep a gateway.
+/// The lower bound of the per-thread limit on principals that have a gateway.
 const PRINCIPALS_MIN: u64 = 4;
 /// The maximum number of principals with a gateway on one thread. Each gateway has a client, and may have a near cache.
 const PRINCIPALS_MAX: u64 = 256;
-/// Descriptors that a thread needs: its rings and doorbells.
+/// The number of descriptors per data thread, for its I/O rings and wake-up events.
 const FILES_OF_THREAD: u64 = 24;
-/// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
+/// The number of descriptors per engine besides its WAL segments: for snapshots, directories, and peer links that are
+/// still connecting.
 const FILES_OF_ENGINE: u64 = 16;
 /// The minimum number of descriptors that are reserved for an engine's peer links.
 const LINKS_MIN: u64 = 8;
@@ -55,33 +57,34 @@ pub struct Needs {
     pub engines: u32,
     /// The number of data threads.
     pub threads: u32,
-    /// Segments of each engine.
+    /// The maximum number of WAL segments per engine.
     pub segments_max: u32,
-    /// The links of one engine to all other nodes.
+    /// The number of links from one engine to all other nodes.
     pub links: usize,
-    /// The engines of all other nodes.
+    /// The total number of engines on all other nodes.
     pub peer_engines: u32,
-    /// Connections of the HTTP port.
+    /// The limit on HTTP connections.
     pub http: u32,
-    /// Connections of the Redis port; 0 if it is off.
+    /// The limit on Redis connections; 0 if that port is off.
     pub resp: u32,
-    /// Whether HTTP callers can authenticate, so that each principal needs its own gateways.
+    /// True if HTTP callers can authenticate. Each principal then needs its own gateways.
     pub has_principals: bool,
 }
 
 impl Needs {
-    /// The number of ports that have their own gateways on each gateway thread.
+    /// The number of ports that are served through gateways: 1 for HTTP, or 2 with the Redis port. Each port has its
+    /// own gateways on every gateway thread.
     fn fronts(self) -> u64 {
         1 + u64::from(self.resp > 0)
     }
 
-    /// Descriptors of one gateway, which may connect to every engine of the cluster.
+    /// The number of descriptors for one gateway, which may connect to every engine of the cluster.
     fn of_gateway(self) -> u64 {
         FILES_OF_GATEWAY + u64::from(self.engines) + u64::from(self.peer_engines)
     }
 }
 
-/// How many files this process may open.
+/// This process's open-file limit.
 pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
@@ -92,14 +95,14 @@ pub fn http_connections(files: u64) -> u32 {
     share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
 }
 
-/// The number of gateway threads: one per data thread, unless the process may open too few `files`.
+/// The number of gateway threads: one per data thread, or fewer if the open-file limit `files` is too low.
 pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
     let affordable =
         u32::try_from(files / GATEWAYS_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
     affordable.clamp(1, needs.threads)
 }
 
-/// The number of principals for which each gateway thread, and the console, may keep a gateway.
+/// Returns how many principals may have their own gateway on each gateway thread. The console has the same limit.
 pub fn principals(files: u64, needs: Needs) -> u64 {
     if !needs.has_principals {
         return 0;
@@ -108,7 +111,8 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
     (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
 }
 
-/// The connection limits of each data thread: its part of `files`, after reserving descriptors for `needs`.
+/// Computes each data thread's connection limits from its share of the open-file limit `files`, after reserving
+/// descriptors for `needs`.
 ///
 /// # Errors
 /// [`TooFewFiles`] if too few would be left for clients.
@@ -116,13 +120,15 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-    // The console has a gateway too.
+    // There is one set of gateways per port on each gateway thread, and one more for the console. A set has one gateway
+    // per principal, plus one for anonymous callers.
     let gateways = (needs.fronts() * u64::from(gateway_threads(files, needs)) + 1)
         * (principals(files, needs) + 1);
     let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
-    // A quarter is for connections that have not sent their hello yet, because any of them may be a peer.
+    // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a peer, which must be
+    // able to connect even when clients are at their limit.
     let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
     let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
     if clients < CLIENTS_MIN {

@@ -1,4 +1,4 @@
-//! Real nodes that lose their disks, or come back after a restore, serve no second cluster.
+//! Tests that real nodes never serve a second cluster after they lose their disks, or return after a restore.
 
 use crate::server::{TIMEOUT, TestDir, free, tercetd};
 use client::{Client, Code};
@@ -45,7 +45,7 @@ impl Hosts {
         command
     }
 
-    /// Starts a node with these nodes in `--peers`, and a new log.
+    /// Starts or restarts `node`, with the node IDs in `peers` as its `--peers`. Its log file is truncated.
     fn start(&mut self, node: usize, peers: &[usize], cores: u32) {
         let mut command = self.command(node, &[]);
         command.args(["--cores", &cores.to_string(), "--shards", "2"]);
@@ -64,7 +64,7 @@ impl Hosts {
 
     fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.children[node - 1].take() {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = child.kill();
             child.wait().unwrap();
         }
@@ -80,7 +80,7 @@ impl Hosts {
         config.connect().unwrap_or_else(|error| panic!("{error}: {}", self.log(node)));
     }
 
-    /// Waits until a node has exited with this error, and returns the error's line.
+    /// Waits until a node has exited with the error `number`, and returns the output line with that error.
     fn await_exit(&mut self, node: usize, number: &str) -> String {
         let until = Instant::now() + TIMEOUT;
         let status = loop {
@@ -104,7 +104,8 @@ impl Hosts {
         command.args(["--servers", &servers.join(","), "cluster"]).args(arguments).output().unwrap()
     }
 
-    /// The same, until it succeeds: a cluster that has just started may have no leader. Returns its standard error.
+    /// Runs `tercet cluster` until it succeeds, because a new cluster may have no leader yet. Returns the command's
+    /// standard error.
     fn tool_succeeds(&self, nodes: &[usize], arguments: &[&str]) -> String {
         let (until, mut printed) = (Instant::now() + TIMEOUT, String::new());
         loop {
@@ -125,7 +126,8 @@ impl Drop for Hosts {
     }
 }
 
-/// The initial member has the highest ID, so no peer ever dials it for a link.
+/// Node 3 bootstraps the cluster. It has the highest ID, so the other nodes never open a peer link to it, and it must
+/// detect the existing cluster without one.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     let mut hosts = Hosts::new("wiped");
@@ -150,8 +152,8 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     hosts.start(3, &[], 1);
     assert_eq!(hosts.await_exit(3, "E136"), error, "nobody calls it now");
 
-    // With no member running, as behind a partition, the wiped node bootstraps a cluster. It stops once the members are
-    // back.
+    // Nodes 1 and 2 are down, which looks like a partition, so the wiped node 3 bootstraps a second cluster. It must
+    // stop once they are back.
     hosts.wipe(3);
     hosts.start(3, &[], 1);
     hosts.await_serving(3);
@@ -179,7 +181,8 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     for node in [2, 3] {
-        // On a stalled host, the restored node may miss the single probe that a starting node sends.
+        // A starting node probes its peers only once, and on a stalled host the restored node may miss that probe. So
+        // restart the old node until it stops with E137.
         let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
         let until = Instant::now() + TIMEOUT;
         hosts.start(node, &[1, 2, 3], 1);

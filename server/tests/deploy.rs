@@ -1,5 +1,5 @@
-//! What an image, a unit and a package rely on: layers of settings, the health check, `sd_notify`, the manual. The
-//! Kubernetes manifest and its rollout script are tested here too.
+//! Tests of the features that the container image, the systemd unit and the packages rely on: layered settings, the
+//! health check, `sd_notify` and man pages. The Kubernetes manifest and its rollout script are tested here too.
 
 use crate::server::{Node, TIMEOUT, TestDir, free, tercetd};
 use std::fs;
@@ -11,7 +11,7 @@ use std::time::Instant;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const SMALL: [&str; 6] = ["--cores", "1", "--pin", "none", "--segment-size", "20MiB"];
 
-/// systemd's end of `NOTIFY_SOCKET`.
+/// A fake systemd: the socket that receives the notifications sent to `NOTIFY_SOCKET`.
 struct Manager(UnixDatagram);
 
 impl Manager {
@@ -59,7 +59,7 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
     manager.hear_until("is not heard");
     assert!(!manager.hear_until("WATCHDOG=1").contains("READY=1"));
 
-    // The socket holds few datagrams, so it is read meanwhile.
+    // Stop the node from another thread and keep reading, because the socket buffers only a few datagrams.
     let stopping = std::thread::spawn(move || node.stop());
     manager.hear_until("STOPPING=1");
     assert_eq!(stopping.join().unwrap(), Some(0));
@@ -182,7 +182,7 @@ fn the_manifest_needs_no_privileges_and_no_prepared_host() {
     }
 }
 
-/// A `kubectl` for 3 pods, which are the lines of the file `pods`. An evicted pod is replaced at once by a ready one.
+/// A mock `kubectl` for 3 pods, one per line of the file `pods`. An evicted pod is replaced at once by a ready one.
 const KUBECTL: &str = r#"#!/bin/sh
 case "$1 $2" in
 "get statefulset") echo "default,2,2,new,3,$(grep -c True pods)" ;;
@@ -199,7 +199,8 @@ fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
     let place = TestDir::new(name);
     let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
     fs::write(place.0.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
-    // A shell writes the file. If this process did, a concurrent test's child could hold it open, and exec would fail.
+    // Let a shell write the mock. If this process wrote it, a child forked by a concurrent test could inherit the open
+    // file, and executing the mock would fail with ETXTBSY.
     let write = ["-c", "printf %s \"$0\" >kubectl && chmod +x kubectl", KUBECTL];
     printed(Command::new("sh").args(write).current_dir(&place.0));
     let ended = Command::new(format!("{ROOT}/deploy/kubernetes/rollout.sh"))

@@ -1,4 +1,5 @@
-//! The server's environment, standard error, signals and listener.
+//! Tests of how the server handles environment variables, an unwritable standard error, signals and its listening
+//! sockets.
 
 use crate::server::{Node, TIMEOUT, TestDir, free, tercetd};
 use rustix::fs::{OFlags, fcntl_setfl};
@@ -20,7 +21,8 @@ fn signal(node: &Node, signal: Signal) {
     kill_process(Pid::from_child(&node.child), signal).unwrap();
 }
 
-/// The exit code, the output and the errors of `--check-config` with a file and one variable.
+/// Runs `tercetd --check-config` with `file` as the text of its configuration file, and with one environment variable
+/// set. Returns the exit code, standard output and standard error.
 fn check(name: &str, file: &str, (variable, value): (&str, &str)) -> (i32, String, String) {
     let place = TestDir::new(name);
     let path = place.0.join("tercet.toml");
@@ -104,7 +106,8 @@ fn a_crowd_connects_while_the_node_accepts_nobody() {
     signal(&node, Signal::STOP);
     let allowed = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     for _ in 0..allowed.trim().parse::<u32>().unwrap().min(400) {
-        // A connection that is closed still takes its place in the backlog.
+        // Drop each connection at once. It still occupies a slot in the listen backlog, because the stopped node does
+        // not accept it.
         TcpStream::connect_timeout(&addresses[0], Duration::from_secs(10)).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Loading a snapshot from its file keeps only one copy of the state in memory.
+//! Tests that loading a snapshot from its file keeps only one copy of the state in memory.
 
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};

@@ -1,4 +1,4 @@
-//! A node that requires security, through its HTTP port: the gateway's rights, the console's login and the audit log.
+//! Tests the HTTP port of a node that requires security: the gateway's rights, the console's login and the audit log.
 
 use crate::server::{Node, TestDir, free, tercetd};
 use client::auth::{Policy, Token, TokenHash};
@@ -57,7 +57,8 @@ impl Secure {
         token
     }
 
-    /// Returns the status and the whole response. Each of `headers` ends with CRLF.
+    /// Sends an HTTPS request, and returns the status code and the whole response. Each line of `headers` must end with
+    /// CRLF.
     fn send(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         let socket = TcpStream::connect(self.http).unwrap();
         socket.set_read_timeout(Some(crate::server::TIMEOUT)).unwrap();
@@ -143,7 +144,8 @@ fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
     let receipt = popped["messages"][0]["receipt"].as_str().unwrap();
     node.change(|policy| policy.set_role("a", kept.map(|it| it.parse().unwrap()).to_vec()));
     expect(403, call("GET /v1/cache/key"));
-    // The old gateway closes in the background.
+    // The change of rights made the node replace this principal's gateway. Give the old gateway time to close in the
+    // background, before checking that the delivery and the lock have survived.
     std::thread::sleep(Duration::from_millis(500));
     expect(204, call(&format!("POST /v1/queues/q/ack?receipt={receipt}")));
     expect(204, call(&format!("POST /v1/locks/l/release?token={lock}")));
@@ -203,7 +205,7 @@ fn a_secured_directory_is_opened_only_by_an_explicit_mode() {
     assert_refused("last used with a node secret");
     std::fs::write(&marker, [0xff, 0]).unwrap();
     assert_refused("SECURITY is damaged");
-    // Earlier releases wrote no such file.
+    // Simulate a directory from an earlier release, which did not record the security mode.
     std::fs::remove_file(&marker).unwrap();
     assert_refused("its policy has principals");
     for flags in [&["--cores=1", "--security=open"][..], &["--cores=1"]] {

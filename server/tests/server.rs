@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// The timeout for every wait in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A directory that is removed with the test.
+/// A temporary directory that is removed on drop.
 pub struct TestDir(pub PathBuf);
 
 impl TestDir {
@@ -49,7 +49,7 @@ pub fn tercetd(arguments: &[&str]) -> Command {
     command
 }
 
-/// A running node, killed with the test.
+/// A running node, which is killed on drop.
 pub struct Node {
     pub child: Child,
     http: SocketAddr,
@@ -74,13 +74,13 @@ impl Node {
         Node { child: command.spawn().unwrap(), http, log }
     }
 
-    /// A node whose log goes to `stderr`.
+    /// Starts a node whose log goes to `stderr`.
     pub fn logging_to(stderr: impl Into<Stdio>, mut command: Command, http: SocketAddr) -> Node {
         let child = command.stdout(Stdio::null()).stderr(stderr).spawn().unwrap();
         Node { child, http, log: PathBuf::from("/dev/null") }
     }
 
-    /// Asks until a path is answered with 200, and gives the body.
+    /// Polls an HTTP path until it responds with 200, and returns the body.
     pub fn wait_for(&mut self, path: &str) -> String {
         self.wait_until(path, 200, "")
     }
@@ -113,7 +113,7 @@ impl Node {
         serde_json::from_str(&self.wait_for("/status")).unwrap()
     }
 
-    /// Asks the node to stop, and gives its exit code.
+    /// Sends SIGTERM to the node, waits for it to exit, and returns its exit code.
     pub fn stop(mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
@@ -123,7 +123,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -138,7 +138,7 @@ fn get(to: SocketAddr, path: &str) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// The frame of a hello, as request 1.
+/// Encodes a `Hello` frame with request ID 1.
 fn hello() -> Vec<u8> {
     let hello = wire::message::Hello {
         cluster: [0; 16],
@@ -155,7 +155,7 @@ fn hello() -> Vec<u8> {
     frame
 }
 
-/// Sends a hello and one more request by the wire, and gives the answer to the latter.
+/// Sends a `Hello` and one request over the wire protocol, and returns the reply to that request.
 fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>) {
     let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -175,7 +175,7 @@ fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>)
     }
 }
 
-/// Runs a start that must fail. Returns its error line and its exit code.
+/// Runs `tercetd` with arguments that must make its startup fail. Returns its error line and its exit code.
 fn refusal(arguments: &[&str]) -> (String, Option<i32>) {
     let Output { status, stderr, .. } = tercetd(arguments).output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
@@ -309,7 +309,7 @@ fn an_invalid_start_is_refused_in_one_line() {
     }
 }
 
-/// A node under a resource limit, given as the arguments of `ulimit`.
+/// Builds the command that starts a node under a resource limit. `limit` holds the arguments for `ulimit`.
 fn start_limited(limit: &str, data_dir: &Path, listen: SocketAddr, http: SocketAddr) -> Command {
     let (listen, http) = (listen.to_string(), http.to_string());
     let mut command = Command::new("bash");

@@ -14,7 +14,7 @@ use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
-/// The server name that is sent when the host is not a valid one, and is not checked.
+/// The placeholder server name for a host that is not a valid TLS name. It is used only if host names are not checked.
 const ANY_NAME: &str = "tercet.internal";
 
 /// The CAs that a client trusts.
@@ -30,7 +30,7 @@ impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Trust::Fingerprints(pinned) => f.debug_tuple("Fingerprints").field(pinned).finish(),
-            // The file may also contain keys.
+            // Do not print the PEM file, because it may also contain private keys.
             Trust::CaPem(_) => f.write_str("CaPem(..)"),
         }
     }
@@ -39,7 +39,7 @@ impl fmt::Debug for Trust {
 /// A factory of client-side [`Session`]s. It is cheap to clone.
 #[derive(Clone)]
 pub struct Connector {
-    /// The current configuration: a node's changes when its files do.
+    /// Returns the current configuration. On a node, it changes when the security files are reloaded.
     pub(crate) config: Arc<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
     pub(crate) checks_host: bool,
     pub(crate) identify: Option<Identify>,
@@ -80,7 +80,8 @@ impl Connector {
         Ok(Connector { config: Arc::new(move || Arc::clone(&config)), checks_host, identify: None })
     }
 
-    /// Starts a session with `host`: a name or an IP address, without a port. Its first output is ready at once.
+    /// Starts a session with `host`: a name or an IP address, without a port. The ClientHello is available from
+    /// `Session::take_output` at once.
     ///
     /// # Errors
     /// When the host name is checked, and is not valid.
@@ -107,8 +108,8 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// The ALPN name by which a client says that it pins a CA. A node of that CA then presents its node certificate, even if it
-/// has the operator's for other clients.
+/// The ALPN name with which a client announces the CA that it pins. A node certified by that CA then presents its node
+/// certificate instead of the operator's `--tls-cert`.
 pub(crate) fn pinned_protocol(ca: &Fingerprint) -> Vec<u8> {
     format!("tercet-ca-{}", hex(&ca.0[..8])).into_bytes()
 }

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::fmt;
 
-/// The start of every token. It lets secret scanners recognise one.
+/// The prefix of every token. It lets secret scanners recognise a token.
 pub const TOKEN_PREFIX: &str = "tercet_";
 
 /// The SHA-256 hash of `bytes`.
@@ -13,7 +13,8 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// A new token: [`TOKEN_PREFIX`] and 256 random bits, safe in a URL. A cluster stores only its [`sha256`].
+/// Generates a URL-safe token: [`TOKEN_PREFIX`] followed by 256 random bits. A cluster stores only the token's
+/// [`sha256`].
 pub fn new_token() -> String {
     format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()))
 }

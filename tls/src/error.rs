@@ -1,4 +1,4 @@
-//! The crate's error, and the translation of rustls's errors into a cause and a remedy.
+//! The crate's error type, and the translation of rustls's errors into a cause and a remedy.
 
 use rustls::{AlertDescription, CertificateError};
 use std::{fmt, io};
@@ -22,7 +22,7 @@ pub enum ErrorKind {
     Untrusted,
     /// The other side refused this side's certificate.
     Rejected,
-    /// The other side broke the protocol, or supports nothing that this side does.
+    /// The other side violated the TLS protocol, or the two sides support no common TLS parameters.
     Protocol,
 }
 
@@ -35,7 +35,7 @@ impl Error {
         Error::new(ErrorKind::Config, text)
     }
 
-    /// Puts the object that the error is about in front of its text.
+    /// Prefixes the error's text with `object`, such as a file name.
     pub(crate) fn about(self, object: impl fmt::Display) -> Error {
         Error::new(self.kind, format!("{object}: {}", self.text))
     }
@@ -45,7 +45,7 @@ impl Error {
         self.kind
     }
 
-    /// The TLS error inside an I/O error, such as one of a [`Stream`](crate::Stream).
+    /// Returns the TLS error that an I/O error wraps, if any, such as an error from a [`Stream`](crate::Stream).
     pub fn of(error: &io::Error) -> Option<&Error> {
         error.get_ref()?.downcast_ref()
     }
@@ -92,7 +92,7 @@ fn explain_certificate(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "has the wrong extended key usage. A server's needs serverAuth, and a client's needs clientAuth".to_owned()
         }
-        // rustls exposes these causes only by their names.
+        // rustls has no variants for these causes, so match on their `Debug` output.
         CertificateError::Other(other) => match format!("{:?}", other.0).as_str() {
             "CaUsedAsEndEntity" => "is marked as a CA's, which `openssl req -x509` does by default. Create it again with `-addext basicConstraints=CA:FALSE`".to_owned(),
             "UnsupportedCertVersion" => "is not of X.509 version 3. Issue it again with an extension, such as basicConstraints=CA:FALSE".to_owned(),

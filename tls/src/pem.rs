@@ -1,4 +1,4 @@
-//! PEM files as people save them: with a byte order mark, CRLF, indentation, or text around the sections.
+//! Reads and writes PEM files. The parser tolerates a byte order mark, CRLF, indentation, and text around the sections.
 
 use crate::error::Error;
 use base64::Engine;
@@ -22,7 +22,7 @@ pub struct Section {
 }
 
 impl Section {
-    /// The private key in this section, if it is one.
+    /// Returns the private key in this PEM section, or `None` if the section has something else.
     pub fn key(&self) -> Option<PrivateKeyDer<'static>> {
         match self.label.as_str() {
             PRIVATE_KEY => Some(PrivateKeyDer::Pkcs8(self.bytes.clone().into())),
@@ -33,7 +33,7 @@ impl Section {
     }
 }
 
-/// A text file's content, without byte order marks. Concatenated files have them in the middle too.
+/// Decodes a text file, and removes all byte order marks. Concatenated files have such marks in the middle too.
 pub fn text(bytes: &[u8]) -> Result<String, Error> {
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
         return Err(Error::config("the text is encoded in UTF-16. Save it as UTF-8"));
@@ -45,7 +45,7 @@ pub fn text(bytes: &[u8]) -> Result<String, Error> {
     Ok(text)
 }
 
-/// All sections of a file. There is at least one.
+/// Parses all sections of a PEM file. Fails if there are none.
 pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
     let text = text(bytes)?;
     let (mut sections, mut rest) = (Vec::new(), text.as_str());
@@ -80,7 +80,7 @@ pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
     Ok(sections)
 }
 
-/// The certificates of a file, in order. There is at least one.
+/// Parses the certificates in a PEM file, in order. Fails if there are none.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
     let sections = sections(bytes)?.into_iter().filter(|it| it.label == CERTIFICATE);
     let certificates: Vec<_> = sections.map(|it| CertificateDer::from(it.bytes)).collect();
@@ -90,7 +90,7 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error>
     Ok(certificates)
 }
 
-/// A trust store of these CAs.
+/// Builds a trust store from CA certificates.
 pub fn roots(cas: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for (number, ca) in (1..).zip(cas) {
@@ -100,7 +100,7 @@ pub fn roots(cas: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-/// A certificate chain with its key, checked to belong together.
+/// Parses a PEM certificate chain and private key, and checks that they match.
 pub fn pair(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Error> {
     let chain = certificates(chain).map_err(|error| error.about("the certificate"))?;
     let sections = sections(key).map_err(|error| error.about("the key"))?;
@@ -110,7 +110,7 @@ pub fn pair(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Error> {
     certified(chain, &key)
 }
 
-/// Checks that `key` is the key of the first certificate of `chain`.
+/// Pairs a certificate chain with its private key, after checking that `key` matches the chain's first certificate.
 pub fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: &PrivateKeyDer<'_>,
@@ -132,7 +132,7 @@ pub fn certified(
     }
 }
 
-/// Appends a section.
+/// Appends `bytes` to `out` as a PEM section with this label.
 #[cfg(feature = "issue")]
 pub fn write(out: &mut String, label: &str, bytes: &[u8]) {
     out.push_str(&format!("-----BEGIN {label}-----\n"));
@@ -143,7 +143,7 @@ pub fn write(out: &mut String, label: &str, bytes: &[u8]) {
     out.push_str(&format!("-----END {label}-----\n"));
 }
 
-/// Appends a private key, under the label of its format.
+/// Appends a private key as a PEM block, with the label that matches the key's format.
 #[cfg(feature = "issue")]
 pub fn write_key(out: &mut String, key: &PrivateKeyDer<'_>) {
     let label = match key {

@@ -1,4 +1,5 @@
-//! One TLS connection without I/O: ciphertext in and plaintext out, and the reverse.
+//! One TLS connection without I/O. It decrypts the bytes that the caller has received, and encrypts the bytes that the
+//! caller will send.
 
 use crate::error::{Error, ErrorKind};
 use rustls::pki_types::CertificateDer;
@@ -10,14 +11,15 @@ use std::sync::Arc;
 
 /// The first byte of every TLS connection. No Tercet frame and no HTTP request starts with it.
 pub const HANDSHAKE_RECORD: u8 = 0x16;
-/// The first byte of an alert, with which a server may answer.
+/// The first byte of a TLS alert record. A server may answer a ClientHello with an alert.
 const ALERT_RECORD: u8 = 0x15;
-/// The most that the other side may send during a handshake, in bytes.
+/// The maximum number of bytes that the other side may send during a handshake.
 pub const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
-/// The ALPN name with which a node connects to a node.
+/// The ALPN protocol name for connections between nodes.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"tercet-peer";
 
-/// Whether the first bytes of a connection ask for a peer's handshake. Anybody can claim that, so it is a hint for scheduling only.
+/// True if a connection's first bytes contain the ALPN name for peers. Anybody can send that name, so use the result
+/// only to prioritize handshakes.
 pub fn claims_peer(hello: &[u8]) -> bool {
     hello.windows(PEER_PROTOCOL.len()).any(|window| window == PEER_PROTOCOL)
 }
@@ -42,13 +44,13 @@ pub enum Remote {
 /// Reads a verified certificate chain. Returns the identity, and the name of the CA that signed it.
 pub(crate) type Identify = fn(&[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error>;
 
-/// The server side's choice of a configuration.
+/// Selects a server's TLS configuration from the ClientHello.
 pub(crate) trait Choose: Send + Sync {
     fn choose(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify);
 }
 
 enum State {
-    /// A server that waits for the ClientHello, and the plaintext that it was given meanwhile.
+    /// A server that waits for the ClientHello. `unsent` buffers the plaintext that is passed to `send` meanwhile.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node accepts"))]
     Accepting {
         acceptor: Box<Acceptor>,
@@ -56,16 +58,17 @@ enum State {
         unsent: Vec<u8>,
     },
     Running(Box<Connection>),
-    /// The error, and the alert that reports it to the other side.
+    /// The session has failed with `error`. `alert` is the TLS alert that reports the failure to the other side.
     Failed {
         error: Error,
         alert: Vec<u8>,
     },
 }
 
-/// One side of a TLS connection. It buffers without limit, so the caller bounds what it sends.
+/// One side of a TLS connection. Its output buffer has no limit, so the caller must limit how much it sends.
 ///
-/// After each [`Session::receive`], [`Session::send`] or [`Session::close`] there may be output, also after an error.
+/// [`Session::receive`], [`Session::send`] and [`Session::close`] can each produce bytes for the socket, so call
+/// `take_output` after them. Do so after an error too, to send the TLS alert.
 pub struct Session {
     state: State,
     identify: Option<Identify>,
@@ -193,13 +196,14 @@ impl Session {
         Error::new(ErrorKind::PlainText, text)
     }
 
-    /// Encrypts `plaintext`. During the handshake it is kept, and leaves only after the other side is verified.
+    /// Encrypts `plaintext`. During the handshake it is buffered, and is output only after the other side is verified.
     pub fn send(&mut self, plaintext: &[u8]) {
         match &mut self.state {
             _ if self.sent_close || plaintext.is_empty() => {}
             State::Accepting { unsent, .. } => unsent.extend_from_slice(plaintext),
             State::Running(connection) => {
-                // Without a buffer limit, a write fails only on a connection that has ended.
+                // Ignore the error. The buffer has no limit, so a write fails only on a connection that has already
+                // ended.
                 let _ = connection.writer().write_all(plaintext);
             }
             State::Failed { .. } => {}
@@ -219,7 +223,7 @@ impl Session {
         }
     }
 
-    /// Whether [`Session::take_output`] has anything.
+    /// True if [`Session::take_output`] has bytes to return.
     pub fn wants_write(&self) -> bool {
         match &self.state {
             State::Accepting { .. } => false,
@@ -233,7 +237,7 @@ impl Session {
         !self.is_established
     }
 
-    /// Whether no more plaintext can arrive: the other side has closed the session, or it has failed.
+    /// True if no more plaintext can arrive, because the other side has closed the session or the session has failed.
     pub fn is_closed(&self) -> bool {
         self.received_close || matches!(self.state, State::Failed { .. })
     }
@@ -246,7 +250,7 @@ impl Session {
         }
     }
 
-    /// Tells the other side that nothing more is sent. Later plaintext is dropped.
+    /// Tells the other side that no more data will be sent. Plaintext written after this call is discarded.
     pub fn close(&mut self) {
         if let State::Running(connection) = &mut self.state
             && !std::mem::replace(&mut self.sent_close, true)

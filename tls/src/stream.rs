@@ -3,13 +3,15 @@
 use crate::session::Session;
 use std::io::{self, Read, Write};
 
-/// The most that is read from the socket at a time: one full TLS record.
+/// The size of one socket read, in bytes. A full TLS record fits.
 const READ_BYTES: usize = 17 << 10;
 
-/// A TLS connection that reads and writes like its socket, whose timeouts apply. The first read or write runs the handshake.
+/// A blocking TLS stream over a socket. The socket's timeouts apply. The first read or write runs the handshake.
 ///
-/// A TLS failure is an I/O error from which [`Error::of`](crate::Error::of) recovers it. A socket that ends without TLS's
-/// closing message reads as the end of the stream: frames and HTTP bodies carry their own lengths.
+/// A TLS failure is wrapped in an I/O error, and [`Error::of`](crate::Error::of) extracts it.
+///
+/// If the socket closes without a TLS `close_notify`, a read reports a normal end of stream. Truncation is still
+/// detected, because frames and HTTP bodies carry their own lengths.
 pub struct Stream<S> {
     session: Session,
     socket: S,
@@ -21,7 +23,7 @@ pub struct Stream<S> {
 }
 
 impl<S: Read + Write> Stream<S> {
-    /// Runs `session` over `socket`.
+    /// Creates a stream that uses `session` to encrypt and decrypt the traffic on `socket`.
     pub fn new(session: Session, socket: S) -> Stream<S> {
         Stream { session, socket, plaintext: Vec::new(), consumed: 0, unwritten: Vec::new() }
     }
@@ -31,12 +33,13 @@ impl<S: Read + Write> Stream<S> {
         &self.socket
     }
 
-    /// The session.
+    /// Returns the TLS session.
     pub fn session(&self) -> &Session {
         &self.session
     }
 
-    /// The session and the socket. Call it after a complete reply: plaintext that was decrypted but not read is lost.
+    /// Returns the TLS session and the socket. Call this only after reading a complete reply, because decrypted but
+    /// unread bytes are lost.
     pub fn into_parts(self) -> (Session, S) {
         (self.session, self.socket)
     }
@@ -57,7 +60,7 @@ impl<S: Read + Write> Stream<S> {
         Ok(())
     }
 
-    /// Tells the other side that nothing more is sent.
+    /// Notifies the other side that no more data will be sent.
     ///
     /// # Errors
     /// When the socket fails.
@@ -84,9 +87,10 @@ impl<S: Read + Write> Stream<S> {
         result
     }
 
-    /// Reads from the socket once. Returns false at its end.
+    /// Reads from the socket once, and decrypts the bytes. Returns false if the other side has closed the session or
+    /// the socket.
     fn read_input(&mut self) -> io::Result<bool> {
-        // A session that has failed repeats its error.
+        // Pass empty input first, so that a session that has already failed returns its error here.
         self.session.receive(&[], &mut self.plaintext)?;
         if self.session.is_closed() {
             return Ok(false);
@@ -97,7 +101,7 @@ impl<S: Read + Write> Stream<S> {
             count => count?,
         };
         if let Err(error) = self.session.receive(&ciphertext[..count], &mut self.plaintext) {
-            // The alert is a courtesy; the TLS error is the one to report.
+            // Try to send the alert, but report the TLS error even if that write fails.
             let _ = self.write_output();
             return Err(error.into());
         }

@@ -1,4 +1,4 @@
-//! Certificates, JWTs and node secrets for tests. Every function panics where the product would return an error.
+//! Certificates, JWTs and node secrets for tests. These functions panic instead of returning errors.
 
 use crate::digest::{Fingerprint, hex, random};
 use crate::issue::authority::{Authority, DAY_MS, parameters, unix_ms};
@@ -43,25 +43,26 @@ impl Cluster {
         path
     }
 
-    /// Settings with the node secret alone.
+    /// Returns settings that use only the node secret: no operator certificate, client CA or JWT keys.
     pub fn settings(&self, required: bool) -> Settings {
         let node_secret = self.dir.join("node-secret.pem");
         let names = Vec::new();
         Settings { required, node_secret, names, certificate: None, client_ca: None, jwt: None }
     }
 
-    /// The security of one node.
+    /// Loads a node's `Security` from this cluster's secret.
     pub fn node(&self, node: u32, required: bool) -> Arc<Security> {
         Arc::new(Security::load(self.settings(required), node).expect("the secret is valid"))
     }
 
-    /// The security of a node whose certificate expired a day ago, until it is reloaded.
+    /// Returns a node's `Security` with a certificate that expired a day ago. Calling `reload` on it renews the
+    /// certificate.
     pub fn expired_node(&self, node: u32) -> Arc<Security> {
         let then = unix_ms() - CERTIFICATE_LIFETIME_MS - DAY_MS;
         Arc::new(Security::load_at(self.settings(true), node, then).expect("the secret is valid"))
     }
 
-    /// A connector that pins the secret's CAs.
+    /// Creates a TLS connector that trusts only the node secret's CAs.
     pub fn connector(&self) -> Connector {
         Connector::new(Trust::Fingerprints(self.secret.fingerprints()), None)
             .expect("a CA is pinned")
@@ -78,24 +79,25 @@ impl Drop for Cluster {
 pub struct Ca(pub(crate) Authority);
 
 impl Ca {
-    /// A new CA.
+    /// Generates a new CA.
     pub fn generate() -> Ca {
         Ca(Authority::generate())
     }
 
-    /// Its certificate, in PEM.
+    /// The CA's certificate, in PEM.
     pub fn pem(&self) -> Vec<u8> {
         let mut text = String::new();
         pem::write(&mut text, pem::CERTIFICATE, &self.0.certificate);
         text.into_bytes()
     }
 
-    /// Its fingerprint.
+    /// The CA's fingerprint.
     pub fn fingerprint(&self) -> Fingerprint {
         self.0.fingerprint()
     }
 
-    /// A certificate and its key in PEM, which expires in `lifetime_s` seconds. With a negative life it has expired.
+    /// Issues a certificate that expires in `lifetime_s` seconds, and returns it with its key, in PEM. A negative
+    /// lifetime gives an expired certificate.
     pub fn issue(&self, common_name: &str, hosts: &[&str], lifetime_s: i64) -> (Vec<u8>, Vec<u8>) {
         let expires_ms = unix_ms().saturating_add_signed(lifetime_s * 1000);
         let params = parameters(common_name, unix_ms().min(expires_ms), expires_ms);
@@ -108,14 +110,14 @@ impl Ca {
     }
 }
 
-/// An identity provider with one key.
+/// A test identity provider that signs JWTs with a single key.
 pub struct JwtIssuer {
     header: Header,
     key: EncodingKey,
 }
 
 impl JwtIssuer {
-    /// A new key for an algorithm such as `RS256`, `ES256` or `EdDSA`, with the id `kid`.
+    /// Creates an issuer with a new key for an algorithm such as `RS256`, `ES256` or `EdDSA`. `kid` is the key's id.
     pub fn generate(algorithm: &str, kid: &str) -> JwtIssuer {
         let generate = |algorithm| KeyPair::generate_for(algorithm).expect("it is supported");
         let algorithm: Algorithm = algorithm.parse().expect("it is a JWT algorithm");
@@ -153,13 +155,14 @@ impl JwtIssuer {
         json!({ "keys": [self.jwk()] }).to_string()
     }
 
-    /// A JWT with these claims.
+    /// Signs these claims, and returns the JWT.
     pub fn sign(&self, claims: &Value) -> String {
         jsonwebtoken::encode(&self.header, claims, &self.key).expect("the key is valid")
     }
 }
 
-/// Passes output between two sessions until neither has any. Returns the plaintext or the error of each.
+/// Passes bytes back and forth between two TLS sessions until neither has more to send. Returns the plaintext that each
+/// received, or its error.
 pub fn converse(a: &mut Session, b: &mut Session) -> [Result<Vec<u8>, Error>; 2] {
     let mut results = [Ok(Vec::new()), Ok(Vec::new())];
     let pass = |from: &mut Session, to: &mut Session, result: &mut Result<Vec<u8>, Error>| {

@@ -51,7 +51,7 @@ use alloc::vec::Vec;
 pub const VERSION: u32 = 2;
 /// The format version of backups of clusters at feature level 13 or lower.
 pub const VERSION_OLDEST: u32 = 1;
-/// The highest feature level whose backups have [`VERSION_OLDEST`].
+/// The highest feature level at which backups use format version [`VERSION_OLDEST`].
 const LEVEL_OF_OLDEST_MAX: u32 = 13;
 /// The size of the file header, in bytes.
 pub const HEAD_BYTES: usize = 64;
@@ -91,7 +91,7 @@ pub struct Section {
     pub group: u32,
     /// The last log index that the snapshot includes.
     pub index: u64,
-    /// The term of the log entry at that index.
+    /// The term of the last log entry that the snapshot includes.
     pub term: u64,
     /// The snapshot's size, in bytes.
     pub length: u64,
@@ -130,17 +130,19 @@ pub fn version_of_level(level: u32) -> u32 {
     if level <= LEVEL_OF_OLDEST_MAX { VERSION_OLDEST } else { VERSION }
 }
 
-/// Returns the format version for a backup whose meta shard snapshot, which records the feature level, starts with `front`. A
-/// snapshot that does not have the layout of feature levels up to 13 gets the newest version.
+/// Returns the format version for a backup, from the feature level recorded in the meta shard's snapshot. `front` is
+/// the start of that snapshot.
+///
+/// Only the snapshot layouts of feature levels up to 13 are parsed. Any other layout gets the newest version.
 pub fn version_of_snapshot(front: &[u8]) -> u32 {
     let level = || {
-        // The members: their count, 24 bytes each, and 8 more bytes if the count's highest bit is set.
+        // Skip the member list: a count, 24 bytes per member, and 8 more bytes if the count's highest bit is set.
         let mut from = Reader::new(front);
         let count = from.u32().ok()?;
         let members = u64::from(count & (u32::MAX >> 1)) * 24 + u64::from(count >> 31) * 8;
         from.take(usize::try_from(members).ok()?).ok()?;
         match (&from.array().ok()?, from.u32().ok()?) {
-            // This snapshot format predates feature levels.
+            // Snapshot format 2 predates feature levels, so treat it as level 1.
             (b"TCMM", 2) => Some(1),
             (b"TCMM", 3) => from.u32().ok(),
             _ => None,
@@ -210,7 +212,8 @@ impl Section {
 
 // ---- Writing ----
 
-/// A streaming encoder of a backup file. A copy of it resumes from the position at which it was taken.
+/// A streaming encoder of a backup file. To resume encoding from an earlier position, keep a copy of the encoder made
+/// at that position.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
     /// The number of bytes written so far. `sum` is their checksum.
@@ -303,11 +306,11 @@ pub struct Parser {
     /// The buffer for a header, checksum or trailer that is still incomplete.
     kept: [u8; HEAD_BYTES],
     kept_bytes: usize,
-    /// The number of bytes received, including buffered ones. `sum` is the checksum of those already parsed.
+    /// The number of bytes received, including buffered bytes. `sum` is the checksum of the bytes already parsed.
     at: u64,
     sum: u32,
     section: u32,
-    /// The group whose section comes next. `groups` is the total number.
+    /// The Raft group whose section comes next. `groups` is the total number of groups.
     group: u32,
     groups: u32,
 }

@@ -8,7 +8,7 @@ use crate::bytes::{Put, Reader, Short};
 use crate::{Code, Kind, Request};
 use alloc::vec::Vec;
 
-/// Appends a write, given its kind and encoded body.
+/// Appends one write request to the encoded batch in `out`, given the request's kind and encoded body.
 pub fn put(kind: Kind, body: &[u8], out: &mut Vec<u8>) {
     out.put_u16(kind.0);
     out.put_u32(u32::try_from(body.len()).expect("limits keep a body under 4 GiB"));
@@ -31,7 +31,7 @@ pub fn read(writes: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Code>> {
     split(writes).map(|write| write.and_then(|(kind, body)| Request::read(kind, body)))
 }
 
-/// Iterates over the writes as kinds and undecoded bodies.
+/// Iterates over a batch's encoded writes, yielding each write's request kind and its undecoded body.
 pub fn split(writes: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8]), Code>> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(Kind, &'a [u8]), Short> {
         let (kind, length) = (from.u16()?, from.u32()?);

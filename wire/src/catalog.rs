@@ -11,7 +11,7 @@ pub fn all() -> impl Iterator<Item = &'static Message> {
     [REQUESTS, REPLIES, NOTIFICATIONS, PEERS].into_iter().flatten().copied()
 }
 
-/// Iterates over the notifications: the messages that a node sends to a client other than as a reply.
+/// Iterates over the notifications: all messages from a node to a client that are not replies.
 pub fn notifications() -> impl Iterator<Item = &'static Message> {
     NOTIFICATIONS.iter().copied()
 }

@@ -25,21 +25,22 @@ impl LockMode {
 }
 
 choice! {
-    /// How much a gateway's release gives up.
+    /// The scope of a `LockReleaseAs`, with which a gateway releases a lock on behalf of its owner: a session or a
+    /// lease.
     ReleaseScope {
-        /// One of the grant's reentrant acquires.
+        /// Releases one of the grant's reentrant acquires.
         0 Acquire level 15,
-        /// The whole grant.
+        /// Releases the whole grant.
         1 Grant level 15,
-        /// The whole grant and its owner, which existed only for this lock.
+        /// Releases the whole grant, and ends the owner that was created only for this lock.
         2 Owner level 15,
     }
 }
 
 choice! {
-    /// The rows that a listing of a shard's locks contains.
+    /// Selects which rows are returned when a shard's locks are listed.
     LockFilter {
-        /// Each lock that is held or closed by a minimum hold time, with its oldest grant.
+        /// Each lock that is held, or that is unavailable until its minimum hold time ends, with its oldest grant.
         0 Held level 6,
         /// Each lock that has waiters, with its oldest grant.
         1 Awaited level 6,
@@ -75,9 +76,9 @@ choice! {
 }
 
 choice! {
-    /// The near cache mode of a namespace.
+    /// The way in which near caches (client-side caches) may cache a namespace's entries.
     NearCacheMode {
-        /// Near caches cache reads. A write is durable before it is acknowledged.
+        /// Near caches keep the entries that they read. A write is durable before it is acknowledged.
         0 WriteThrough level 11,
         /// A near cache may also own an entry that it writes. It then buffers writes in memory and writes them back later.
         1 WriteBack level 11,
@@ -107,7 +108,7 @@ choice! {
 }
 
 choice! {
-    /// The action of a write-back by an entry's owner.
+    /// The action that a near cache requests when it writes back an entry that it owns.
     WriteBackAction {
         /// Releases ownership and leaves the shard's value unchanged.
         0 Unchanged level 11,

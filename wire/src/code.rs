@@ -89,7 +89,7 @@ codes! {
     26 HeldShared "held-shared" "this transaction holds the lock in shared mode. Convert its grant to exclusive instead of acquiring the lock again",
     /// The grant covers several reentrant acquires, or has a pending conversion.
     27 HeldAgain "held-again" "the lock is held through several reentrant acquires, or its conversion is pending. Release the other acquires first, or wait for the conversion",
-    /// The weight exceeds the semaphore's permits, or those that the transaction already holds.
+    /// The request asks for more permits than the semaphore has, or than the transaction already holds.
     28 WeightTooLarge "weight-too-large" "the request asks for more permits than the semaphore has, or than this transaction already holds. Ask for fewer",
     /// A lock operation was applied to a semaphore permit, or the reverse.
     29 HeldCounted "held-counted" "a semaphore permit is not a lock: it cannot be converted, store a value, or be combined with a lock of the same name. Release the grant, then acquire the mode that you need",
@@ -99,13 +99,13 @@ codes! {
     31 QueueFull "queue-full" "the queue is full. Consume messages, then push again",
     /// The message does not exist.
     32 MessageUnknown "message-unknown" "the queue no longer has this message: it was dead-lettered, expired, was removed, or was acknowledged through another delivery. Check the dead letters",
-    /// The message has a later delivery.
+    /// The message has been delivered again since this delivery.
     33 StaleDelivery "stale-delivery" "the visibility timeout expired and the message was delivered again. Only the later delivery can be acknowledged",
     /// The lock was revoked from its holder.
     34 Taken "taken" "the lock was taken away from this session, and may have a new holder. Stop the work that it protected",
     /// The target of a hand-over is not waiting for the lock.
     35 NotWaiting "not-waiting" "the target of the hand-over is not waiting for the lock, or is too far back in the wait queue. The lock is still held: check its waiters, or release it",
-    /// The session or lease for which a gateway calls has ended.
+    /// The session or lease on whose behalf a gateway made the call has ended.
     36 OwnerUnknown "owner-unknown" "the session or lease that this call names has ended or never existed, so it holds no locks or messages. Open a new session, or acquire the lock again",
     /// The idempotency key was used, and its result is no longer valid.
     37 KeyUsed "key-used" "this idempotency key was already used for this request, and its result has expired. Use a new key",

@@ -1,7 +1,9 @@
-//! Released names that are kept as hidden aliases, so that programs written against a release still compile.
+//! Hidden aliases for items that were renamed after a release, so that programs written against that release still
+//! compile.
 //!
-//! Module paths and associated items are all here. An alias inside a module that is still documented has to be declared in that
-//! module: `limits`, `message` and `queues` each end with one `use` for theirs.
+//! This file has the aliases for renamed modules, methods and associated constants. An alias for an item of `limits`,
+//! `message` or `queues` must be declared inside that module to keep its path, so each of those modules ends with a
+//! hidden `pub use`.
 
 use crate::cache::ChangeKind;
 use crate::detail::Member;

@@ -27,7 +27,7 @@ use core::fmt;
 
 const VERSION: u8 = 1;
 const HOLDER: u8 = 2;
-const CIRCLE: u8 = 3;
+const CYCLE: u8 = 3;
 const PERMITS: u8 = 4;
 const REASON: u8 = 5;
 const IN_BATCH: u8 = 6;
@@ -40,7 +40,7 @@ pub fn owner(session: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&session, 0)
 }
 
-/// A transaction in a deadlock cycle, which waits for the next member.
+/// A transaction in a deadlock cycle. It waits for the next transaction in the cycle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member<'a> {
     /// The owner number of the transaction's session: see [`owner`].
@@ -91,7 +91,8 @@ pub enum Detail<'a> {
     InBatch {
         /// The index of the rejected write, from 0.
         place: u16,
-        /// The entry's current version; 0 = there is no entry, or its version was not the cause.
+        /// The cache entry's current version. It is 0 if the entry does not exist, or if the write was rejected for a
+        /// reason other than its version.
         version: u64,
     },
     /// A detail that only a later release can decode.
@@ -129,7 +130,7 @@ impl<'a> Detail<'a> {
                 out.put_u8(mode.number());
             }
             Detail::Circle { length, members } => {
-                out.put_u8(CIRCLE);
+                out.put_u8(CYCLE);
                 out.put_u16(*length);
                 for Member { owner, transaction, lock } in members {
                     out.put_u64(*owner);
@@ -174,7 +175,7 @@ impl<'a> Detail<'a> {
                 let (fence, mode) = (from.u64()?, LockMode::from_number(from.u8()?));
                 Detail::Holder { fence, mode: mode.ok_or(WireError::Malformed)? }
             }
-            CIRCLE => {
+            CYCLE => {
                 let (length, mut members) = (from.u16()?, Vec::new());
                 while !from.is_empty() {
                     let (owner, transaction, bytes) = (from.u64()?, from.u64()?, from.u16()?);

@@ -1,4 +1,4 @@
-//! The error of decoding a frame, a message or a row.
+//! The error returned when a frame, a message or a row cannot be decoded.
 
 use crate::bytes::Short;
 

@@ -42,7 +42,7 @@ pub struct Header {
     pub kind: Kind,
     /// The request id, which the sender chooses and the reply echoes.
     pub request: u64,
-    /// The name's shard, as computed by the sender. The receiving node recomputes it.
+    /// The shard that owns the name in the request, as computed by the sender. The receiving node recomputes the shard.
     pub shard: u32,
     /// The time left for the request when it was sent, in milliseconds; 0 = no deadline.
     pub deadline_ms: u32,

@@ -1,24 +1,27 @@
 //! The mapping of names to shards while the number of shards grows.
 //!
-//! A cluster doubles its shards by splitting them one at a time, in order (linear hashing). Shard `s` of `N` keeps the names whose
-//! hash is `s` modulo `2N`, and gives those with `s + N` to a new shard. Between splits this is [`name::shard`].
+//! A cluster doubles its `N` shards by splitting them one at a time, in order (linear hashing). When shard `s` splits,
+//! it keeps the names with `hash % 2N == s`. Its other names move to the new shard `s + N`.
+//!
+//! While no doubling is in progress, the mapping is the same as [`name::shard`].
 
 use crate::name;
 
 /// The highest number of shards of a cluster.
 pub const SHARDS_MAX: u32 = 4096;
 
-/// The amount by which the placement epoch rises with each doubling. A request's epoch therefore reveals its client's shard count.
+/// The amount by which the placement epoch rises each time the shard count doubles. From the epoch in a request's
+/// header, a node can therefore tell which shard count the client used to route the request.
 pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
-/// The shards of a cluster at one moment. A later layout of the same cluster compares greater.
+/// A cluster's shard layout at one moment. Layouts of one cluster are ordered from oldest to newest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Layout {
     base: u32,
     split: u32,
 }
 
-/// The names of one shard: those whose hash is `shard` modulo `modulus`.
+/// The set of names that one shard owns: those whose hash modulo `modulus` equals `shard`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
     /// The shard's number.
@@ -28,7 +31,7 @@ pub struct Range {
 }
 
 impl Layout {
-    /// The layout of `shards` shards, none of which is ahead of the others.
+    /// The layout of `shards` shards with no doubling in progress.
     pub const fn even(shards: u32) -> Layout {
         assert!(shards > 0, "a cluster has at least one shard");
         Layout { base: shards, split: 0 }
@@ -47,22 +50,25 @@ impl Layout {
         Layout::new(base, count - base)
     }
 
-    /// The number of shards before the doubling that is in progress, or of all shards if none is.
+    /// The number of shards at the start of the current round of doubling. If no round is in progress, this is the
+    /// total number of shards.
     pub fn base(self) -> u32 {
         self.base
     }
 
-    /// The number of shards that the current doubling has split, which is also the next shard to split.
+    /// The number of shards that have been split in the current round of doubling. It is also the index of the next
+    /// shard to split.
     pub fn split(self) -> u32 {
         self.split
     }
 
-    /// The number of shards. They are numbered from 0, so this is also the number of the next new shard.
+    /// The number of shards. They are numbered from 0, so this is also the index of the next new shard.
     pub fn count(self) -> u32 {
         self.base + self.split
     }
 
-    /// The layout after shard [`Layout::split`] has given half of its names to shard [`Layout::count`].
+    /// Returns the layout after the next split, in which shard [`Layout::split`] gives half of its names to a new
+    /// shard, numbered [`Layout::count`].
     #[must_use]
     pub fn next(self) -> Layout {
         match self.split + 1 {
@@ -71,35 +77,35 @@ impl Layout {
         }
     }
 
-    /// Whether splits lead from this layout to `later`, or the two are equal.
+    /// True if `later` equals this layout, or results from it by further splits.
     pub fn leads_to(self, later: Layout) -> bool {
         self <= later
             && later.base.is_multiple_of(self.base)
             && (later.base / self.base).is_power_of_two()
     }
 
-    /// The shard of a name.
+    /// Returns the shard that owns `name`.
     #[inline]
     pub fn shard(self, name: &[u8]) -> u32 {
         self.shard_of_hash(name::hash(name))
     }
 
-    /// The shard of the names with this [`name::hash`].
+    /// Returns the shard that owns the names with this [`name::hash`].
     #[inline]
     pub fn shard_of_hash(self, hash: u64) -> u32 {
         let shard = remainder(hash, self.base);
         if shard < self.split { remainder(hash, 2 * self.base) } else { shard }
     }
 
-    /// True if `shard` has the names with this hash, or had them in an earlier layout of a cluster that began with
-    /// `initial_shards`.
+    /// True if `shard` owns the names with this hash, or owned them in an earlier layout. `initial_shards` is the shard
+    /// count with which the cluster began.
     pub fn descends(self, initial_shards: u32, hash: u64, shard: u32) -> bool {
         let last = self.range(self.shard_of_hash(hash)).modulus;
         let moduli = core::iter::successors(Some(initial_shards), |modulus| modulus.checked_mul(2));
         moduli.take_while(|modulus| *modulus <= last).any(|it| remainder(hash, it) == shard)
     }
 
-    /// The names of one of the shards.
+    /// The range of names that a shard owns.
     pub fn range(self, shard: u32) -> Range {
         assert!(shard < self.count(), "the layout has this shard");
         let is_split = shard < self.split || shard >= self.base;
@@ -108,30 +114,31 @@ impl Layout {
 }
 
 impl Range {
-    /// Whether a name belongs to the shard.
+    /// True if a name belongs to this range.
     #[inline]
     pub fn contains(self, name: &[u8]) -> bool {
         self.contains_hash(name::hash(name))
     }
 
-    /// Whether the names with this [`name::hash`] belong to the shard.
+    /// True if the names with this [`name::hash`] belong to this range.
     #[inline]
     pub fn contains_hash(self, hash: u64) -> bool {
         remainder(hash, self.modulus) == self.shard
     }
 
-    /// Whether `shard` is this range's shard, or arises from it by later splits.
+    /// True if `shard` is this range's shard, or is created from it by later splits.
     pub fn leads_to(self, shard: u32) -> bool {
         shard % self.modulus == self.shard
     }
 
-    /// The ranges of the parent and of the child after a split.
+    /// Returns the hash ranges of the parent shard and of the new child shard after a split.
     pub fn halves(self) -> [Range; 2] {
         let modulus = 2 * self.modulus;
         [self.shard, self.shard + self.modulus].map(|shard| Range { shard, modulus })
     }
 
-    /// The layout that the split of this range leads to. All lower shards were split before it.
+    /// Returns the cluster's layout after this range's shard has split. Shards split in order, so all shards with lower
+    /// numbers have split by then.
     pub fn layout_after_split(self) -> Layout {
         Layout { base: self.modulus, split: self.shard }.next()
     }

@@ -19,13 +19,13 @@ pub const SESSION_ENDED_MS: u32 = 1_200_000;
 pub const IDEMPOTENCY_MS: u32 = 1_320_000;
 /// The number of replies that a shard remembers per session. `sequence - answered_below` must be less than this.
 pub const WINDOW_REPLIES_MAX: u64 = 256;
-/// The size of the wait window, for calls that may wait for a long time. It is also the maximum number of such requests that
-/// may be unanswered on a connection.
+/// The size of the wait window: a session's separate range of sequence numbers for calls that may wait for a long time.
+/// It is also the maximum number of such requests that may be unanswered on a connection.
 pub const WINDOW_WAITS_MAX: u64 = 16_384;
-/// The number of unanswered frames that a connection may have beyond [`WINDOW_WAITS_MAX`] for renewing a near cache's leases:
-/// `CacheWriteBack` and `CacheFollow`.
+/// The number of extra unanswered frames, beyond [`WINDOW_WAITS_MAX`], that a connection may have. Only the requests
+/// that renew a near cache's leases may use them: `CacheWriteBack` and `CacheFollow`.
 pub const CREDIT_NEAR_FRAMES: u32 = 2_048;
-/// The corresponding credit for renewing a near cache's leases, in bytes (2 MiB).
+/// The extra bytes of unanswered frames that a connection may have for renewing a near cache's leases (2 MiB).
 pub const CREDIT_NEAR_BYTES: u32 = 2 << 20;
 /// The maximum wait of an acquire or a pop, in milliseconds (10 min).
 pub const WAIT_MS_MAX: u32 = 600_000;
@@ -45,10 +45,10 @@ pub const LOCK_ROWS_MAX: u32 = 1024;
 pub const CACHE_ROWS_MAX: u32 = 1024;
 /// The maximum number of unread notifications per subscription.
 pub const NOTIFICATIONS_UNREAD_MAX: u32 = 256;
-/// The time after which a subscription is ended if its client reads nothing while more notifications are pending, in milliseconds
+/// The time for which a client may leave pending notifications unread before its subscription is ended, in milliseconds
 /// (10 s).
 pub const NOTIFICATION_READ_MS_MAX: u32 = 10_000;
-/// The maximum wait of a near cache's request for invalidations, in milliseconds.
+/// The maximum time that a near cache's poll waits for invalidations, in milliseconds.
 pub const INVALIDATION_WAIT_MS_MAX: u32 = 200;
 /// The duration of a near cache's ownership lease after it writes an entry to the shard, in milliseconds (2 s). The lease
 /// survives a leader change.
@@ -88,7 +88,7 @@ const _: () = assert!(PEER_FRAME_BYTES_MAX > 2 * FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_ENDED_MS >= 2 * SESSION_TTL_MS_MAX);
 const _: () = assert!(SESSION_TTL_MS_MIN < SESSION_TTL_MS_MAX);
 
-// Released names: see `compat.rs`.
+// Aliases for the names that earlier releases used. See `compat.rs`.
 #[doc(hidden)]
 pub use self::{
     CACHE_ROWS_MAX as LINE_ROWS_MAX, CACHE_TTL_MS_MAX as LINE_TTL_MS_MAX,

@@ -11,12 +11,13 @@ use crate::schema::declare::messages;
 use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
-/// The lowest kind of a peer message.
+/// The lowest kind number that a peer message can have.
 pub const PEER_FIRST: Kind = Kind(0x100);
 
 messages! { PEERS:
-    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`. To a node with another
-    /// number of engines, the header's `shard` is the engine that is dialled, and its `epoch` is that node's number of engines.
+    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`. If the two nodes
+    /// have different numbers of engines, two header fields are reused: `shard` is the recipient's engine to connect
+    /// to, and `epoch` is the recipient's number of engines.
     0x100 PeerHello {
         /// The cluster's id; all zero = the cluster is not bootstrapped yet.
         cluster: id = id(0x10),
@@ -71,20 +72,21 @@ messages! { PEERS:
         sent_at: u64 = 123_456_789,
         /// The latest `sent_at` that the sender has received from the recipient; 0 = none.
         echo: u64 = 987_654_321,
-        /// The time since the sender received that value, in nanoseconds.
+        /// The time since the sender received the pulse that `echo` refers to, in nanoseconds.
         held: u64 = 50_000_000,
     }
 
-    /// Asks a node to connect to an address and report which node answers there. Anyone may send it, as the first and only frame
-    /// of a connection. Answered with that node's [`PeerHello`], or with `unavailable`. The incarnation is all zero if that node
-    /// belongs to a cluster.
+    /// Asks a node to connect to `address` and report which node answers there. Anyone may send it, as the first and
+    /// only frame of a connection. Answered with the [`PeerHello`] of the node at `address`, or with `unavailable`. If
+    /// the node at `address` already belongs to a cluster, the reply's `incarnation` is all zero.
     0x106 Reach<'a> {
         /// The address to connect to, as UTF-8 "host:port".
         address: bytes = b"10.0.0.4:7400",
     }
 
-    /// A member's query to a peer that it has no connection to, sent as the first and only frame of a connection. A lone node
-    /// stops if another cluster addresses it by its node id. Answered with [`RollCallReply`].
+    /// Asks a peer which cluster it belongs to. A member sends it to a peer that it has no connection to, as the first
+    /// and only frame of a new connection. A recipient that runs alone stops if the caller belongs to another cluster
+    /// and `to` is the recipient's node id. Answered with [`RollCallReply`].
     0x107 RollCall {
         /// The caller's cluster id.
         cluster: id = id(0x10),
@@ -151,7 +153,7 @@ messages! { PEERS:
         term: u64 = 5,
         /// The index of the log entry that precedes these entries.
         prev_index: u64 = 100,
-        /// The term of that log entry.
+        /// The term of the log entry at `prev_index`.
         prev_term: u64 = 4,
         /// The leader's commit index.
         commit: u64 = 99,
@@ -186,7 +188,7 @@ messages! { PEERS:
         term: u64 = 5,
         /// The last log index that the snapshot includes.
         index: u64 = 90,
-        /// The term of the log entry at that index.
+        /// The term of the last log entry that the snapshot covers.
         index_term: u64 = 3,
         /// The leader's clock at the time of sending.
         sent_at: u64 = 323_456_789,
@@ -248,7 +250,7 @@ messages! { PEERS:
         incarnation: id = id(0x90),
     }
 
-    /// A new leader's request for a voter's lower bound on the group's expiry clock, by the voter's own measurement.
+    /// A new leader's request that a voter report the lower bound it has measured for the group's expiry clock.
     0x124 OutageAsk {
         /// The leader's term.
         term: u64 = 6,
@@ -258,12 +260,12 @@ messages! { PEERS:
     0x125 OutageReply {
         /// The term of the request.
         term: u64 = 6,
-        /// The lower bound, in nanoseconds; 0 = the voter has no measurement.
+        /// The lower bound on the expiry clock, in nanoseconds; 0 = the voter has no measurement.
         time: u64 = 31_000_000_000,
     }
 
-    /// Cross-shard messages, sent to the leader of the destination group, which accepts those that it has not accepted before.
-    /// The header's `shard` is the destination group.
+    /// Cross-shard messages, sent to the leader of the destination group. The destination ignores messages that it has
+    /// already accepted. The header's `shard` is the destination group.
     0x130 Mail<'a> {
         /// The source group.
         from: u32 = 3,
@@ -291,32 +293,34 @@ messages! { PEERS:
         bytes: bytes = b"abc",
     }
 
-    /// The offer of a parent's replica to feed the child of its split, which creates the child's replica. Like the other `Feed`
-    /// messages, it is used from feature level 17 on, and passes only between the engines of one node.
+    /// An offer from a replica of a splitting shard (the parent) to copy its state to the new shard (the child).
+    /// Receiving it creates the child's replica. Like the other `Feed` messages, it is used from feature level 17 on,
+    /// and passes only between the engines of one node.
     0x150 FeedOffer {
-        /// The parent's group.
+        /// The Raft group of the parent shard.
         parent: u32 = 1,
     }
 
-    /// A child's position, and its request for what follows. The header's `shard` is the parent's group.
+    /// A child replica's report of its progress in a split, and its request for the parent's next log entries or
+    /// snapshot chunk. The header's `shard` is the parent's group.
     0x151 FeedAsk {
         /// The incarnation of the child's replica.
         incarnation: id = id(0x90),
-        /// The request's number. A lower one is outdated.
+        /// The request's sequence number. A request supersedes those with lower numbers.
         number: u64 = 7,
         /// The last index of the child's log.
         last: u64 = 100,
-        /// The last index that is durable with all pages; 0 = none.
+        /// The last log index that is durable in the child, together with all its pages of message bodies; 0 = none.
         durable: u64 = 98,
         /// The index of the snapshot that is being received or installed; 0 = none.
         seed: u64 = 90,
-        /// The number of bytes received of that snapshot.
+        /// The number of bytes received so far of the snapshot at index `seed`.
         received: u64 = 4,
-        /// The child's group.
+        /// The Raft group of the child shard.
         child: u32 = 4,
-        /// The size of the entries that the child takes at once, in bytes.
+        /// The maximum total size of the log entries that the child accepts in one reply, in bytes.
         room: u32 = 1 << 20,
-        /// The acceptable answers: 0 = none, 1 = entries, 2 = entries or a snapshot.
+        /// The replies that the child accepts: 0 = none, 1 = log entries, 2 = log entries or a snapshot.
         accepts: u8 = 2,
     }
 
@@ -324,62 +328,66 @@ messages! { PEERS:
     0x152 FeedPiece<'a> {
         /// The last log index that the snapshot includes.
         index: u64 = 90,
-        /// The term of the log entry at that index.
+        /// The term of the last log entry that the snapshot covers.
         term: u64 = 3,
         /// The chunk's offset in the snapshot, in bytes.
         offset: u64 = 4,
         /// The snapshot's total size, in bytes.
         total: u64 = 7,
-        /// The role of the parent's replica: 1 = it leads or campaigns.
+        /// The role of the parent shard's replica: 1 = leader or candidate.
         leads: u8 = 1,
         /// The chunk's data.
         bytes: bytes = b"abc",
     }
 
-    /// Committed entries of the parent, in reply to [`FeedAsk`].
+    /// Committed log entries of a split's parent shard, in reply to [`FeedAsk`].
     0x153 FeedEntries<'a> {
-        /// The role of the parent's replica: 1 = it leads or campaigns.
+        /// The role of the parent shard's replica: 1 = leader or candidate.
         leads: u8 = 1,
         /// The log entries, as in [`Append`].
         entries: bytes = &[0xee; 48],
     }
 
-    /// A parent replica's report on the child that it feeds, repeated to the parent's leader until the cut.
+    /// A parent replica's report on the progress of its local child replica. It is repeated to the parent's leader
+    /// until the split's cutover.
     0x154 SplitReady {
         /// The incarnation of the parent's replica.
         replica: id = id(0x80),
         /// The incarnation of the child's replica.
         incarnation: id = id(0x90),
-        /// The child's group.
+        /// The Raft group of the child shard.
         child: u32 = 4,
         /// The readiness flag: 1 = the child's replica is durable and has nearly caught up.
         ready: u8 = 0,
-        /// The degree to which the leader is to slow writes down; 0 = not at all.
+        /// The requested level of write throttling at the leader; 0 = none.
         pressure: u8 = 2,
     }
 
-    /// Asks a child's leader, from its frozen parent's leader, whether the child has committed its half of the split.
-    /// Answered with [`SplitLive`] once it has.
+    /// Asks a child's leader whether the child has committed its half of the split. The parent's leader sends it while
+    /// the parent is frozen for the cutover. Answered with [`SplitLive`] once the child has committed.
     0x155 SplitAsk {
-        /// The parent's group.
+        /// The Raft group of the parent shard.
         parent: u32 = 1,
     }
 
     /// The notice that a child has committed its half of the split. The header's `shard` is the parent's group.
     0x156 SplitLive {
-        /// The child's group.
+        /// The Raft group of the child shard.
         child: u32 = 4,
     }
 
-    /// The notice that a child has ended its part of the split, repeated to the leader of the meta shard until that has recorded it.
+    /// The notice that a child has finished its part of the split. It is repeated to the meta shard's leader until the
+    /// meta shard has recorded it.
     0x157 SplitDone {
-        /// The parent's shard.
+        /// The number of the parent shard.
         shard: u32 = 0,
-        /// The modulus of the parent's range before the split.
+        /// The parent's hash modulus before the split: the parent owned the names whose hash modulo `modulus` equals
+        /// `shard`.
         modulus: u32 = 3,
     }
 
-    /// A node's profile, repeated to the leader of the meta shard until that has recorded it. It is used from feature level 17 on.
+    /// A node's profile, repeated to the meta shard's leader until the meta shard has recorded it. It is used from
+    /// feature level 17 on.
     0x160 NodeProfile<'a> {
         /// The node's id.
         node: u32 = 4,
@@ -387,16 +395,17 @@ messages! { PEERS:
         profile: bytes = b"\x02\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0a",
     }
 
-    /// The meta leader's question before a split or a rise in replication. With group 0 in the header it is answered with
-    /// [`NodeHeadroom`], and otherwise by that group's leader with [`ShardUsage`].
+    /// A request for resource usage, which the meta shard's leader sends before a split or an increase of the
+    /// replication factor. With group 0 in the header it is answered with [`NodeHeadroom`], and otherwise by that
+    /// group's leader with [`ShardUsage`].
     0x161 UsageAsk {
-        /// The asker's clock when the survey began, which the reply echoes.
+        /// The id of this round of requests, which the reply echoes: the sender's clock when the round began.
         survey: u64 = 123_456_789,
     }
 
     /// The size of a shard, sent to the leader of the meta shard.
     0x162 ShardUsage {
-        /// The `survey` of the question.
+        /// The `survey` field of the `UsageAsk`.
         survey: u64 = 123_456_789,
         /// The memory that one replica uses, in bytes.
         memory_bytes: u64 = 64 << 20,
@@ -410,7 +419,7 @@ messages! { PEERS:
 
     /// A node's free memory and disk space.
     0x163 NodeHeadroom {
-        /// The `survey` of the question.
+        /// The `survey` field of the `UsageAsk`.
         survey: u64 = 123_456_789,
         /// The available memory, in bytes.
         memory_bytes: u64 = 1 << 30,
@@ -418,12 +427,12 @@ messages! { PEERS:
         disk_bytes: u64 = 8 << 30,
     }
 
-    /// A leader's report that it cannot reach a node which is to get a voter of its group, repeated to the leader of the meta shard.
-    /// It is used from feature level 19 on.
+    /// A leader's report that it cannot reach a node to which one of its group's voting replicas should move. It is
+    /// repeated to the meta shard's leader, and used from feature level 19 on.
     0x164 MoveBlocked<'a> {
         /// The group's number.
         group: u32 = 4,
-        /// The nodes that have a voter now: a u32 id for each.
+        /// The nodes that currently have a voting replica: a u32 id for each.
         voters: bytes = b"\x01\0\0\0\x03\0\0\0",
     }
 
@@ -431,7 +440,7 @@ messages! { PEERS:
     0x168 StateHash {
         /// The index of the log entry that asked for the hash.
         index: u64 = 120_034,
-        /// The hash of the state after that entry.
+        /// The hash of the replica's state after applying the log entry at `index`.
         hash: u64 = 0x0102_0304_0506_0708,
         /// The replica's incarnation.
         incarnation: id = id(0x80),
@@ -451,8 +460,8 @@ messages! { PEERS:
         file: bytes = b"TCPG",
     }
 
-    /// Asks every other replica whether it also cannot read a page that the leader cannot read. It is used from feature level 14
-    /// on.
+    /// The leader's query, to every other replica, about a page that the leader cannot read: is that replica's copy
+    /// unreadable too? It is used from feature level 14 on.
     0x142 PageCensus {
         /// The page's number.
         page: u64 = 12,

@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_stream_matches_the_splitmix64_reference() {
-        // The first numbers of seed 1234567, as other implementations have them.
+        // The first outputs of the reference SplitMix64 for seed 1234567.
         let mut random = Random::new(1_234_567);
         let first = [random.draw(), random.draw(), random.draw()];
         let known = [0x599e_d017_fb08_fc85, 0x2c73_f084_5854_0fa5, 0x883e_bce5_a3f2_7c77];

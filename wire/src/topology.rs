@@ -32,10 +32,12 @@ pub struct Placement {
     pub replicas: Vec<u32>,
 }
 
-/// The number of node ids that HTTP gateways can tell apart when they number the calls of a shared session.
+/// The number of node ids that a call's sequence number can distinguish. HTTP gateways on several nodes can make calls
+/// in the same session. To keep their sequence numbers distinct, each includes its node id modulo this value.
 pub const NODE_ID_SPAN: u32 = 128;
 
-/// Returns whether two different node ids differ by a multiple of [`NODE_ID_SPAN`]. Such nodes must not be in the same cluster.
+/// True if two different node ids are equal modulo [`NODE_ID_SPAN`]. Such nodes must not be in the same cluster,
+/// because their gateways could use the same sequence numbers.
 pub fn ids_collide(one: u32, other: u32) -> bool {
     one != other && one % NODE_ID_SPAN == other % NODE_ID_SPAN
 }

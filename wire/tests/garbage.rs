@@ -7,7 +7,7 @@ use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{CachePut, Expect, Heartbeat};
 use wire::{HEADER_BYTES, Header, WireError, locks, split, topology};
 
-/// A valid frame.
+/// Builds a valid frame.
 fn a_frame() -> Vec<u8> {
     let mut bytes = Vec::new();
     let put = CachePut {
@@ -27,7 +27,7 @@ fn seal(frame: &mut [u8]) {
     wire::finish(frame, 0);
 }
 
-/// Some message with random values.
+/// Generates an arbitrary message with random field values.
 fn any_message() -> impl Strategy<Value = (usize, Fields)> {
     (0..examples().len(), any::<u64>(), proptest::collection::vec(any::<Vec<u8>>(), 5)).prop_map(
         |(which, number, strings)| {
@@ -129,7 +129,7 @@ proptest! {
         buffer.extend(lay_out(&fields));
         for (at, byte) in changes {
             let body = &mut buffer[shift..];
-            // Mostly the fixed part, where offsets and lengths are.
+            // Corrupt only the last 80 bytes. They are mostly the fixed part, which has the offsets and lengths.
             let at = body.len() - 1 - at.index(body.len().min(80));
             body[at] = byte;
         }
@@ -191,7 +191,7 @@ fn every_flipped_bit_of_a_frame_is_noticed() {
         bytes.extend_from_slice(&[0; 16]);
         let got = split(&bytes, FRAME_BYTES_MAX);
         assert!(!matches!(got, Ok(Some(_))), "bit {bit} was flipped and the frame accepted");
-        // Only a flip in the length field may make the splitter wait. Any other is reported at once.
+        // Only a flipped bit in the length field may make the parser wait for more. Any other fails at once.
         assert!(got.is_err() || (64..96).contains(&bit), "bit {bit}: {got:?}");
     }
 }

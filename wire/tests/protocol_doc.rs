@@ -1,5 +1,5 @@
-//! The protocol pages match the code. `make docs` generates the message sections and the worked examples, and the other tables
-//! are parsed and compared with the crate.
+//! Tests that the manual's protocol pages match the code. `make docs` generates the message sections and the worked
+//! examples. The other tables are parsed and compared with the crate.
 
 mod examples;
 mod render;
@@ -10,7 +10,7 @@ use wire::{Code, Request, limits, request::Facts};
 const DOC: &str = include_str!("../../docs/reference/protocol.md");
 const VECTORS: &str = include_str!("vectors.txt");
 
-/// What stands under a heading, down to the next one of any level.
+/// The text under a heading, up to the next heading of any level.
 fn section(heading: &str) -> &'static str {
     let start = DOC.find(&format!("\n{heading}\n"));
     let start = start.unwrap_or_else(|| panic!("no heading {heading:?}")) + heading.len() + 2;
@@ -18,7 +18,7 @@ fn section(heading: &str) -> &'static str {
     &rest[..rest.find("\n#").unwrap_or(rest.len())]
 }
 
-/// The rows of the tables in a text, without heads and rules; code marks and quotes taken off.
+/// The body rows of all Markdown tables in `text`, split into cells, with backticks removed.
 fn rows(text: &str) -> Vec<Vec<String>> {
     let cells = |line: &str| {
         let line = line.trim().trim_start_matches('|').trim_end_matches('|');
@@ -30,7 +30,8 @@ fn rows(text: &str) -> Vec<Vec<String>> {
     body.map(|(_, line)| cells(line)).collect()
 }
 
-/// Holds a file to what it must say, or writes that.
+/// Asserts that a file equals the text that `must` generates from it. With `TERCET_WRITE` set, rewrites the file
+/// instead.
 fn hold(path: &str, must: impl FnOnce(&str) -> String) {
     let is = std::fs::read_to_string(path).unwrap();
     let must = must(&is);
@@ -178,7 +179,7 @@ fn the_headers_fields_follow_each_other() {
         at += row[1].parse::<usize>().unwrap_or(0);
     }
     assert_eq!(at, wire::HEADER_BYTES);
-    // The crate draws the same table.
+    // The table in the module documentation of `header.rs` must match the manual's.
     let drawn = include_str!("../src/header.rs").lines().filter_map(|l| l.strip_prefix("//! "));
     let drawn: Vec<Vec<&str>> = drawn
         .map(|l| l.split_whitespace().take(3).collect::<Vec<_>>())

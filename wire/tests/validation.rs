@@ -19,7 +19,7 @@ fn validate_request(request: Request<'_>) -> Result<(), Code> {
     validate(request.facts().kind(), &body).map(|again| assert_eq!(again, request))
 }
 
-/// Draws every field at one end of its range, or one field just outside of it.
+/// Generates every field at the low or the high end of its range.
 struct Edge {
     is_high: bool,
     long: Vec<u8>,

@@ -15,21 +15,23 @@ use std::process::Command;
 #[proc_macro]
 pub fn version(_: TokenStream) -> TokenStream {
     let commit = git(&["HEAD"]).map(|it| format!(" ({it:.9})")).unwrap_or_default();
-    // Cargo rebuilds a program when a file that it includes changes. The unused bytes are not linked.
+    // Include git's HEAD files in the expansion, so that Cargo rebuilds the program after each commit. The included
+    // bytes are unused, so they are not linked.
     let watch = |file| format!("#[cfg(not(test))] const _: &[u8] = include_bytes!({file:?});");
     let watched: String = head_files().into_iter().map(watch).collect();
     let code = format!(r#"{{ {watched} concat!(env!("CARGO_PKG_VERSION"), {commit:?}) }}"#);
     code.parse().expect("the expansion is a Rust expression")
 }
 
-/// The files of which at least one changes whenever HEAD moves.
+/// Returns the git files to watch. At least one of them changes whenever HEAD moves.
 fn head_files() -> Vec<PathBuf> {
     let branch = git(&["--symbolic-full-name", "HEAD"]).unwrap_or_default();
     let paths = ["HEAD", "logs/HEAD", &branch].map(|name| git(&["--git-path", name]));
     paths.into_iter().flatten().map(PathBuf::from).filter(|path| path.is_file()).collect()
 }
 
-/// Runs `git rev-parse`. The repository is named explicitly, so that sources unpacked inside another one do not get its commit.
+/// Runs `git rev-parse`. The repository is named explicitly, so that sources unpacked inside an unrelated repository do
+/// not report that repository's commit.
 fn git(arguments: &[&str]) -> Option<String> {
     let package = std::env::var_os("CARGO_MANIFEST_DIR")?;
     let repository = Path::new(&package).parent()?.join(".git");

@@ -246,13 +246,13 @@ impl Rounds {
     }
 }
 
-/// The meaning of one of [`EVICTIONS`].
+/// Converts an index into `EVICTIONS` to an eviction algorithm and the behaviour of a full namespace.
 fn eviction(number: u8) -> Option<(Eviction, OnFull)> {
     let evicts = Eviction::from_number(number).map(|eviction| (eviction, OnFull::Evict));
     evicts.or(Some((Eviction::S3Fifo, OnFull::Refuse)))
 }
 
-/// Parses one of `names`, which are indexed by the value's number.
+/// Returns a parser that accepts one of `names`, and converts that name's index to a value with `of_number`.
 pub fn choice<T: Clone + Send + Sync + 'static>(
     names: &'static [&'static str],
     of_number: fn(u8) -> Option<T>,

@@ -31,9 +31,9 @@ pub enum Config {
 /// A cluster setting.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Setting {
-    /// Cache memory of all shards together, counting one replica of each; a split keeps it
+    /// Total cache memory of all shards, counting one replica per shard; a split does not change it
     CacheTotal,
-    /// The same per shard; a split halves it
+    /// Cache memory per shard; a split halves it
     CacheSize,
     /// Maximum number of locks per shard
     LocksMax,
@@ -43,7 +43,7 @@ pub enum Setting {
     WaitersMax,
     /// Voting replicas per shard: 1, 3 or 5
     Replicas,
-    /// Zone whose nodes lead when they can; empty for none
+    /// Preferred zone for leaders; empty for no preference
     LeaderZone,
 }
 
@@ -65,13 +65,14 @@ pub struct Split {
     /// split in progress, or else twice the current number]
     #[arg(long, value_name = "N")]
     pub shards: Option<u32>,
-    /// Split although old clients are connected; they get retryable errors until they are restarted
+    /// Split even if clients too old to support splits are connected; they get retryable errors until they are
+    /// restarted
     #[arg(long)]
     pub ignore_old_clients: bool,
     /// Return once the split has begun
     #[arg(long)]
     pub no_wait: bool,
-    /// Maximum time to wait for the split and the moves after it
+    /// Maximum time to wait for the split and the replica moves that follow it
     #[arg(long, default_value = "1h", value_parser = parse_duration)]
     pub timeout: Duration,
 }

@@ -33,7 +33,7 @@ pub struct Init {
     pub retire_ca: bool,
 }
 
-/// Steps of `docker/compose.yaml`, whose image has no shell. Each can be repeated.
+/// The set-up steps of `docker/compose.yaml`. They are subcommands because the image has no shell. Each is idempotent.
 #[derive(Subcommand, Debug)]
 pub enum Provision {
     Nodes(Nodes),
@@ -48,7 +48,7 @@ pub enum Provision {
 /// Create the files of `tercet init` for a new cluster, and leave an existing cluster as it is
 #[derive(Group, Debug)]
 pub struct Nodes {
-    /// Directory for those files, for the nodes' `defaults.toml` and for the tool's `servers`
+    /// Directory for the files of `tercet init`, the nodes' `defaults.toml` and the tool's `servers`
     #[arg(long)]
     pub dir: PathBuf,
     /// Directory for a copy of ca.pem

@@ -1,6 +1,6 @@
 //! Command-line definitions. The doc comments on commands and arguments are the `--help` text.
 //!
-//! Every command, flag and value of a release stays valid. One that has a standard name is an alias of that name.
+//! Every released command, flag and value stays valid. After a rename, the old name remains as an alias.
 
 pub mod auth;
 mod cache;
@@ -77,7 +77,7 @@ pub struct Common {
     /// Timeout for each lock, queue or cache request, in addition to any --wait time
     #[arg(long, global = true, env = "TERCET_DEADLINE", default_value = "5s", value_parser = parse_duration)]
     pub deadline: Duration,
-    /// The origin of `--servers`.
+    /// The source of the `--servers` value: the command line, the environment or the default.
     #[arg(skip)]
     pub source: Source,
     /// The parsed `--servers`. [`Common::resolve`] sets this field and the next two.
@@ -98,7 +98,7 @@ impl Common {
         config.deadline(self.deadline).session_ttl(ttl).name("tercet")
     }
 
-    /// Access to the cluster's principals and roles.
+    /// Returns a handle for managing the cluster's principals and roles.
     pub fn auth(&self) -> client::auth::Auth {
         self.transport.auth(&self.servers)
     }
@@ -152,7 +152,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command needs `--servers` resolved. The others work even if its file is missing.
+    /// True if the command needs `--servers` resolved. Other commands work even if `--servers` names a missing file.
     pub fn uses_servers(&self) -> bool {
         !matches!(
             self,
@@ -386,8 +386,8 @@ pub enum Lock {
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
-    // Commands rather than clap aliases: `compat` finds a release's commands, and their usage
-    // lines, through the list in `--help`.
+    // These two old names are separate commands, not clap aliases. The compatibility checks in `harness/compat` find
+    // commands and their usage lines through the command list in `--help`, so each name needs its own entry there.
     /// Alias of `history`
     Journal(History),
     /// Alias of `revoke`
@@ -508,7 +508,7 @@ pub enum Cluster {
         /// New address of the node
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
-        /// Maximum time to wait for the leaders of its shards to reach it
+        /// Maximum time to wait until the leaders of the node's shards can reach the node
         #[arg(long, default_value = "2m", value_parser = parse_duration)]
         timeout: Duration,
     },
@@ -618,7 +618,7 @@ fn address(text: &str) -> Result<String, String> {
     wire::text::address(text, wire::text::PORT)
 }
 
-/// The longest grace time of a command under a lock with this time to live.
+/// The maximum time between SIGTERM and SIGKILL for a command that runs under a lock with this TTL.
 pub fn grace_max(ttl: Duration) -> Duration {
     ttl / 3
 }

@@ -14,7 +14,7 @@ pub enum Source {
     CommandLine,
 }
 
-/// The value of one `--servers`. `Debug` does not show it.
+/// The raw value of one `--servers` option. `Debug` hides it, because it may contain a token.
 #[derive(Clone)]
 pub struct Given(String);
 
@@ -33,7 +33,8 @@ impl std::fmt::Debug for Given {
 impl Common {
     /// Fails if the command line contains a token, which other users can read in the process list.
     pub fn check_no_token(&self) -> Result<(), String> {
-        // Only a token precedes an `@`. The check does not parse, so it also covers a malformed string.
+        // In a connection string, an `@` appears before the hosts only if there is a token. Search for the `@` instead
+        // of parsing, so that a token in a malformed string is also detected.
         let has_token = |Given(text): &Given| {
             let before_parameters = text.split('?').next().unwrap_or_default();
             !text.trim_start().starts_with('@') && before_parameters.contains('@')
@@ -46,7 +47,7 @@ impl Common {
         }
     }
 
-    /// Parses the value, and reads the file if it is `@FILE`.
+    /// Parses the value of `--servers`. A value of the form `@FILE` is read from that file.
     pub fn parse_servers(&self) -> Result<ConnectionString, String> {
         let given: Vec<&str> = self.given.iter().map(|Given(text)| text.trim()).collect();
         let is_whole = |text: &&str| text.starts_with('@') || text.starts_with("tercets://");
@@ -59,7 +60,7 @@ impl Common {
         ConnectionString::parse(&given.join(",")).map_err(|error| self.invalid(reason(error)))
     }
 
-    /// Sets the addresses and the transport. The file may be a pipe, which is read only once.
+    /// Sets the addresses and the transport from `--servers`. An `@FILE` is read only once, because it may be a pipe.
     pub fn resolve(&mut self) -> Result<(), String> {
         let connection = self.parse_servers()?;
         self.transport = connection.transport().map_err(|error| self.invalid(reason(error)))?;

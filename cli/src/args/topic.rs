@@ -355,7 +355,7 @@ pub struct PolicyChange {
 }
 
 impl Filter {
-    /// The messages that this filter selects in a sub-queue.
+    /// Converts this filter into a selection of messages in the sub-queue `side`.
     pub fn of(self, side: SubQueue) -> Selection {
         let which = self.id.into_iter().fold(Selection::of(side), Selection::id);
         let which = self.group.into_iter().fold(which, Selection::group);

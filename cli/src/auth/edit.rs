@@ -1,4 +1,5 @@
-//! The changes that `tercet auth` makes to a policy. After an error, the caller discards the policy.
+//! The edits that `tercet auth` makes to an access policy. If an edit fails, the caller must discard its copy of the
+//! policy.
 
 use crate::args::auth::Quota;
 use crate::output::{Failure, exit};
@@ -6,8 +7,11 @@ use wire::auth::{
     ADMIN, ANONYMOUS, POLICY_BYTES_MAX, Permission, Policy, Principal, TokenHash, Verb,
 };
 
-/// The time for which an expired token is kept, so that its users learn why it is refused. It equals the life of a node's
-/// certificate: a tool whose clock is further ahead cannot connect, and so cannot prune valid tokens unless the policy is full.
+/// The time for which an expired token stays in the policy, so that its users are told that it has expired.
+///
+/// Pruning uses this tool's clock, which may be wrong. The value therefore equals the lifetime of a node's certificate:
+/// a tool whose clock is further ahead sees the certificate as expired and cannot connect. So a wrong clock can prune
+/// valid tokens only when the policy is full.
 const EXPIRED_KEPT_MS: u64 = 90 * 86_400_000;
 
 pub fn refused(why: String) -> Failure {
@@ -36,7 +40,7 @@ pub fn find_mut<'a>(policy: &'a mut Policy, name: &str) -> Result<&'a mut Princi
     policy.named_mut(name).ok_or_else(|| no_principal(name))
 }
 
-/// The items in their order, without repetitions.
+/// Returns the items in their original order, with duplicates removed.
 pub fn distinct<'a, T: Clone + PartialEq + 'a>(items: impl IntoIterator<Item = &'a T>) -> Vec<T> {
     let mut kept = Vec::new();
     for item in items {
@@ -47,13 +51,13 @@ pub fn distinct<'a, T: Clone + PartialEq + 'a>(items: impl IntoIterator<Item = &
     kept
 }
 
-/// The names of the principals that have a role.
+/// Returns the names of the principals that have the role named `role`.
 pub fn holders<'a>(policy: &'a Policy, role: &str) -> Vec<&'a str> {
     let holders = policy.principals.iter().filter(|it| it.roles.iter().any(|it| it == role));
     holders.map(|it| it.name.as_str()).collect()
 }
 
-/// Adds a principal with existing `roles`, and with a new role of its name for the permissions in `allow`.
+/// Adds a principal with the existing `roles`. The permissions in `allow` go into a new role named after the principal.
 pub fn add_principal(
     policy: &mut Policy,
     name: &str,
@@ -82,7 +86,7 @@ pub fn set_roles(policy: &mut Policy, name: &str, roles: &[String]) -> Result<()
     Ok(())
 }
 
-/// Removes a principal, and its role of the same name unless another principal has that role.
+/// Removes a principal. Also removes the role with the same name, if this principal was that role's only holder.
 pub fn remove_principal(policy: &mut Policy, name: &str) -> Result<(), Failure> {
     find(policy, name)?;
     if holders(policy, name) == [name] {
@@ -137,7 +141,8 @@ pub fn revoke_initial(policy: &mut Policy, hash: TokenHash) -> Result<(), Failur
     Ok(())
 }
 
-/// Removes the tokens that expired long ago, and all expired tokens if the policy is still too large.
+/// Removes the tokens that expired long ago. If the policy is then still too large, also removes the recently expired
+/// tokens.
 pub fn prune_tokens(policy: &mut Policy, unix_ms: u64) {
     for expired_by in [unix_ms.saturating_sub(EXPIRED_KEPT_MS), unix_ms] {
         for principal in &mut policy.principals {

@@ -1,4 +1,5 @@
-//! `tercet auth can`: a decision and its reason. The decision comes from the same [`wire::auth::Rights`] that nodes use.
+//! `tercet auth can`: reports whether a principal may perform an action, and why. It evaluates the same
+//! [`wire::auth::Rights`] that nodes enforce.
 
 use super::{Shown, edit};
 use crate::output::{self, Failure};
@@ -43,7 +44,7 @@ pub fn explain(
     Ok((allowed, (document, text)))
 }
 
-/// Names the permission that decides, or else the nearest ones.
+/// Explains a decision by naming the permission that allows the action, or else the principal's closest permissions.
 fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> String {
     let those = |matches: &dyn Fn(&Permission) -> bool| {
         let grants = policy.grants(principal).filter(|(_, permission)| matches(permission));

@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use wire::auth::{Permission, Policy, Verb};
 
-/// A result as JSON and as text.
+/// A command's result in both output formats: JSON and text.
 type Shown = (Value, String);
 
 pub fn auth(common: &Common, command: &Auth, output: &Output) -> Done {
@@ -41,7 +41,8 @@ fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output
         return Err(Failure::Usage(format!("{verb} applies to the whole cluster. Omit the name")));
     }
     let who = common.auth().who()?;
-    // A principal may see its own roles without being an administrator.
+    // Only administrators may read the full policy. For a question about the caller, use the excerpt that `who`
+    // returned.
     let policy = match who.policy.name_of(who.principal) == Some(principal) {
         true => who.policy,
         false => common.auth().policy()?,
@@ -123,7 +124,8 @@ fn quota(common: &Common, limits: &Quota, output: &Output) -> Done {
     )
 }
 
-/// Changes the cluster's policy, and returns the result. `edit` runs again after a concurrent change.
+/// Applies `edit` to the cluster's policy, and returns the edited policy. If another client changes the policy
+/// concurrently, `edit` runs again on the newer version.
 fn change(
     common: &Common,
     edit: impl Fn(&mut Policy) -> Result<(), Failure>,
@@ -136,7 +138,7 @@ fn change(
     })
 }
 
-/// The permissions of all `--allow` options, without duplicates.
+/// Merges the permissions of all `--allow` options, and removes duplicates.
 fn flatten(allow: &[Permissions]) -> Vec<Permission> {
     edit::distinct(allow.iter().flat_map(|it| &it.0))
 }

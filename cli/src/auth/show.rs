@@ -1,4 +1,4 @@
-//! The parts of a policy, as JSON and as text.
+//! Formats the parts of an access policy as JSON and as text.
 
 use super::{Shown, edit};
 use crate::output::name;
@@ -14,7 +14,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The caller, from its excerpt of the policy.
+/// Formats the caller's identity. `policy` is the excerpt of the cluster's policy that describes the caller.
 pub fn identity(policy: &Policy, id: PrincipalId) -> Shown {
     if let Some(own) = policy.principal(id) {
         return without_tokens(policy, own);

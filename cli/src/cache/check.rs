@@ -1,9 +1,11 @@
 //! `tercet cache check`: tests a running cluster for stale reads.
 //!
-//! Each shard has a test key that only this process writes, and that near caches hold from the previous round. Once the next write is
-//! acknowledged, every read that promises freshness must return it.
+//! Each shard has one test key, which only this process writes. Each round overwrites the key while the near caches
+//! still have the previous round's value. Once the write is acknowledged, every read that promises freshness must
+//! return the new value.
 //!
-//! A missing key is no violation, because it may have been evicted. It is reported separately, and its shard does not count as checked.
+//! A missing key is not a violation, because it may have been evicted. It is reported separately, and its shard does
+//! not count as checked.
 
 use super::why::explain;
 use crate::Done;
@@ -18,12 +20,13 @@ use wire::text::Readable;
 
 /// The time by which a test key's TTL exceeds the interval between rounds.
 const TTL_MARGIN: Duration = Duration::from_secs(60);
-/// The client picks a random replica for each read. This many reads reach a given one of three with 90 % probability.
+/// The number of replica reads per check. The client picks a random replica for each read, so six reads reach any given
+/// replica out of three with 90 % probability.
 const REPLICA_READS: usize = 6;
-/// The time limit and the interval for polling a lagging replica.
+/// The time limit for a lagging replica to catch up. The replica is polled every `LAG_STEP`.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const LAG_STEP: Duration = Duration::from_millis(1);
-/// The length of each test key's history.
+/// The maximum number of events kept in each test key's history.
 const EVENTS_MAX: usize = 80;
 const NEAR_BYTES_MAX: usize = 4 << 20;
 
@@ -91,11 +94,11 @@ impl Readers {
     /// Writes a test key, and reads it back through every read path.
     fn check_key(&self, checker: &mut KeyChecker, round: &mut Round) -> Result<(), Stop> {
         let (key, value, begun) = (checker.key.clone(), round.number.to_string(), Instant::now());
-        round.copies += self.near.iter().filter_map(|near| near.copy(&key)).count();
+        round.copies += self.near.iter().filter_map(|near| near.get_cached(&key)).count();
         let version = self.cache.put(&key, value.clone()).ttl(self.ttl).wait()?;
         let written = Instant::now();
         // Send all reads before awaiting any, because a value may be stale only briefly.
-        let copies: Vec<_> = self.near.iter().map(|near| near.copy(&key)).collect();
+        let copies: Vec<_> = self.near.iter().map(|near| near.get_cached(&key)).collect();
         let ask = |at_least| {
             [(); REPLICA_READS].map(|()| self.cache.read([&key], Freshness::AtLeast(at_least)))
         };
@@ -106,7 +109,7 @@ impl Readers {
             round.reads += 1;
             checker.on_read(who, entry)
         };
-        let name = |near: &NearCache| format!("near cache {:016x}", near.agent());
+        let name = |near: &NearCache| format!("near cache {:016x}", near.id());
         for (near, copy) in self.near.iter().zip(copies).filter(|(_, copy)| copy.is_some()) {
             on_read(&format!("the copy in {}", name(near)), copy)?;
         }
@@ -158,7 +161,8 @@ impl KeyChecker {
         self.note(&event);
         let entry = entry.ok_or(Stop::Gone)?;
         match &self.written {
-            // A higher version comes from an unacknowledged write that was applied late.
+            // Accept a version above the last acknowledged one: it comes from an unacknowledged write that was applied
+            // late.
             Some(written) if entry.version <= written.version && entry != *written => {
                 Err(Stop::Stale(format!("{event} after {} was acknowledged", shown(written))))
             }

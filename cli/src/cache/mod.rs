@@ -144,7 +144,7 @@ fn watch(common: &Common, prefix: &OsStr, resume: watch::Resume, output: &Output
 fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {
     let client = common.connect()?;
     let entries = match (keys, freshness) {
-        // A plain get works at every feature level.
+        // Prefer `get` to `read` where possible, because `get` works at every cluster feature level.
         ([key], Freshness::Linearizable) => vec![client.cache().get(key.as_bytes()).wait()?],
         _ => client.cache().read(keys.iter().map(|key| key.as_bytes()), freshness).wait()?,
     };

@@ -23,7 +23,7 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
             let (policy, on_full) =
                 (changed(policy, &change), change.eviction.map_or(was, |it| it.1));
             match (was, on_full) {
-                // This works below feature level 14 too.
+                // Unlike `set_with`, `set` also works below feature level 14.
                 (OnFull::Evict, OnFull::Evict) => namespaces.set(name.as_bytes(), policy).wait()?,
                 _ => namespaces.set_with(name.as_bytes(), policy, on_full).wait()?,
             }

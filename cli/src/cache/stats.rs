@@ -1,6 +1,7 @@
 //! `tercet cache stats` and `tercet cache top`: cache counters from the nodes' status documents.
 //!
-//! Each replica counts from its own start, so a rate is the sum of per-replica increases and stays valid across a leader change.
+//! A replica's counters begin at zero when it starts, so the values of different replicas are not comparable. A rate is
+//! therefore computed from the increase of each replica's own counter, which keeps it valid across a leader change.
 
 use crate::Done;
 use crate::args::{Common, Rounds};
@@ -30,11 +31,11 @@ const TABLES: [&[&str]; 3] = [
         "lost",
     ],
 ];
-/// The columns of `top`.
+/// The columns of `tercet cache top`.
 const RATES: [&str; 6] =
     ["hits", "misses", "hit_percent", "evictions", "invalidations", "write_backs"];
 
-/// The status of each replica that answers, by shard and node.
+/// Maps (shard, node ID) to the status of that replica, for every node that responds.
 type Replicas = BTreeMap<(u64, u32), Value>;
 
 /// Prints the cache counters of each shard that has a leader.
@@ -61,7 +62,7 @@ pub fn stats(common: &Common, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints rates at each interval.
+/// Samples the cache counters at each interval, and prints their per-second rates.
 pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
     let client = common.connect()?;
     let mut before = Sample::take(common, &client)?;
@@ -86,10 +87,12 @@ struct Sample {
 
 impl Sample {
     fn take(common: &Common, client: &Client) -> Result<Sample, Failure> {
-        // Listing fails if a shard has no leader, or below feature level 11. The totals are still shown.
+        // Listing namespaces fails if a shard has no leader, or below feature level 11. Ignore the error, so that the
+        // cluster-wide rates are still shown.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
         let nodes = match client.topology().0 {
-            // A lone node may be unreachable at its advertised address.
+            // The only node of a cluster may be unreachable at its advertised address, so look it up through
+            // `--servers`.
             lone if lone.len() == 1 => common.transport.topology(&common.servers)?.nodes,
             nodes => nodes,
         };
@@ -100,7 +103,7 @@ impl Sample {
         Ok(Sample { at, replicas, namespaces })
     }
 
-    /// Returns the total rates, and those of each namespace.
+    /// Returns the per-second rates since `before`: for the whole cache, and for each namespace.
     fn rates_since(&self, before: &Sample) -> (Value, Vec<Value>) {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |more: u64| tenths(more as f64 / seconds);
@@ -113,7 +116,8 @@ impl Sample {
             });
             all[column] = rate(more.sum());
         }
-        // Namespace counters are sums over the leaders, so they cannot be compared across a leader change.
+        // A namespace's counters are summed over the current shard leaders. If a leader has changed, the two samples
+        // are not comparable, so omit the namespace rows.
         let same_leaders = led == leaders(&before.replicas);
         let rows = self.namespaces.iter().filter(|_| same_leaders).filter_map(|now| {
             let then = before.namespaces.iter().find(|it| it.name == now.name)?;
@@ -164,8 +168,8 @@ fn with_hit_percent(mut row: Value) -> Value {
     row
 }
 
-/// The hit rate that the other eviction policy would have gained, in percentage points. Null until the cache has been
-/// full.
+/// The estimated gain in hit rate from switching the eviction algorithm (S3-FIFO to LRU, or the reverse), in percentage
+/// points. Null until the cache has been full.
 fn other_policy_gain(leader: &Value) -> Value {
     let count = |what| leader["machine"][format!("shadow_{what}")].as_f64().unwrap_or_default();
     tenths(100.0 * (count("other_hits") - count("hits")) / count("reads"))

@@ -23,7 +23,7 @@ pub struct Resume {
     pub position_file: Option<PathBuf>,
 }
 
-/// Prints each change, until that fails or changes are missing.
+/// Prints each change, until printing fails or the watch falls behind the retained history.
 pub fn follow(
     common: &Common,
     prefix: &OsStr,
@@ -40,7 +40,7 @@ pub fn follow(
     };
     let mut complained_at: Option<Instant> = None;
     loop {
-        // After printing: a change may be printed again by the next run, but is never left out.
+        // Save the position only after printing, so that the next run may repeat a change but never skips one.
         if let Some(file) = &mut file {
             file.update(&watch)?;
         }
@@ -63,14 +63,14 @@ pub fn follow(
 /// A file that holds a watch's position.
 struct PositionFile {
     path: PathBuf,
-    /// `None` if the file is new or empty.
+    /// The position that the file currently contains, or `None` if the file is new or empty.
     saved: Option<Position>,
     updated_at: Option<Instant>,
 }
 
 impl PositionFile {
     fn open(path: PathBuf) -> Result<PositionFile, Failure> {
-        // A symbolic link stays, and its target is replaced.
+        // Resolve symbolic links, so that saving replaces the link's target rather than the link.
         let path = fs::canonicalize(&path).unwrap_or(path);
         let text = match fs::symlink_metadata(&path) {
             Ok(found) if found.is_file() => fs::read_to_string(&path),
@@ -99,7 +99,7 @@ impl PositionFile {
         Ok(())
     }
 
-    /// A crash leaves the old position or the new one.
+    /// Replaces the file atomically, so that a crash leaves either the old position or the new one.
     fn replace(&self, position: &Position) -> io::Result<()> {
         let mut beside = self.path.clone().into_os_string();
         beside.push(format!(".{}.new", std::process::id()));

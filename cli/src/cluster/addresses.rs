@@ -10,7 +10,7 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 impl Tool<'_> {
-    /// `tercet cluster move-node`.
+    /// Runs `tercet cluster move-node`.
     pub(super) fn relocate(
         &mut self,
         id: u32,
@@ -19,7 +19,8 @@ impl Tool<'_> {
     ) -> Result<Outcome, Failure> {
         let refuse =
             |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
-        // The cluster may appear to be down, because its nodes are probed at their old addresses.
+        // Do not require the cluster to look available: nodes are probed at their old addresses, so those that have
+        // moved appear to be down.
         let view = self.view()?;
         check_member(&view, id)?;
         if view.node(id).is_some_and(|node| node.standing.as_deref() == Some("drained")) {
@@ -48,7 +49,7 @@ impl Tool<'_> {
                 let node =
                     view.node(id).filter(|node| node.address == address && node.error.is_none());
                 node.ok_or(format!("node {id} does not answer there yet"))?;
-                // A group without a leader may wait for other nodes that have moved.
+                // Ignore leaderless shards: they may be waiting for other nodes whose addresses have also changed.
                 let unreached =
                     view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
                 match unreached.is_empty() {
@@ -66,8 +67,8 @@ impl Tool<'_> {
         })
     }
 
-    /// Fails if the only member is unreachable at its advertised address. Peers and clients will use that address once
-    /// the node at `joiner` is added.
+    /// In a single-node cluster, fails if the existing node is unreachable at its advertised address. Peers and clients
+    /// will depend on that address once the cluster grows. `joiner` is the address of the node to be added.
     pub(super) fn check_lone_member(
         &self,
         topology: &Topology,
@@ -78,7 +79,8 @@ impl Tool<'_> {
         let is_loopback = |address: &str| {
             address.to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.ip().is_loopback()))
         };
-        // A host's own name often resolves to loopback only on that host.
+        // Match the advertised address as text instead of resolving it. A host name often resolves to loopback on its
+        // own host, although other hosts can reach it.
         let is_local = ["127.", "[::1]", "localhost:"].iter().any(|it| advertised.starts_with(it));
         if member.address == advertised && (!is_local || is_loopback(joiner)) {
             return Ok(());
@@ -132,7 +134,8 @@ impl Tool<'_> {
 }
 
 impl Candidate {
-    /// True if the identity that a probe reported matches this candidate. Absent fields match.
+    /// True if `met`, the identity that a probe reported, matches this candidate. The incarnation and the cluster ID
+    /// are compared only if the probe reported them.
     fn is(&self, met: &NodeIdentity) -> bool {
         met.node == self.node
             && met.incarnation.is_none_or(|it| it == self.incarnation)

@@ -28,10 +28,10 @@ impl From<backup::Failure> for Failure {
     }
 }
 
-/// The source and the format of a backup.
+/// The parameters of a backup: the cluster to read, the encryption keys and the timeout.
 pub struct Job<'a> {
     pub common: &'a Common,
-    /// The keys to encrypt to; empty for a plain backup.
+    /// The recipients' keys for encrypting the backup; empty for an unencrypted backup.
     pub recipients: Vec<Recipient>,
     pub timeout: Duration,
 }
@@ -96,19 +96,19 @@ impl Job<'_> {
     }
 }
 
-/// Whether a path is `-`, which stands for the standard output or input.
+/// True if the path is `-`, which means standard output or standard input.
 pub fn is_dash(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Whether a path is `-`, or names what the standard output is connected to.
+/// True if the path is `-`, or names the file that standard output is connected to.
 pub fn is_standard_output(path: &Path) -> bool {
     let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
     let out = || standard_output().and_then(|out| out.metadata()).map(identity);
     is_dash(path) || path.metadata().map(identity).is_ok_and(|it| out().is_ok_and(|out| out == it))
 }
 
-/// The standard output, without its line buffer.
+/// Returns standard output as a `File`, which bypasses line buffering.
 fn standard_output() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
@@ -149,7 +149,7 @@ fn line(progress: Progress) -> String {
     let width = width as usize;
     let (full, empty) = ("#".repeat(done), ".".repeat(width - done));
     let (bytes, total) = (mebibytes(bytes), mebibytes(total));
-    format!("[{full}{empty}] shard {group} of {groups}: {bytes} of {total}")
+    format!("[{full}{empty}] {group} of {groups} shards done, next: {bytes} of {total}")
 }
 
 fn mebibytes(bytes: u64) -> String {

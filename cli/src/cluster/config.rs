@@ -63,7 +63,7 @@ fn list(state: &State, settings: &[Setting]) -> Outcome {
     Outcome { document, text: lines.join("\n") }
 }
 
-/// Returns a setting's value for scripts, and as text that `set` accepts.
+/// Returns a setting's value as JSON, and as text that `tercet cluster config set` accepts.
 fn value_of(setting: Setting, state: &State) -> (Value, String) {
     let settings = &state.settings;
     let number = |number: u32| (json!(number), number.to_string());
@@ -84,7 +84,7 @@ fn value_of(setting: Setting, state: &State) -> (Value, String) {
     }
 }
 
-/// Formats a size in the largest unit that divides it.
+/// Formats a size in the largest unit in which it is a whole number.
 fn format_size(bytes: u64) -> String {
     let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
     match units.find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift) {

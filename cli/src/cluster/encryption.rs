@@ -1,6 +1,7 @@
-//! Backups in the [age](https://age-encryption.org/v1) format. Plain text exists only in memory.
+//! Backups encrypted in the [age](https://age-encryption.org/v1) format. The plaintext exists only in memory.
 //!
-//! The writer has no key to read its file back, so it checks the plain text on its way into the cipher.
+//! When taking a backup, the tool has only public keys, so it cannot decrypt the file to verify it. Instead, it
+//! verifies the plaintext just before encrypting it.
 
 use crate::args::Common;
 use crate::files::{self, PRIVATE, Staged, failed};
@@ -15,12 +16,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use wire::backup::{BackupError, Parser, Part};
 
-/// The start of every binary age file.
+/// The magic bytes at the start of every binary file in the `age` encryption format.
 const MAGIC: &[u8] = b"age-encryption.org/";
-/// The number of times that a backup to a file is started. A cipher stream cannot be rewound after a leader change.
+/// The maximum number of attempts at a backup to a file. A leader change restarts the whole backup, because the
+/// encrypted stream cannot be rewound.
 const TRIES_MAX: u32 = 3;
 
-/// Parses the values of `--encrypt-to`. An error does not repeat the value, which may be a secret key by mistake.
+/// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have passed a secret key by
+/// mistake.
 pub fn recipients(texts: &[String]) -> Result<Vec<Recipient>, Failure> {
     let why = "--encrypt-to needs an age public key, which starts with age1. `age-keygen -y FILE` prints it";
     texts.iter().map(|text| text.trim().parse().map_err(|_| Failure::Usage(why.into()))).collect()
@@ -34,7 +37,8 @@ pub struct Encrypted<'a> {
 }
 
 impl Encrypted<'_> {
-    /// Writes the backup to a pipe or device, or to a file that replaces `path` when it is complete.
+    /// Writes the backup to `path`. A pipe or device is written directly. A regular file is replaced only once the
+    /// backup is complete.
     pub fn take(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
         let failed = |why| failed(path, &why);
         if path.metadata().is_ok_and(|it| !it.is_file()) {
@@ -46,7 +50,8 @@ impl Encrypted<'_> {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
             match self.attempt(&mut staged, progress) {
                 Ok(summary) => return staged.replace().map(|()| summary).map_err(failed),
-                // An OS error comes from the file. Any other stream error means that a shard must be read again.
+                // An OS error means that writing the file failed, so give up. Any other stream error means that a shard
+                // must be read again, so the next arm restarts the backup.
                 Err(backup::Failure::Stream(why)) if why.raw_os_error().is_some() => {
                     return Err(failed(why));
                 }
@@ -86,7 +91,7 @@ impl Encrypted<'_> {
     }
 }
 
-/// Opens a pipe or a character device. It waits up to `timeout` for a pipe's reader.
+/// Opens a pipe or a character device for writing. For a pipe, waits up to `timeout` for a reader to open it.
 fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     let kind = path.metadata()?.file_type();
     if !kind.is_fifo() && !kind.is_char_device() {
@@ -99,7 +104,8 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     receiver.recv_timeout(timeout).map_err(late)?
 }
 
-/// Reads a whole backup and checks its integrity. It must be encrypted if, and only if, there are identity files.
+/// Reads a whole backup and checks its integrity. An encrypted backup requires `identity_files`, and an unencrypted one
+/// must be given none.
 pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failure> {
     let refused = |why: String| Failure::Other(exit::FAILED, format!("{}: {why}", path.display()));
     let identities = identities(identity_files)?;
@@ -147,7 +153,7 @@ fn check(mut input: impl Read, path: &Path) -> Result<Summary, Failure> {
     }
 }
 
-/// Checks a backup's plain text, piece by piece.
+/// An incremental integrity checker for a backup's plaintext.
 #[derive(Default)]
 struct Checker {
     parser: Parser,

@@ -1,4 +1,4 @@
-//! Checks before a node is added, and advice afterwards.
+//! The checks that run before a node is added to the cluster, and the advice that is printed afterwards.
 
 use super::{Candidate, POLL_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
@@ -7,12 +7,13 @@ use client::survey::statuses;
 use std::time::{Duration, Instant};
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
-/// The most nodes that `--peers` may name.
+/// The maximum number of nodes in `--peers`.
 const PEERS_MAX: usize = 9;
-/// The time that a new node may take to announce its profile, which its placement depends on.
+/// The time allowed for a new node to announce itself to the cluster. Which replicas it gets is not known until then.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Fails if the candidate is new and its id collides with a member's.
+/// Fails if the joining node is not a member yet, and its ID differs from a member's ID by a multiple of
+/// `NODE_ID_SPAN`.
 pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(), Failure> {
     let id = candidate.node;
     let is_member = topology.nodes.iter().any(|node| node.id == id);
@@ -29,10 +30,11 @@ pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(),
 }
 
 impl Tool<'_> {
-    /// Waits until a new node is placed. Prints and returns a warning if it gets no replica of a data shard.
+    /// Waits until the new node `id` has announced itself. Prints and returns a warning if the resulting placement
+    /// gives it no replica of a data shard.
     pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
         let since = Instant::now();
-        // Older releases do not report their placement.
+        // Skip the check if `state` fails, because older releases do not report their placement.
         while let Ok(state) = self.state() {
             if state.nodes.iter().any(|node| node.id == id && node.is_announced) {
                 if !plan::is_idle(&state, id) {
@@ -56,8 +58,8 @@ impl Tool<'_> {
         Ok(None)
     }
 
-    /// Names each member whose `--peers` names no other node, and the `--peers` that it should get. `joiner` at `address`
-    /// was just added to the `members`.
+    /// Prints a recommended `--peers` value for each member whose current value lists no other node. `joiner` is the ID
+    /// of the node at `address`, which was just added to `members`.
     pub(super) fn advise_peers(
         &self,
         members: &Topology,

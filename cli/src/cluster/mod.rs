@@ -33,11 +33,12 @@ use std::time::{Duration, Instant};
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The time allowed for a newly started node to begin listening.
 const STARTED_WITHIN: Duration = Duration::from_secs(5);
-/// The time for which the cluster must show no change in progress before a wait succeeds.
+/// The time for which a change must look complete in every poll before the tool reports success.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// Replaces [`QUIET_FOR`] if the new node has no replica yet and no node reports the intended placement.
+/// The longer time used instead of [`QUIET_FOR`] if a new node has no replica yet and no node reports the intended
+/// placement. The tool then cannot tell whether replicas are still going to move to the new node.
 const QUIET_FOR_EMPTY: Duration = Duration::from_secs(5);
-/// How long leadership may take to move.
+/// The time allowed for a leadership transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
 
 pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
@@ -109,23 +110,23 @@ struct Outcome {
 struct Tool<'a> {
     output: &'a Output,
     transport: &'a Transport,
-    /// The addresses that were given, and those that were learnt.
+    /// The node addresses to contact: those from `--servers`, and those learnt from the topology.
     servers: Vec<String>,
-    /// Every address that was ever in `servers`. An address is dropped from there if it answers for another cluster,
-    /// and must not be added again.
+    /// Every address that was ever in `servers`. An address is removed from `servers` if the node there belongs to
+    /// another cluster, and this list prevents it from being added again.
     learnt: Vec<String>,
-    /// The cluster that the given addresses answered for.
+    /// The cluster's ID, as first reported by a node in `--servers`.
     cluster: Option<[u8; 16]>,
-    /// The advice for continuing after a timeout.
+    /// The text that tells the user how to resume waiting after a timeout.
     resume: String,
 }
 
-/// A node that is about to join, as it identifies itself.
+/// The identity reported by a node that is about to join the cluster.
 struct Candidate {
     node: u32,
     incarnation: [u8; 16],
     engines: u32,
-    /// The cluster that the node is joining.
+    /// The ID of the cluster that the node is joining.
     cluster: [u8; 16],
     /// True if the node reports that it already belongs to this cluster.
     belongs: bool,
@@ -157,7 +158,7 @@ impl Tool<'_> {
         Ok((View::new(&topology, &probes), Growth::new(&survey::statuses(&probes))))
     }
 
-    /// Reads the meta shard's state from all known nodes, so that a lagging one does not decide.
+    /// Reads the meta shard's state. All known nodes are queried, because a single node may be out of date.
     fn state(&mut self) -> Result<wire::cluster::State, Error> {
         self.topology()?;
         self.transport.cluster_state(&self.servers)
@@ -218,7 +219,10 @@ impl Tool<'_> {
         self.explained(added)
     }
 
-    /// Converts the result of a membership change. A timeout gets its cause added, if the meta shard's state shows one.
+    /// Converts the error of a cluster change to a `Failure`, and appends its likely cause, if one is found:
+    ///
+    /// - for a timeout or an unknown outcome, the reason why the meta shard cannot make changes;
+    /// - for `ChangeInProgress`, the unresponsive nodes that the earlier change is waiting for.
     fn explained(&mut self, done: Result<(), Error>) -> Result<(), Failure> {
         let error = match done {
             Ok(()) => return Ok(()),
@@ -232,14 +236,15 @@ impl Tool<'_> {
                 return Err(error.into());
             }
         };
-        let Some(why) = self.view().ok().and_then(|view| view.frozen()) else {
+        let Some(why) = self.view().ok().and_then(|view| view.membership_blocker()) else {
             return Err(error.into());
         };
         let failure = Failure::from(error);
         Err(Failure::Other(failure.status(), format!("{failure}. {why}")))
     }
 
-    /// Waits until a new node has all replicas that are placed on it, and votes in each of `groups`.
+    /// Waits until the new node `id` responds, all shards have their intended replicas, and the node is a voter in each
+    /// Raft group in `groups`. With `Wait::No`, returns immediately.
     fn await_node(
         &mut self,
         id: u32,
@@ -353,8 +358,10 @@ impl Tool<'_> {
         })
     }
 
-    /// Polls the cluster until `is_done` has succeeded for the time that `quiet` returns, and prints the remaining work
-    /// meanwhile. `what` describes the completed steps, for the timeout error.
+    /// Polls the cluster until `is_done` has returned `Ok` continuously for the duration that `quiet` returns.
+    ///
+    /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes. `what` begins the
+    /// timeout error, and says what has already been done, such as "node 4 was added".
     fn watch(
         &mut self,
         what: &str,
@@ -400,7 +407,8 @@ impl Tool<'_> {
     }
 }
 
-/// Asks the node at `address` who it is. It may just be starting, or be about to adopt the cluster's `engines`.
+/// Queries the identity of the node at `address`. Retries while the node is starting, or has yet to adopt the cluster's
+/// engine count, `engines`.
 fn await_present(
     transport: &Transport,
     address: &str,
@@ -420,7 +428,7 @@ fn await_present(
     }
 }
 
-/// Asks the node at `address` who it is, and whether it can belong to this cluster.
+/// Queries the identity of the node at `address`, and checks that the node can belong to this cluster.
 fn candidate(
     transport: &Transport,
     address: &str,
@@ -471,7 +479,7 @@ fn reported_incarnation(transport: &Transport, address: &str) -> Result<Option<[
     Ok(reported.and_then(|reported| u128::from_str_radix(reported, 16).ok()).map(u128::to_be_bytes))
 }
 
-/// Fails unless the cluster has the node.
+/// Returns an error if node `id` is not a member of the cluster.
 fn check_member(view: &View, id: u32) -> Result<(), Failure> {
     if view.node(id).is_some() {
         return Ok(());
@@ -481,10 +489,10 @@ fn check_member(view: &View, id: u32) -> Result<(), Failure> {
     Err(Failure::Other(exit::NOT_THERE, text))
 }
 
-/// Fails if the meta shard has no majority. This is checked first, because an attempted change would have an unknown
-/// outcome.
+/// Fails if the meta shard has no majority. Commands call this before requesting a change, because without a majority
+/// the request would end with an unknown outcome instead of a clear error.
 fn check_meta_majority(view: &View) -> Result<(), Failure> {
-    match view.frozen() {
+    match view.membership_blocker() {
         Some(why) if view.groups[0].state() == State::NoMajority => {
             Err(Failure::Other(exit::UNAVAILABLE, format!("nothing was done: {why}")))
         }
@@ -498,12 +506,13 @@ fn all_healthy(view: &View) -> Result<(), String> {
     if !leaderless.is_empty() {
         return Err(no_leader(&leaderless));
     }
-    let behind = view.behind();
+    let behind = view.lagging_leaders();
     if !behind.is_empty() {
         return Err(format!("nodes {} do not know of the change yet", format_ranges(&behind)));
     }
     let moving = view.groups(|group: &Group| !group.is_placed());
-    let learners: usize = view.groups.iter().map(|g| g.those(MemberKind::Learners).len()).sum();
+    let learners: usize =
+        view.groups.iter().map(|g| g.member_ids(MemberKind::Learners).len()).sum();
     match moving.is_empty() {
         true => Ok(()),
         false => Err(format!(

@@ -12,19 +12,19 @@ use wire::layout::SHARDS_MAX;
 
 /// The feature level from which a cluster can grow.
 pub(super) const GROWTH_LEVEL: u32 = 17;
-/// The minimum number of zones that tolerates the loss of any one.
+/// The minimum number of zones that a cluster needs to survive the loss of any one zone.
 const ZONES_MIN: usize = 3;
 
-/// The difference between a group's replicas and its placement.
+/// The changes needed to bring a Raft group's current replicas and leader to their intended placement.
 struct Move {
     group: u32,
     add: Vec<u32>,
     remove: Vec<u32>,
-    /// The preferred leader, if another node leads.
+    /// The preferred leader. Set only if a different node currently leads.
     leader: Option<u32>,
 }
 
-/// A recommendation: a fixed word for scripts, and the reason with the command.
+/// A recommendation: a stable keyword for scripts, and text with the reason and the command to run.
 type Step = (&'static str, String);
 
 impl Tool<'_> {
@@ -90,12 +90,12 @@ impl Move {
     }
 }
 
-/// Returns true if the placement gives a node no replica of a data shard.
+/// Returns true if the placement assigns no data shard to `node`, either as a voter or as an observer.
 pub(super) fn is_idle(state: &State, node: u32) -> bool {
     !state.groups.iter().skip(1).any(|it| it.voters.contains(&node) || it.observers.contains(&node))
 }
 
-/// Returns the recommendations, in the order in which to follow them. `cpus` has the CPUs of each node's host.
+/// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its host's CPU count.
 fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
     let (shards, replicas) = (state.target_shards, state.settings.replicas as usize);
     if state.level < GROWTH_LEVEL {
@@ -122,7 +122,8 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         );
         steps.push(("add-node", text));
     }
-    // Each engine should lead a shard.
+    // Double the shard count until there is a shard for each core of the voting nodes, so that every engine can lead
+    // one.
     let engines: u32 = voting.iter().map(|node| cores(node)).sum();
     let mut enough = shards;
     while enough < engines && 2 * enough <= SHARDS_MAX {
@@ -180,7 +181,7 @@ mod tests {
     use wire::cluster::{Profile, Settings};
     use wire::layout::Layout;
 
-    /// A cluster with one engine in each of `zones`, whose shards are all on the first three nodes.
+    /// Builds a cluster with one single-engine node per entry of `zones`. All shards are on the first three nodes.
     fn state(shards: u32, zones: &[&str]) -> State {
         let member = |(id, zone): (u32, &&str)| {
             let profile = Profile { zone: zone.to_string(), ..Profile::plain(1) };

@@ -1,4 +1,5 @@
-//! `tercet cluster remove-node`, and the advice to use it when a dead node blocks a change.
+//! Implements `tercet cluster remove-node`, and the hint that recommends this command when a dead node blocks a cluster
+//! change.
 
 use super::{Outcome, QUIET_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
 use crate::output::{Failure, exit};
@@ -7,11 +8,12 @@ use client::text::format_ranges;
 use serde_json::json;
 
 impl Tool<'_> {
-    /// Drains all the nodes before it waits for any, so that none of them is to receive the replicas of another.
+    /// Removes nodes. All of them are marked as drained before the wait begins, so that no replica moves to a node that
+    /// is also being removed.
     pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {
         let ((view, growth), mut ids) = (self.survey()?, sorted(ids.to_vec()));
         ids.dedup();
-        // An earlier command may have removed some of the nodes.
+        // Skip IDs that are not members, because an earlier run may have removed them. Fail only if none is a member.
         let (ids, gone): (Vec<u32>, Vec<u32>) =
             ids.into_iter().partition(|id| view.node(*id).is_some());
         if ids.is_empty() {
@@ -47,16 +49,17 @@ impl Tool<'_> {
         Ok(outcome(true, "removed: stop it, and do not use its data directory again"))
     }
 
-    /// Warns if fewer voting nodes remain than a shard has replicas.
+    /// Warns if the removal would leave fewer voting nodes than the number of replicas per shard.
     fn check_remaining(&self, view: &View, growth: &Growth, gone: &[u32]) -> Result<(), Failure> {
-        // The meta shard has more replicas in a large cluster.
+        // Skip the meta shard, which has more replicas than the data shards in a large cluster.
         let voters = view.groups.iter().skip(1).map(|it| it.member_ids(MemberKind::Voters).len());
         let replicas = voters.max().unwrap_or(0);
         let stays = |it: &&Node| {
             !gone.contains(&it.id) && !is_drained(it) && !growth.non_voting.contains(&it.id)
         };
         match view.nodes.iter().filter(stays).count() {
-            // The cluster would refuse only the last of them.
+            // No voting node would remain. Fail before draining any node, because the cluster itself would refuse only
+            // the last one.
             0 if gone.len() > 1 => Err(Failure::Other(
                 exit::FAILED,
                 "nothing was done: no voting node would remain. Add one first".into(),
@@ -69,7 +72,7 @@ impl Tool<'_> {
     }
 }
 
-/// Describes the work that is left until these nodes have no replica, if there is any.
+/// Succeeds if these nodes have no replicas left. The error describes the remaining work.
 fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
     for id in ids {
         let left = table::replicas_of(*id, view, growth);
@@ -85,14 +88,16 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
     if !leaderless.is_empty() {
         return Err(no_leader(&leaderless));
     }
-    // A leader that has not learned of the drain could still add the node.
+    // Keep waiting while any leader is out of date or is changing its group's members. A leader that has not learned of
+    // the drain could still add a replica on a drained node.
     if !view.lagging_leaders().is_empty() || view.groups.iter().any(|it| it.changing) {
         return Err("the last changes are not committed yet".into());
     }
     Ok(())
 }
 
-/// Returns a sentence to append to a message if a move or a split waits for nodes that do not answer, and otherwise nothing.
+/// If a replica move or a split is waiting for unresponsive nodes, returns advice to start or remove them, to be
+/// appended to a message. Otherwise returns an empty string.
 pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
     let is_awaited = |id: u32| {
         let awaits = |group: &Group| {

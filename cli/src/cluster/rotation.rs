@@ -21,11 +21,11 @@ use std::{fs, io};
 
 /// The format of the UTC timestamp in a file name.
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
-/// The end of a file name, with each digit replaced by 0.
+/// The pattern for the end of a backup's file name, in which 0 stands for any digit.
 const ENDING: &str = "00000000T000000.000Z.backup";
-/// The further suffix of an encrypted backup.
+/// The extension appended to the file name of an encrypted backup.
 const ENCRYPTED: &str = ".age";
-/// How soon a backup that failed is tried again, unless the period is shorter.
+/// The delay before a failed backup is retried, unless the backup period is shorter.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The idle time after which an unfinished file is assumed to be left over from a killed backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
@@ -75,8 +75,8 @@ impl<'a> Rotation<'a> {
         take: impl Fn() -> Result<Outcome, Failure>,
         output: &Output,
     ) -> Done {
-        // Wait until the next backup is due. Otherwise frequent restarts would replace all older backups within
-        // minutes.
+        // If the newest backup is less than one period old, delay the first one. Otherwise each restart of this command
+        // would take a backup, and frequent restarts would rotate out all older backups within minutes.
         let whole = self.names()?.into_iter().filter(|name| is_complete(name));
         let newest = whole.filter_map(|name| self.age(&name)).min();
         let mut pause = newest.map_or(Duration::ZERO, |age| period.saturating_sub(age));
@@ -99,10 +99,11 @@ impl<'a> Rotation<'a> {
         }
     }
 
-    /// Returns the files with this prefix that are to be deleted, now that the backup `new` is complete.
+    /// Returns the files to delete now that the backup `new` is complete: the oldest backups beyond `keep`, and
+    /// abandoned temporary files. Only names that start with `prefix` are considered.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut names = self.names()?;
-        // Spare the backups that started after this one. Otherwise two concurrent runs could delete each other's.
+        // Keep the backups that started after this one, or two concurrent runs could delete each other's backups.
         let meanwhile = new.to_string()..=name_now(prefix);
         names.retain(|name| {
             let plain = plain_name(name);
@@ -126,13 +127,13 @@ impl<'a> Rotation<'a> {
         Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
-    /// How long ago a file was written to, if that is known.
+    /// The time since a file was last modified, if known.
     fn age(&self, name: &str) -> Option<Duration> {
         fs::metadata(self.dir.join(name)).ok()?.modified().ok()?.elapsed().ok()
     }
 }
 
-/// The name of a backup that begins now.
+/// Returns a backup file name made of `prefix` and the current time.
 fn name_now(prefix: &str) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or(Timestamp::MAX);

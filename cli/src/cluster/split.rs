@@ -1,4 +1,4 @@
-//! `tercet cluster split`: sets the number of shards that the cluster grows to, and follows its progress.
+//! `tercet cluster split`: sets the target number of shards, and reports progress while the shards split.
 
 use super::{Outcome, QUIET_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
@@ -40,7 +40,8 @@ impl Tool<'_> {
         if let Some(warning) = &warning {
             self.output.note(&format!("warning: {warning}"))?;
         }
-        // Without --shards, a command that is repeated too late would begin another split.
+        // Include --shards in the advice for resuming. Without it, repeating the command after this split has finished
+        // would begin another split.
         self.resume = format!("run `tercet cluster split --shards {target}`");
         if before < target {
             let text = format!(
@@ -76,7 +77,8 @@ impl Tool<'_> {
     }
 }
 
-/// Returns a warning if Redis databases contain keys. It is only advice, so a caller who may not list namespaces gets none.
+/// Returns a warning that multi-key Redis commands can fail after a split, if any Redis database contains keys. The
+/// warning is only advice, so any error, such as a missing permission to list namespaces, returns `None`.
 fn redis_warning(common: &Common) -> Option<String> {
     let namespaces = common.connect().ok()?.cache().namespaces().list().wait().ok()?;
     let used = namespaces.iter().filter(|it| it.bytes > 0 && redis::is_database(&it.name));

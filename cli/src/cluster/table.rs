@@ -6,7 +6,7 @@ use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// The cluster's status as JSON.
+/// Converts the cluster's status to JSON.
 pub fn document(view: &View, growth: &Growth) -> Value {
     let node = |node: &Node| {
         json!({
@@ -22,7 +22,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
             "zone": growth.zones.get(&node.id),
             "voting": !growth.non_voting.contains(&node.id),
             "replicas": replicas_of(node.id, view, growth),
-            "learners": view.groups(|g| g.those(MemberKind::Learners).contains(&node.id)),
+            "learners": view.groups(|g| g.member_ids(MemberKind::Learners).contains(&node.id)),
             "leads": view.groups(|g| g.leader == Some(node.id)),
         })
     };
@@ -40,27 +40,27 @@ pub fn document(view: &View, growth: &Growth) -> Value {
     })
 }
 
-/// The split in progress as JSON; null if there is none.
+/// Converts the split in progress to JSON, or returns null if there is none.
 pub fn split(growth: &Growth) -> Value {
     growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, .. }| {
         json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for })
     })
 }
 
-/// The groups of which a node has a replica, voting or not.
+/// Returns the Raft groups that have a replica on `node`, whether or not that replica votes.
 pub fn replicas_of(node: u32, view: &View, growth: &Growth) -> Vec<u32> {
     sorted([view.groups_of(node), growth.observed_by(node)].concat())
 }
 
-/// A shard's status as JSON.
+/// Converts a shard's status to JSON.
 pub fn group(group: &Group, growth: &Growth) -> Value {
     json!({
         "group": group.group,
         "shard": group.group.checked_sub(1),
         "leader": group.leader,
         "preferred": group.preferred,
-        "voters": group.those(MemberKind::Voters),
-        "learners": group.those(MemberKind::Learners),
+        "voters": group.member_ids(MemberKind::Voters),
+        "learners": group.member_ids(MemberKind::Learners),
         "non_voting": growth.observers(group.group),
         "diverged": growth.diverged.get(&group.group).map_or(&[][..], Vec::as_slice),
         "wanted": group.wanted,
@@ -79,7 +79,7 @@ pub fn problems(view: &View, output: &Output) -> String {
     ];
     let mut out = String::new();
     for (state, what, colour) in kinds {
-        let groups = view.those(state);
+        let groups = view.groups_in_state(state);
         if groups.is_empty() {
             continue;
         }
@@ -88,7 +88,8 @@ pub fn problems(view: &View, output: &Output) -> String {
     out
 }
 
-/// A line for the split in progress, for each critical zone, and for each shard with a diverged replica.
+/// Returns one line each for a split in progress, a zone whose loss would cost a shard its majority, and a shard with a
+/// diverged replica.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let split = growth.split.iter().map(|split| progress(view, split));
     let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {
@@ -138,9 +139,9 @@ fn names(groups: &[u32]) -> String {
     own.into_iter().chain(shards).collect::<Vec<_>>().join(", ")
 }
 
-/// The cluster's status as text.
+/// Formats the cluster's status as a text table.
 pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
-    let healthy = view.those(State::Settled).len();
+    let healthy = view.groups_in_state(State::Settled).len();
     let (of, nodes) = (view.groups.len(), view.nodes.len());
     let level = view.level.map_or(String::new(), |level| format!(", feature level {level}"));
     let mut out = format!(
@@ -172,7 +173,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
         let zone = growth.zones.get(&node.id).map_or(String::new(), |zone| format!("  {zone}"));
         let phi = show_phi(node.phi);
         let replicas = replicas_of(node.id, view, growth).len();
-        let learners = view.groups(|g| g.those(MemberKind::Learners).contains(&node.id)).len();
+        let learners = view.groups(|g| g.member_ids(MemberKind::Learners).contains(&node.id)).len();
         let leads = view.groups(|g| g.leader == Some(node.id)).len();
         let _ = writeln!(
             out,
@@ -217,7 +218,7 @@ fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
     out
 }
 
-/// The name of a state in text output. JSON has [`State::name`].
+/// Returns the name of a state for text output. JSON output uses [`State::name`].
 pub fn state_name(state: State) -> &'static str {
     if state == State::Settled { "healthy" } else { state.name() }
 }
@@ -228,5 +229,5 @@ pub fn show_phi(phi: Option<f64>) -> String {
 }
 
 fn list(group: &Group, vote: MemberKind) -> String {
-    format_ranges(&sorted(group.those(vote)))
+    format_ranges(&sorted(group.member_ids(vote)))
 }

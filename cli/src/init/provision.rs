@@ -13,7 +13,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use wire::auth::{Permission, Policy, Token, TokenHash, Verb};
 
-/// The mode of secrets. Compose runs the nodes and Prometheus as different users of one group.
+/// The file mode of secrets. They are group-readable, because Compose runs the nodes and Prometheus as different users
+/// of one group.
 const GROUP: u32 = 0o640;
 /// The name of Prometheus' principal and role.
 const SCRAPER: &str = "prometheus";
@@ -28,7 +29,7 @@ pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the files that the nodes, the tool and Prometheus start with. Returns whether they use TLS.
+/// Writes the files that the nodes, the `tercet` command and Prometheus need at startup. Returns whether they use TLS.
 fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     let path = std::path::absolute(&nodes.dir)?;
     let dir = Directory::create(&path)?;
@@ -43,7 +44,7 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     let read = |path: &Path| fs::read_to_string(path).map_err(|why| failed(path, &why));
     let (mut settings, ca) = (read(&nodes.defaults)?, nodes.scraper_dir.join("ca.pem"));
     let servers = if secure {
-        // A JSON string is also a TOML string.
+        // Quote the path with `json!`, because a JSON string is also a valid TOML string.
         settings += &format!("\nnode-secret = {}\n", json!(dir.secret.to_string_lossy()));
         files::replace(&ca, &read(&dir.ca)?, PUBLIC)?;
         read(&dir.admin)?
@@ -69,7 +70,8 @@ fn has_data(nodes: &Nodes) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// Makes the token in `dir` valid for reading metrics. Returns false for an open cluster.
+/// Registers the token in `dir/token` for the `prometheus` principal, so that Prometheus can read metrics. Generates
+/// the token if the file cannot be read. Returns false, and does nothing, if the connection does not use TLS.
 fn scraper(common: &Common, dir: &Path) -> Result<bool, Failure> {
     if !common.transport.is_tls() {
         return Ok(false);

@@ -18,7 +18,7 @@ use wire::text::Readable;
 /// Prints a lock's current state and its history.
 pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
-    let history = client.locks().journal(lock.as_bytes()).wait()?;
+    let history = client.locks().history(lock.as_bytes()).wait()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
     client.close();
     let document = json!({
@@ -71,7 +71,7 @@ fn document(stay: &HistoryRecord) -> Value {
 /// Lists recently revoked locks, newest first.
 pub fn revoked(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
-    let mut taken = all(client.locks().taken())?;
+    let mut taken = all(client.locks().revocations())?;
     client.close();
     taken.sort_by_key(|it: &Revocation| it.ended);
     let row = |it: &Revocation| {
@@ -109,7 +109,7 @@ pub fn deadlocks(common: &Common, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The resolved deadlocks of all shards, newest first.
+/// Fetches the resolved deadlocks of all shards, newest first.
 fn broken(client: &Client) -> Result<Vec<Deadlock>, Error> {
     let mut broken = all(client.locks().deadlocks())?;
     broken.sort_by_key(|it| it.ended);
@@ -120,7 +120,7 @@ pub fn document_of_broken(deadlock: &Deadlock) -> Value {
     json!({ "ended_ms": millis(deadlock.ended), "circle": document_of(&deadlock.circle) })
 }
 
-/// The busiest locks.
+/// Prints the `count` busiest locks.
 pub fn top(common: &Common, count: usize, output: &Output) -> Done {
     let client = common.connect()?;
     let mut busy = all(client.locks().busiest())?;

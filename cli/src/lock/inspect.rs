@@ -19,12 +19,12 @@ pub const RED: u8 = 31;
 const YELLOW: u8 = 33;
 pub const GREY: u8 = 90;
 
-/// Lists locks, a page at a time as they come.
+/// Lists locks, printing each page as it arrives.
 pub fn list(common: &Common, prefix: Option<&OsStr>, waiters: bool, output: &Output) -> Done {
     let client = common.connect()?;
     let mut list = client.locks().list().prefix(prefix.unwrap_or_default().as_bytes());
     if waiters {
-        list = list.awaited();
+        list = list.contended();
     }
     if !output.json {
         output.rows(std::iter::once((Value::Null, head())))?;
@@ -73,10 +73,11 @@ fn listed(lock: &Listed) -> Value {
 pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
-    // An older cluster keeps no lock history, so the expected wait is unknown.
+    // Estimate the wait from the lock's history. Omit the estimate on an error, because an older cluster keeps no
+    // history.
     let pace = match seen.waiters {
         0 => None,
-        _ => client.locks().journal(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),
+        _ => client.locks().history(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),
     };
     client.close();
     let mut document = shown(lock.as_bytes(), &seen);

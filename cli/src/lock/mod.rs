@@ -82,8 +82,9 @@ impl Share {
     }
 }
 
-/// Acquires a lock that outlives this process: the session that holds it is left behind, and the lease
-/// ends the grant when the time to live has passed, even if the session lives a little longer.
+/// Acquires a lock that stays held after this process exits, by leaving its session open.
+///
+/// The session may live slightly longer than `ttl`, so the lock also gets a lease of `ttl`, which releases it on time.
 fn acquire(
     common: &Common,
     lock: &OsStr,
@@ -133,15 +134,15 @@ fn acquire_and_print(
          release it with: tercet lock release {release}"
     );
     output.result(&document, &text)?;
-    guard.leave();
+    guard.detach();
     Ok(())
 }
 
-/// The cluster refuses a lock that a minimum hold time keeps closed with the code `LockHeld`, although it has no holder. Text
-/// output names the real cause. JSON output keeps the cluster's error.
+/// Rewrites a misleading `LockHeld` error for text output. The cluster also returns that code for a lock that has no
+/// holder but is still within its minimum hold time. JSON output keeps the cluster's error.
 fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> Failure {
     let (Failure::Client(error) | Failure::As(_, error)) = &failure else { return failure };
-    // The refusal of a held lock names its holder in a detail.
+    // Keep an error that has a detail: the detail names a holder, so the lock really is held.
     if output.json || error.code() != Some(Code::LockHeld) || error.detail().is_some() {
         return failure;
     }
@@ -161,7 +162,7 @@ fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: 
     let config = common.config(Duration::from_secs(10)).resume(session.0);
     let client = config.connect()?;
     match client.release_lock(lock.as_bytes(), fence).wait() {
-        // The session was made for this lock and has nothing else.
+        // `lock acquire` created the session for this lock alone, so the session can be closed.
         Ok(()) => client.close(),
         Err(error) => {
             // Leave the session open, because it may still hold locks.

@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use wire::text::Readable;
 
-/// Revokes the current grants, or the one with the given fencing token.
+/// Revokes all current grants of a lock, or only the grant with the given fencing token.
 pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     let (lock, fence, reason) = (&args.name, args.fence, &args.reason);
     let client = common.connect()?;
@@ -59,10 +59,10 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     Ok(ExitCode::from(if taken.is_empty() && !reopened { exit::NOT_THERE } else { 0 }))
 }
 
-/// Whether a closed lock was reopened.
+/// Reopens a lock that a minimum hold time keeps closed. Returns true if the lock was reopened.
 fn reopen(client: &Client, lock: &OsStr, fence: Option<u64>, reason: &str) -> Result<bool, Error> {
     match fence {
-        // To the cluster the fence 0 means any grant.
+        // Never send fencing token 0, which the cluster would match against any grant.
         Some(fence) => Ok(fence > 0 && revoke_grant(client, lock, fence, reason)?),
         None => Ok(client.locks().reopen(lock.as_bytes(), reason).wait()?.is_some()),
     }
@@ -70,7 +70,7 @@ fn reopen(client: &Client, lock: &OsStr, fence: Option<u64>, reason: &str) -> Re
 
 /// Revokes one grant. Returns false if its holder has released it in the meantime.
 fn revoke_grant(client: &Client, lock: &OsStr, fence: u64, reason: &str) -> Result<bool, Error> {
-    match client.locks().take(lock.as_bytes(), Some(fence), reason).wait() {
+    match client.locks().revoke(lock.as_bytes(), Some(fence), reason).wait() {
         Ok(_) => Ok(true),
         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(false),
         Err(error) => Err(error),

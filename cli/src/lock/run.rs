@@ -33,7 +33,8 @@ use wire::text::Readable;
 
 /// The interval at which the lock's state is polled between events.
 const POLL_EVERY: Duration = Duration::from_millis(50);
-/// The capacity of the event channel: one of each signal, the grant, and its loss. Further senders block.
+/// The capacity of the event channel. It fits one event per signal, one for the lock's grant and one for its loss.
+/// Senders block when it is full.
 const EVENTS_MAX: usize = 9;
 
 /// The options of `tercet lock run`.
@@ -47,23 +48,25 @@ pub struct RunOptions {
     pub min_hold: Duration,
     pub ttl: Duration,
     pub grace: Duration,
-    /// How long processes may outlive the command.
+    /// The time for which the command's descendants may keep running after it exits.
     pub linger: Duration,
     pub on_lost: OnLost,
-    /// The exit status if others have the lock.
+    /// The exit status to use if other clients hold the lock throughout the wait.
     pub conflict: Option<u8>,
-    /// Shown to everybody who looks at the lock.
+    /// A description of this holder, visible to any client that inspects the lock.
     pub note: String,
 }
 
-/// The default note: the program's file name. Its arguments may hold passwords.
+/// Returns the default note, the program's file name. Arguments are omitted, because they may contain passwords.
 pub fn note_of(command: &[OsString]) -> String {
     Path::new(&command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 impl RunOptions {
-    /// The grace period, capped at a third of the TTL. The period ends before the lock can expire, so with a longer one
-    /// a single late heartbeat would terminate the command.
+    /// The time between SIGTERM and SIGKILL: `--grace`, capped at a third of the TTL.
+    ///
+    /// SIGTERM is sent this long before the lock can expire. Without the cap, a single late heartbeat could therefore
+    /// terminate the command.
     fn grace(&self) -> Duration {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
@@ -93,7 +96,7 @@ enum Event {
     Lost,
 }
 
-/// Runs a command under a lock and gives its exit status.
+/// Runs a command while holding a lock, and returns the command's exit status.
 pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: &Output) -> Done {
     let (events, inbox) = sync_channel(EVENTS_MAX);
     watch_signals(events.clone())?;
@@ -120,7 +123,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
             Err(_) => unreachable!("the signals' thread keeps its sender"),
         }
     };
-    // This process may have been suspended since the grant arrived.
+    // Check that the lock is still held, because this process may have been suspended since the grant arrived.
     if guard.lost().is_some() {
         return Err(give_up(client, options, not_started(&guard), guard));
     }
@@ -144,18 +147,19 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let (was_held, reported) = (guard.is_valid(), guard.lost());
     let released = guard.release().wait();
     client.close_within(CLOSE_MAX);
-    // If the release of a valid guard is refused, the lock was revoked earlier. The notification may also have just
-    // arrived.
+    // Detect a revocation that the supervisor did not see. Either the guard has just been notified of it, or the guard
+    // still looked valid but the cluster refused the release.
     let taken = reported.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
     let why = why.or(taken.map(|error| error.to_string()));
     report_outcome(output, options, fence, outcome, why.as_deref())
 }
 
-/// Releases the lock of a command that never started, without its minimum hold time: the job is still to be done.
+/// Releases the lock of a command that never started, and returns `failure`. It cancels `--min-hold`, so that another
+/// client can run the job without waiting.
 fn give_up(client: Client, options: &RunOptions, failure: Failure, guard: LockGuard) -> Failure {
     if !options.min_hold.is_zero() && guard.is_valid() {
-        // A downgrade gives up the hold time. Closing the session releases the lock, however this ends.
+        // A downgrade cancels the minimum hold time. Even if it fails, closing the session releases the lock.
         drop(guard.downgrade().wait());
     }
     client.close_within(CLOSE_MAX);
@@ -179,7 +183,7 @@ fn report_outcome(
     let how = outcome.map(|outcome| outcome.how);
     let leftovers_ended = outcome.is_some_and(|outcome| outcome.leftovers_ended);
     if leftovers_ended {
-        // The command's exit status is kept, whether or not this can be written.
+        // Ignore a write error, so that it does not replace the command's exit status.
         let _unread = output.note(&format!(
             "tercet: warning: processes that the command left running were terminated, so their output may be \
              incomplete. Wait for them in the command, or raise --linger (now {:?})",
@@ -251,7 +255,7 @@ fn supervise(
 
 fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {
     if let Some(Error::Refused { .. }) = guard.lost() {
-        // The lock was revoked, and may be somebody else's already.
+        // The lock was revoked and may already have a new holder, so give the supervisor a final deadline.
         return supervisor.revoke(match options.on_lost {
             OnLost::Term => options.grace(),
             OnLost::Kill | OnLost::Warn => Duration::ZERO,
@@ -262,17 +266,18 @@ fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &Lock
     let now = Moment::now();
     match guard.remaining() {
         Duration::ZERO => supervisor.hold_until(Moment::PAST),
-        // The margin is the time that a kill may take.
+        // Subtract a margin, so that the kill completes before the lock can expire.
         remaining => supervisor.hold_until(now.after(remaining).before(options.ttl / 20)),
     }
 }
 
-/// True if another process sent the signal. The kernel delivers terminal signals to the command directly.
+/// True if the signal was sent by another process and is not SIGCHLD. Terminal signals such as Ctrl-C are not
+/// forwarded, because the kernel also delivers them to the command.
 fn should_forward(origin: &Origin) -> bool {
     origin.signal != SIGCHLD && origin.cause != Cause::Kernel
 }
 
-/// Turns SIGCHLD and the signals that are forwarded into events.
+/// Turns SIGCHLD, and each signal that must be forwarded to the command, into an event.
 fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
     let mut watched = not_ignored(&FORWARDED)?;
     watched.push(SIGCHLD);

@@ -15,7 +15,7 @@ use wire::text::Readable;
 
 pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
-    let why = client.locks().why(lock.as_bytes()).wait()?;
+    let why = client.locks().explain(lock.as_bytes()).wait()?;
     client.close();
     let line = |step: &Step| "  ".repeat(step.depth) + &describe(&step.found, output);
     let mut text: Vec<String> = why.steps.iter().map(line).collect();
@@ -46,7 +46,7 @@ fn describe(found: &Finding, output: &Output) -> String {
         ),
         Finding::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
         Finding::Wait(hop) => {
-            let who = if hop.is_one() { "which" } else { "whose client" };
+            let who = if hop.is_same_transaction() { "which" } else { "whose client" };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }
         Finding::Earlier(lock) => format!("{} is explained above", lock.readable()),
@@ -56,7 +56,7 @@ fn describe(found: &Finding, output: &Output) -> String {
         Finding::Circle(cycle) => {
             let members: Vec<String> = cycle.hops.iter().map(|hop| party_id(&hop.holder)).collect();
             output.paint(
-                &format!("a deadlock cycle: {}: {}", members.join(", "), cycle.meaning()),
+                &format!("a deadlock cycle: {}: {}", members.join(", "), cycle.description()),
                 RED,
             )
         }
@@ -85,14 +85,14 @@ fn document(why: &Explanation) -> Value {
             "transaction": hop.holder.transaction.to_string(),
             "fence": hop.holder.number,
             "waits_for": name(&hop.wait.name),
-            "same_transaction": hop.is_one(),
+            "same_transaction": hop.is_same_transaction(),
         })
     };
     let cycle = |cycle: &Cycle| cycle.hops.iter().map(hop).collect::<Vec<_>>();
     json!({
         "locks": why.locks().map(|(lock, seen)| shown(lock, seen)).collect::<Vec<_>>(),
         "waits": why.hops().map(hop).collect::<Vec<_>>(),
-        "circles": why.circles().map(cycle).collect::<Vec<_>>(),
+        "circles": why.cycles().map(cycle).collect::<Vec<_>>(),
         "broken": why.broken.iter().flatten().next().map(history::document_of_broken),
     })
 }

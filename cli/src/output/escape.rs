@@ -3,7 +3,7 @@
 use serde_json::Value;
 use wire::text::{Readable, is_printable};
 
-/// Text with every unprintable character escaped, except line feeds and tabs. With `colours`, colour codes stay.
+/// Escapes every unprintable character except line feeds and tabs. If `colours` is true, ANSI colour codes are kept.
 pub fn text(text: &str, colours: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
@@ -20,7 +20,8 @@ pub fn payload(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(|it| text(it.valid(), false) + &it.invalid().readable()).collect()
 }
 
-/// A document on one line. JSON allows DEL and the C1 controls unescaped, and terminals act on them.
+/// Formats JSON on one line, escaping all unprintable characters. Standard JSON leaves DEL and the C1 controls
+/// unescaped, and terminals act on them.
 pub fn json(document: &Value) -> String {
     let mut safe = String::new();
     for c in document.to_string().chars() {
@@ -34,7 +35,7 @@ pub fn json(document: &Value) -> String {
     safe
 }
 
-/// Whether the text begins with a code as [`super::Output::paint`] writes it.
+/// True if the text begins with an ANSI colour code of the form that `Output::paint` writes.
 fn is_colour(text: &str) -> bool {
     let code = text.strip_prefix("\x1b[");
     code.is_some_and(|code| code.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with('m'))

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 /// The exit statuses of failures.
 pub mod exit {
-    /// Refused or failed.
+    /// The request was refused, or failed for a reason that has no status of its own.
     pub const FAILED: u8 = 1;
     /// The command line is wrong.
     pub const USAGE: u8 = 2;
@@ -32,18 +32,18 @@ pub mod exit {
     pub const UNFINISHED: u8 = 6;
     /// The result could not be printed.
     pub const UNPRINTED: u8 = 7;
-    /// The cluster serves, but lacks replicas.
+    /// The cluster is available, but some replicas are missing or unreachable.
     pub const DEGRADED: u8 = 8;
     /// A stale read was detected.
     pub const STALE: u8 = 9;
-    /// The lock was lost while a command ran under it.
+    /// The lock was lost while the child command was running.
     pub const LOST: u8 = 124;
-    /// The command can't be run.
+    /// The child command cannot be executed.
     pub const CANNOT_RUN: u8 = 126;
-    /// The command was not found.
+    /// The child command was not found.
     pub const NOT_FOUND: u8 = 127;
 
-    /// The exit status of a status command, for this state of the cluster.
+    /// Returns the exit status with which a status command reports the cluster state `state`.
     pub fn of_state(state: client::survey::State) -> u8 {
         use client::survey::State;
         match state {
@@ -54,7 +54,7 @@ pub mod exit {
     }
 }
 
-/// Why a command failed.
+/// The cause of a command's failure.
 #[derive(Debug)]
 pub enum Failure {
     /// An error of the client library.
@@ -63,7 +63,7 @@ pub enum Failure {
     As(u8, Error),
     /// The command line is invalid.
     Usage(String),
-    /// Anything else, with its exit status.
+    /// Any other failure, as an exit status and a message.
     Other(u8, String),
 }
 
@@ -107,7 +107,7 @@ impl Failure {
     }
 }
 
-/// An error's detail as JSON.
+/// Converts an error's detail to JSON.
 pub fn document_of(detail: &Detail<'_>) -> Value {
     match detail {
         Detail::Version(version) => json!({ "version": version }),
@@ -194,7 +194,7 @@ impl Output {
     }
 
     /// Prints a payload. With `--json`, prints `document`. Otherwise prints `note` to standard error and the bytes to
-    /// standard output, escaped only for a terminal.
+    /// standard output. The bytes are escaped only if standard output is a terminal.
     pub fn bytes(&self, document: &Value, bytes: &[u8], note: &str) -> Result<(), Failure> {
         if self.json {
             return self.result(document, "");
@@ -243,7 +243,7 @@ impl Output {
         }
     }
 
-    /// Prints why a command failed, and gives its exit status.
+    /// Prints why a command failed, and returns its exit status.
     pub fn failure(&self, failure: &Failure) -> ExitCode {
         let status = failure.status();
         let message = wire::text::without_errno(&failure.to_string());
@@ -287,7 +287,7 @@ fn put(out: &mut impl Write, pieces: &[&[u8]]) -> Result<(), PrintError> {
     written.and_then(|()| out.flush()).map_err(PrintError)
 }
 
-/// A name as JSON: a string if it is UTF-8, otherwise an object with its base64.
+/// Converts a name to JSON: a string if it is valid UTF-8, otherwise an object that contains the name in base64.
 pub fn name(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
@@ -295,7 +295,8 @@ pub fn name(bytes: &[u8]) -> Value {
     }
 }
 
-/// Adds a value to a document: always as base64 under `key_base64`, and under `key` if it is text.
+/// Adds `bytes` to a JSON document, as base64 in the field `{key}_base64`. If the bytes are text, they are also added
+/// in the field `{key}`.
 pub fn add_bytes(document: &mut Map<String, Value>, key: &str, bytes: &[u8]) {
     document.insert(format!("{key}_base64"), json!(STANDARD.encode(bytes)));
     if let Ok(text) = std::str::from_utf8(bytes) {
@@ -303,7 +304,7 @@ pub fn add_bytes(document: &mut Map<String, Value>, key: &str, bytes: &[u8]) {
     }
 }
 
-/// The bytes of an argument, or of the standard input if it is `-`.
+/// Returns the bytes of a command-line argument. If the argument is `-`, reads standard input instead.
 pub fn argument(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
@@ -314,7 +315,7 @@ pub fn argument(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Bytes as hexadecimal digits.
+/// Formats bytes as hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }

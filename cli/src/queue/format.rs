@@ -16,7 +16,7 @@ pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD  RETAINED       
 /// The maximum number of payload bytes in a line of text output.
 const PAYLOAD_BYTES_MAX: usize = 200;
 
-/// Adds the queue's name to a document.
+/// Adds the queue's name to a JSON document.
 pub fn about(queue: &OsStr, mut document: Value) -> Value {
     document["queue"] = name(queue.as_bytes());
     document
@@ -27,12 +27,13 @@ pub fn with_payload(mut document: Value, payload: &[u8]) -> Value {
     document
 }
 
-/// A message ID in the form that commands accept: a number in partition 0, otherwise a string.
+/// Converts a message ID to the form that commands accept: a JSON number for a message in partition 0, and otherwise a
+/// string.
 pub fn id_of(id: MessageId) -> Value {
     if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
 }
 
-/// The standard term for a JSON key or value. JSON keeps the released names; text shows these.
+/// Translates a JSON key or value to the term used in text output. JSON keeps its older names for compatibility.
 pub fn term(word: &str) -> &str {
     match word {
         "buried" => "dead-lettered",

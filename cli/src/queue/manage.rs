@@ -145,7 +145,7 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
     )
 }
 
-/// Why a pop got nothing although messages are ready, if the topic is halted.
+/// Returns a failure that explains an empty pop, if the topic has ready messages but has halted delivery.
 pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
     let partitions = (sub_queue == SubQueue::Live).then(|| topic.stats().wait().ok())??.partitions;
     let why = partitions.iter().filter(|it| it.ready > 0).find_map(|it| match it.halt {
@@ -157,7 +157,8 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
     Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
 
-/// Selects live messages. An empty filter is refused, so that a forgotten option does not select all of them.
+/// Converts a filter to a selection of live messages. An empty filter is refused, so that a forgotten option does not
+/// select every message.
 fn explicit_selection(filter: Filter) -> Result<Selection, Failure> {
     let which = Some(filter.of(SubQueue::Live)).filter(|it| *it != Selection::of(SubQueue::Live));
     which.ok_or_else(|| {

@@ -27,11 +27,10 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 use wire::text::Readable;
 
-/// The time by which a detached session outlives the visibility timeout, so that the session's expiry never ends the
-/// delivery early.
+/// The margin added to the visibility timeout to get the session TTL of a `pop` without `--ack`. A message returns to
+/// its queue when the session expires, so the session must outlive the visibility timeout.
 const SLACK: Duration = Duration::from_secs(5);
-/// The maximum visibility timeout without `--ack`. The detached session that keeps the message hidden lives at most 10
-/// minutes.
+/// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10 minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
 pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
@@ -79,10 +78,11 @@ fn connected(common: &Common, command: impl FnOnce(&Client) -> Result<(), Failur
 
 /// Returns a handle that does not create the topic on first use.
 fn topic(client: &Client, name: &OsStr) -> Topic {
-    client.topic(name.as_bytes()).as_it_is()
+    client.topic(name.as_bytes()).without_creating()
 }
 
-/// Returns a message if no queue has this name. It is only advice, so a caller who may not inspect the queue gets none.
+/// Returns a hint for the user if no queue has this name. Returns `None` if the queue exists, or if the check is
+/// refused, for example for lack of permission.
 fn missing(client: &Client, name: &OsStr) -> Result<Option<String>, Failure> {
     match topic(client, name).exists().wait() {
         Ok(false) => Ok(Some(format!(
@@ -98,7 +98,8 @@ fn note_if_missing(client: &Client, name: &OsStr, output: &Output) -> Result<(),
     missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
-/// Returns a message's partition as a plain queue, which accepts an ack or nack from any session.
+/// Returns a plain queue handle for the partition that stores a message. The plain queue API accepts an ack or nack
+/// from any session.
 fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
     client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))
 }
@@ -129,7 +130,8 @@ fn push(
     output: &Output,
 ) -> Result<(), Failure> {
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
-    // A plain push needs no feature level.
+    // Use the plain queue API unless the name is a topic or a topic option is given, because that API works at every
+    // cluster feature level.
     let Sent { id, fate: send_status } =
         if extras == Extras::default() && topic.policy().wait()?.is_none() {
             let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
@@ -163,11 +165,12 @@ fn with(message: Outgoing, extras: Extras) -> Outgoing {
         .tag(extras.tag.unwrap_or_default())
 }
 
-/// The handling of a message after it is printed.
+/// The action to take on a popped message after it is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum After {
     Ack,
-    /// The message stays hidden until its visibility timeout, which the session must outlive.
+    /// The message is left unacknowledged. The session stays open, so the message is hidden until its visibility
+    /// timeout expires.
     Leave,
 }
 
@@ -201,7 +204,7 @@ fn pop(
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// Pops a message and prints it, and acknowledges it once it was printed.
+/// Pops a message and prints it. Any acknowledgement is sent only after the message is printed.
 fn pop_and_print(
     client: &Client,
     queue: &OsStr,
@@ -223,7 +226,7 @@ fn pop_and_print(
         if after == After::Ack { output.sync() } else { Ok(()) }
     };
     let topic = topic(client, queue);
-    // A plain pop needs no feature level.
+    // Use the plain queue API if the name is not a topic, because that API works at every cluster feature level.
     let acknowledged = if how.side == SubQueue::Live && topic.policy().wait()?.is_none() {
         let message =
             client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
@@ -235,7 +238,8 @@ fn pop_and_print(
         let message = topic.pop(how, wait).wait()?;
         let message =
             message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
-        // If giving the message back fails too, closing the session returns it.
+        // If printing fails, give the message back to the queue. If that fails too, closing the session returns the
+        // message.
         print(format::message(&message).0, message.id, &message.payload)
             .inspect_err(|_| drop(message.give_back().wait()))?;
         (after == After::Ack).then(|| message.ack())

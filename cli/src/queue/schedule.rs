@@ -5,7 +5,7 @@ use client::topic::{Schedule, Topic};
 use jiff::Timestamp;
 use serde_json::json;
 
-/// Sets a schedule, and prints its next tick. Warnings go to the standard error, or into the document.
+/// Sets a schedule, and prints the time at which it next fires. Warnings go to standard error, or into the JSON output.
 pub fn set(
     topic: &Topic,
     label: &str,
@@ -13,10 +13,11 @@ pub fn set(
     is_interval: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    // The warnings concern a missing unit or the time zone, and neither applies to `--every`.
+    // Skip the warnings for an `--every` schedule. They concern a missing unit or the time zone, and neither applies to
+    // an interval.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
-    // The schedule is set, whether or not its tick can be read.
+    // Ignore a failure to read the next firing time, because the schedule is already set.
     let next = topic.wait_for_next_tick(label).ok().flatten();
     let since = next.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let next = since.and_then(|it| Timestamp::UNIX_EPOCH.checked_add(it).ok());

@@ -1,7 +1,7 @@
-//! `tercet queue work`: a command for each message.
+//! `tercet queue work`: runs a command for each message.
 //!
-//! Each command runs under a supervisor process, which kills it before the message can be delivered again, also when this
-//! process is stopped or killed.
+//! Each command runs under a supervisor process. The supervisor kills the command before the message can be delivered
+//! again, even if this process is stopped or killed.
 
 use super::format::{about, id_of, term};
 use super::topic;
@@ -23,11 +23,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use wire::text::Readable;
 
-/// How long a signal or a command's end may go unnoticed.
+/// The maximum interval between checks for a signal or for the command's exit.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The number of times that a delivery is extended per visibility timeout.
 const EXTENSIONS: u32 = 3;
-/// A command whose delivery is lost is killed without a grace time.
+/// The supervisor's termination rules: a command whose delivery is lost is killed without a grace period.
 const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linger: None };
 
 /// Counts the termination signals that the worker has received.
@@ -69,7 +69,7 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
                 ack_error = handle(work, &message, &mut stops, output)?.or(ack_error);
                 (left, busy_at, refusal) = (left - 1, Instant::now(), None);
             }
-            // A queue that refused a delivery is not empty.
+            // If a delivery was refused, the queue is not empty: report that error instead of exiting as idle.
             Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
             Ok(None) => {}
             Err(error) if error.is_transient() && !is_idle => note(&error)?,
@@ -81,7 +81,8 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
     Ok(ack_error.map_or(Ok(()), Err)?)
 }
 
-/// Runs the command for one message. Returns the error of the ack or nack, if that failed.
+/// Runs the child command for one message, then acks or nacks the message. Returns `Ok(Some(error))` if the ack or nack
+/// failed.
 fn handle(
     work: &Work,
     message: &Received,
@@ -95,7 +96,8 @@ fn handle(
     while let Reaped::One(..) = process_tree::reap()? {}
     let status = match report {
         Some(Report::Ran(Outcome { how, signalled, .. })) => {
-            // A signal to the command's parent is meant for this process, which may have got it, too.
+            // Treat a termination signal that the supervisor received as a request to stop this worker. Use `max`, so
+            // that a signal that reached both processes counts once.
             stops.count = stops.count().max(usize::from(signalled));
             Ok(match how {
                 Ended::Status(status) => ExitStatus::from_raw(status << 8),
@@ -110,11 +112,11 @@ fn handle(
     };
     let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
         true => (AckKind::Ack, "acknowledged"),
-        // Ctrl-C reaches the command, too. That is not the message's fault.
+        // Ctrl-C also kills the command, so return the message without counting a failed delivery.
         false if stops.count() > 0 => (AckKind::GiveBack, "given-back"),
         false => (AckKind::Backoff, "nacked"),
     };
-    let ack_error = message.settle(verdict).wait().err();
+    let ack_error = message.ack_with(verdict).wait().err();
     let error = ack_error.as_ref().map(Error::to_string);
     let (id, outcome) = (message.id, if error.is_some() { "unsettled" } else { outcome });
     if output.json {
@@ -128,7 +130,7 @@ fn handle(
     Ok(ack_error)
 }
 
-/// Gives back the message of a command that can't be started.
+/// Returns a message to its queue because its command could not be started.
 fn cannot_run(work: &Work, message: &Received, why: &io::Error) -> Failure {
     if let Err(error) = message.give_back().wait() {
         return error.into();
@@ -149,12 +151,12 @@ fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
     })?;
     let (mut input, payload) =
         (supervisor.take_stdin().expect("it is piped"), message.payload.clone());
-    // A command need not read its input.
+    // Write from another thread and ignore errors, because the command may never read its input.
     std::thread::spawn(move || input.write_all(&payload));
     Ok(supervisor)
 }
 
-/// Keeps the message hidden until the command has ended, and the supervisor's deadline at the end of the delivery.
+/// Extends the message's visibility timeout until the command exits, and advances the supervisor's deadline to match.
 fn extend_until_exit(
     mut supervisor: Supervisor,
     message: &Received,
@@ -180,7 +182,8 @@ fn extend_until_exit(
         if is_lost || stops.count() > 1 {
             supervisor.revoke(Duration::ZERO);
         }
-        // The margin is for a server's faster clock, and for the time that a kill takes.
+        // Set the deadline 10% before the visibility timeout expires, because the server's clock may run faster than
+        // ours and killing the command takes time.
         let hidden_until = extended_at.after(visibility - visibility / 10);
         supervisor.hold_until(hidden_until.min(now.after(message.session_remaining())));
         // Poll often at first, so that the end of a short command is noticed quickly.

@@ -1,4 +1,4 @@
-//! The tool's side of a supervisor process: starting it, moving its deadline, and reading its report.
+//! The CLI's handle to a supervisor process. It starts the supervisor, updates its deadline, and reads its report.
 
 use super::process_tree::{self, Reaped};
 use super::{Moment, Order, Report, Terms};
@@ -13,7 +13,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdin, Command};
 use std::time::Duration;
 
-/// The smallest extension of the deadline that is sent to the supervisor.
+/// The supervisor is told of a later deadline only if the deadline has moved by at least this much.
 const EXTENSION_MIN: Duration = Duration::from_millis(20);
 
 /// A supervisor process that runs one command.
@@ -21,17 +21,20 @@ pub struct Supervisor {
     process: Child,
     orders: PipeWriter,
     report: PipeReader,
-    /// The supervisor's ends of the pipes. It opens them through `/proc`, so the command inherits neither.
+    /// The supervisor's ends of the two pipes. They stay open in this process, and the supervisor opens them through
+    /// `/proc` instead of inheriting them. That way the command does not inherit them either.
     child_ends: (PipeReader, PipeWriter),
     /// The deadline that was sent last.
     sent: Option<Moment>,
-    /// The deadline is final.
+    /// True once `revoke` has set a final deadline, which can no longer be moved.
     is_revoked: bool,
 }
 
 impl Supervisor {
-    /// Starts the supervisor, which starts the command once it has a deadline. The command inherits what `prepare`
-    /// sets.
+    /// Starts the supervisor process. It starts the command only after `hold_until` has sent the first deadline.
+    ///
+    /// `prepare` configures the supervisor process, such as its environment and standard input. The command inherits
+    /// these settings.
     pub fn start(
         terms: Terms,
         command: &[OsString],
@@ -56,7 +59,7 @@ impl Supervisor {
         Ok(Supervisor { process, orders, report, child_ends, sent: None, is_revoked: false })
     }
 
-    /// The command's standard input, if it is piped.
+    /// Takes the command's standard input, if it is piped.
     pub fn take_stdin(&mut self) -> Option<ChildStdin> {
         self.process.stdin.take()
     }
@@ -71,7 +74,7 @@ impl Supervisor {
         }
     }
 
-    /// Sets a final deadline, `within` from now.
+    /// Sets the command's final deadline to now plus `within`. Later calls have no effect.
     pub fn revoke(&mut self, within: Duration) {
         if !std::mem::replace(&mut self.is_revoked, true) {
             self.order(Order::Held(Moment::now().after(within)));
@@ -87,13 +90,14 @@ impl Supervisor {
         Ok(self.process.try_wait()?.is_some())
     }
 
-    /// Waits for the supervisor's report. Returns `None` if the supervisor was killed, after killing all remaining
-    /// descendants.
+    /// Waits for the supervisor to exit, and returns its report. If the supervisor was killed without reporting, kills
+    /// all remaining descendants and returns `None`.
     pub fn finish(self) -> Result<Option<Report>, Failure> {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
         drop(child_ends);
-        // The supervisor handles these signals before it starts the command. If one killed it, the command never ran.
+        // The supervisor installs handlers for the `ENDING` signals before it starts the command. So if one of them
+        // killed the supervisor, the command never ran.
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
         if report.is_none() {

@@ -1,4 +1,5 @@
-//! Messages between the tool and its supervisor process. Each is two numbers of eight bytes.
+//! Messages between the tool and its supervisor process. Each is encoded as two little-endian `u64`s: a kind and a
+//! value.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Moment {
     }
 }
 
-/// A message from the tool to the supervisor.
+/// A message from the `tercet` process to the supervisor process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
     /// The lock or the message is guaranteed to be held until this time.
@@ -60,10 +61,10 @@ impl Order {
     }
 }
 
-/// The supervisor's only message, sent when it ends.
+/// The only message that the supervisor sends: its report on the command, just before the supervisor exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Report {
-    /// The command can't be started: the operating system's error number.
+    /// The command could not be started. Contains the operating system's error number.
     CannotRun(i32),
     /// The command was not started: the deadline had passed, or a signal came first.
     NotStarted,
@@ -79,18 +80,18 @@ pub struct Outcome {
     pub lost: bool,
     /// Processes that outlived the command were terminated.
     pub leftovers_ended: bool,
-    /// The supervisor received a signal that ends processes, such as the command's `kill $PPID`.
+    /// The supervisor itself received a terminating signal, for example because the command ran `kill $PPID`.
     pub signalled: bool,
 }
 
-/// How the command ended.
+/// The command's exit status, or the signal that killed it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     Status(i32),
     Signal(i32),
 }
 
-/// Flags in the first number of a report, above its kind.
+/// Flag bits in the first `u64` of an encoded report. The low byte contains the report's kind.
 const LOST: u64 = 1 << 8;
 const LEFTOVERS_ENDED: u64 = 1 << 9;
 const SIGNALLED: u64 = 1 << 10;

@@ -1,5 +1,8 @@
-//! The supervisor process between `tercet lock run` or `tercet queue work` and their command, started as the hidden command
-//! `tercet lock supervise`. `handle` is the tool's side, `messages` the protocol between the two, and `process_tree` finds descendants.
+//! The supervisor: a child process of `tercet lock run` or `tercet queue work` (the tool) that runs the user's command.
+//! The tool starts it as the hidden command `tercet lock supervise`.
+//!
+//! `handle` is the tool's interface to the supervisor. `messages` is the protocol between the two processes.
+//! `process_tree` finds and signals the command's descendants.
 //!
 //! # How it works
 //! The tool sends a deadline until which the lock or message is certain to be held, and advances it after each renewal. The supervisor
@@ -46,10 +49,10 @@ const KILL_EVERY: Duration = Duration::from_millis(10);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// The capacity of the event channel.
 const EVENTS_MAX: usize = 64;
-/// The signals that a command may be sent through `lock run`.
+/// The signals that `lock run` forwards to its command.
 pub const FORWARDED: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-/// The signals of job control. They may come before the supervisor has left the command's process group.
+/// The job-control signals. The supervisor can receive them until it has left the command's process group.
 const STOPPING: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
 /// The rules for terminating a command.
@@ -58,20 +61,20 @@ pub struct Terms {
     /// The time from SIGTERM to SIGKILL.
     pub grace: Duration,
     pub on_lost: OnLost,
-    /// How long processes may outlive the command before they are ended. None: they are left running if the command exits, and
-    /// ended at once if a signal ends it.
+    /// The time for which descendants may outlive the command before they are terminated. With `None`, they are left
+    /// running if the command exits normally, and terminated at once if a signal kills it.
     pub linger: Option<Duration>,
 }
 
 enum Event {
     Order(Order),
-    /// The tool has ended.
+    /// The `tercet` process that started this supervisor has exited.
     ToolExited,
     /// A child has exited, or a signal arrived that the supervisor does not act on.
     Wake,
 }
 
-/// The location of the pipes: the tool's process ID and its file descriptors.
+/// The process ID and file descriptors through which the supervisor opens its parent's pipes in `/proc`.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipes {
     pub process: u32,
@@ -91,7 +94,7 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
-    // This process may have been stopped since the tool started it.
+    // Check the deadline first, because this process may have been suspended since the tool started it.
     let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
         true => Err(Report::NotStarted),
         false => start(command),
@@ -108,18 +111,20 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
             Report::Ran(Outcome { how, lost, leftovers_ended, signalled })
         }
     };
-    // The tool may have exited already.
+    // Ignore a write error, because the tool may have exited already.
     let _unheard = reported.send(&mut report);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits for the first deadline, and reads the orders that came since. None: the tool has ended.
+/// Waits for the first deadline, reads any further orders in the pipe, and returns the newest deadline. Returns `None`
+/// if the tool has exited.
 fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Moment> {
     let mut until = None;
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
             Order::Held(newer) => until = Some(newer),
-            // The channel has no reader yet. If it is full, this signal repeats an earlier one and can be dropped.
+            // Queue other orders without blocking, because nothing reads the channel yet. If the channel is full, the
+            // order repeats an earlier one and can be dropped.
             other => drop(events.try_send(Event::Order(other))),
         }
     }
@@ -131,7 +136,8 @@ fn start(command: &[OsString]) -> Result<Pid, Report> {
         let other = if error.kind() == ErrorKind::NotFound { Errno::NOENT } else { Errno::INVAL };
         Report::CannotRun(error.raw_os_error().unwrap_or(other.raw_os_error()))
     })?;
-    // It fails only for the leader of a process group, which is outside the tool's group already.
+    // Leave the tool's process group, so that signals to that group cannot stop the supervisor. `setsid` fails only if
+    // this process already leads its own group, so the error is ignored.
     let _leads_a_group = setsid();
     Ok(Pid::from_child(&child))
 }
@@ -159,7 +165,8 @@ impl Supervised {
                 self.lost |= now > self.until;
                 return Ok(self.ended.expect("the command is one of those that were reaped").0);
             }
-            // The timeout's clock stops while the host is suspended, but the lock's does not, so wake up regularly.
+            // Cap the wait, because `recv_timeout` does not count time during which the host is suspended, whereas the
+            // deadline does.
             let wait = self.enforce_deadline(now)?.min(WAIT_MAX);
             match inbox.recv_timeout(wait) {
                 Ok(Event::Order(Order::Held(until))) => self.until = until,
@@ -188,7 +195,7 @@ impl Supervised {
         }
     }
 
-    /// Whether the command has exited, and the processes that outlive it are to be left running.
+    /// True if the command has exited and its surviving descendants should be left running.
     fn leaves_the_rest(&self) -> bool {
         let has_exited = matches!(self.ended, Some((Ended::Status(_), _)));
         has_exited && self.ending.is_none() && self.terms.linger.is_none()
@@ -222,7 +229,7 @@ impl Supervised {
         Ok(KILL_EVERY)
     }
 
-    /// The time for SIGKILL, if termination began at `since`.
+    /// Returns the time at which to send SIGKILL, given that termination began at `since`.
     fn kill_at(&self, since: Moment) -> Moment {
         match self.terms.on_lost {
             OnLost::Term | OnLost::Kill => self.until.min(since.after(self.terms.grace)),
@@ -230,8 +237,10 @@ impl Supervised {
         }
     }
 
-    /// Sends SIGTERM to all descendants, once. It is skipped if no grace period remains, because a SIGTERM handler
-    /// could report success.
+    /// Begins termination by sending SIGTERM to all descendants. Later calls do nothing.
+    ///
+    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. Otherwise the command's SIGTERM handler
+    /// could make it exit with a success status.
     fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
         if self.ending.is_some() {
             return Ok(());
@@ -239,7 +248,7 @@ impl Supervised {
         self.ending = Some(now);
         if now < self.kill_at(now) {
             process_tree::signal_all(Signal::TERM)?;
-            // A process that Ctrl-Z stopped needs this to use its grace time.
+            // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the grace period.
             process_tree::signal_all(Signal::CONT)?;
         }
         Ok(())
@@ -266,9 +275,11 @@ fn how_of(status: WaitStatus) -> Ended {
     }
 }
 
-/// Catches signals without acting on them: a terminal signals the command directly, and `lock run` forwards its own
-/// signals through the pipe. They are not blocked or ignored, because the command would inherit that. A termination
-/// signal sets the returned flag.
+/// Installs signal handlers that wake the main loop, and returns a flag that any termination signal sets.
+///
+/// The handlers do not forward signals: a terminal signals the command directly, and `lock run` sends the signals that
+/// it receives through the pipe. Signals are caught rather than blocked or ignored, because the command would inherit a
+/// blocked or ignored signal.
 fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
     let mut heard = not_ignored(&[&FORWARDED[..], &STOPPING[..]].concat())?;
     let signalled = Arc::new(AtomicBool::new(false));

@@ -32,10 +32,10 @@ pub fn signal_all(signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Sends a signal to a process. Its parent is checked again, in case the process ID was reused.
+/// Sends a signal to a process. It first rechecks the process's parent, in case the process ID was reused.
 fn signal_one(pid: i32, parent: i32, signal: Signal) {
     let Some(named) = Pid::from_raw(pid) else { return };
-    // The process may have exited meanwhile.
+    // Skip a process that has exited since `/proc` was listed.
     let Ok(it) = pidfd_open(named, PidfdFlags::empty()) else { return };
     let here = getpid().as_raw_pid();
     if parent_of(pid).is_some_and(|now| now == parent || now == here) {
@@ -64,7 +64,7 @@ pub fn reap() -> io::Result<Reaped> {
     }
 }
 
-/// Every process and its parent.
+/// Maps the ID of every process in `/proc` to its parent's ID.
 fn parents() -> io::Result<BTreeMap<i32, i32>> {
     let rows = std::fs::read_dir("/proc")?.flatten();
     let pids = rows.filter_map(|row| row.file_name().to_str()?.parse().ok());
@@ -73,6 +73,6 @@ fn parents() -> io::Result<BTreeMap<i32, i32>> {
 
 fn parent_of(pid: i32) -> Option<i32> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name is in parentheses, and may itself contain parentheses.
+    // Parse from the last `)`, because the parenthesized command name may itself contain parentheses.
     stat[stat.rfind(')')? + 1..].split_whitespace().nth(1)?.parse().ok()
 }

@@ -1,6 +1,7 @@
-//! Computes rates and latencies from two samples, as a JSON document.
+//! Computes a frame, which is one report of `tercet top` as JSON, from two samples of the cluster's counters.
 //!
-//! A node counts from its own start, so each node is compared with itself, and a restarted node has no rates for one round.
+//! A node's counters begin at zero when it starts, so rates come from the difference between two samples of the same
+//! node. A node that restarted between the samples has no rates in that frame.
 
 use super::sample::{Listed, SAMPLING_KINDS, Sample, rows};
 use crate::output::name;
@@ -13,7 +14,8 @@ use std::collections::BTreeMap;
 use wire::Request;
 use wire::request::Family;
 
-/// Computes a frame from two samples. `names` limits each list of the busiest locks, queues and namespaces.
+/// Computes a display frame from two samples. `names` is the maximum length of each list of the busiest locks, queues
+/// and namespaces.
 pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
     let mut kinds = BTreeMap::<&str, Histogram>::new();
@@ -54,7 +56,7 @@ pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     })
 }
 
-/// A row's activity, by which rows are sorted, and its content.
+/// A table row: an activity score for sorting, and the row's JSON content.
 type Row = (f64, Value);
 
 fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
@@ -106,7 +108,8 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
     (rate, row)
 }
 
-/// As in `tercet lock top`, the figures cover the leader's recent history of grants rather than this round.
+/// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock history, as in `tercet
+/// lock top`. Unlike the other rows, they do not cover the interval between two samples.
 fn lock_row(lock: &Activity) -> Row {
     let row = json!({
         "lock": name(&lock.name),
@@ -118,7 +121,8 @@ fn lock_row(lock: &Activity) -> Row {
     (lock.rate(), row)
 }
 
-/// A queue's counters last only as long as the queue, and a plain queue disappears with its last message.
+/// Builds a queue's row. A plain queue and its counters are deleted with its last message, so a counter can decrease
+/// between samples. A decrease is shown as a rate of zero.
 fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
     let (then, total) = (before.map(|it| it.total.totals).unwrap_or_default(), &now.total);
     let pushed = total.totals.pushed.saturating_sub(then.pushed) as f64 / seconds;
@@ -144,14 +148,15 @@ fn namespace_row(before: Option<&Namespace>, now: &Namespace, seconds: f64) -> R
 
 /// The increase of one node's counters between two samples.
 struct Increase {
-    /// How long requests took, by kind.
+    /// Maps each request kind to its latency histogram.
     kinds: BTreeMap<&'static str, Histogram>,
     syncs: Histogram,
     slow: u64,
 }
 
 impl Increase {
-    /// Returns `None` if the node restarted between the samples, or its version does not report requests.
+    /// Computes the increase between two samples. Returns `None` if the node restarted between them, or its version
+    /// does not report requests.
     fn between(before: &Value, now: &Value) -> Option<Increase> {
         let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
         if now["pid"] != before["pid"] || !is_older || !now["requests"].is_array() {
@@ -172,7 +177,7 @@ impl Increase {
     }
 }
 
-/// The names of the request kinds that are shown: those that applications send to shards.
+/// Returns the names of the request kinds to display, which are the kinds that applications send to shards.
 fn shown() -> impl Iterator<Item = &'static str> {
     let kinds =
         (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !SAMPLING_KINDS.contains(it));

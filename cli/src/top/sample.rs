@@ -1,4 +1,4 @@
-//! Collects the nodes' counters and the shards' busiest names at one point in time.
+//! Takes the samples for `tercet top`: each node's counters, and the statistics of locks, queues and cache namespaces.
 
 use crate::args::Common;
 use crate::lock::history;
@@ -15,16 +15,19 @@ use std::time::Instant;
 use wire::Kind;
 use wire::message::{CacheNamespaces, LockJournal, QueueList};
 
-/// The request kinds that sampling sends. They are hidden, so that `top` does not show its own traffic.
+/// The kinds of request that `top` sends to take a sample. They are omitted from the display, so that `top` does not
+/// show its own traffic.
 pub const SAMPLING_KINDS: [Kind; 3] = [LockJournal::KIND, QueueList::KIND, CacheNamespaces::KIND];
-/// The maximum number of queues and partitions that are listed in each round.
+/// The maximum number of queues and topic partitions for which a sample fetches statistics. If the cluster has more,
+/// the sample lists none.
 const QUEUES_MAX: u64 = 10_000;
 
-/// The cluster at one moment.
+/// The cluster's status and counters at one point in time.
 pub struct Sample {
-    /// When the nodes were asked for their status.
+    /// The time at which the nodes were asked for their status.
     pub at: Instant,
-    /// The time at which the shards were listed. It is a second later than `at` if a node does not respond.
+    /// The time at which locks, queues and namespaces were listed. It is a second later than `at` if a node does not
+    /// respond.
     pub listed_at: Instant,
     pub view: View,
     /// The status document of each responding node, by node ID.
@@ -79,8 +82,8 @@ impl Sampler {
     }
 }
 
-/// Queries the shards' leaders. Fails at once if a shard has none, because the query would stall the round until its
-/// deadline.
+/// Runs `ask`, a query to every shard's leader. If a shard has no leader, returns an error without running it, because
+/// the query would stall the display until the request deadline.
 fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T> {
     if view.groups.iter().skip(1).any(|shard| shard.state() >= State::NoLeader) {
         return Err(String::from("a shard has no leader"));
@@ -91,7 +94,7 @@ fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T
     })
 }
 
-/// How many queues the leaders have.
+/// The total number of queues, summed over the shard leaders.
 fn queues(statuses: &BTreeMap<u32, Value>) -> u64 {
     let groups = statuses.values().flat_map(|status| rows(&status["groups"]));
     let led = groups.filter(|group| group["role"] == "leader");

@@ -1,4 +1,5 @@
-//! Full-screen display. The terminal is restored on q, before a signal terminates the process, and while the process is suspended.
+//! Full-screen display. The terminal is restored when the user presses `q`, before a signal terminates the process, and
+//! while the process is suspended.
 
 use super::text;
 use crate::output::{Failure, Output};
@@ -68,7 +69,7 @@ fn forward(to: &SyncSender<Event>, mut events: impl Iterator<Item = Event> + Sen
     std::thread::spawn(move || events.try_for_each(|event| to.send(event)));
 }
 
-/// Waits for q, or for the terminal to close.
+/// Blocks until the user presses `q` or the terminal closes.
 fn await_quit() -> Event {
     let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
     keys.find(|key| key.eq_ignore_ascii_case(&b'q'));

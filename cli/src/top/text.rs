@@ -1,4 +1,5 @@
-//! Renders a frame as text. Names are in the last column, so a long name shifts nothing and a narrow screen truncates only the name.
+//! Renders one screen of `tercet top` as text. Names are in the last column, so a long name shifts no other column, and
+//! a narrow terminal truncates only the name.
 
 use super::sample::rows;
 use crate::output::Output;
@@ -12,7 +13,7 @@ const YELLOW: u8 = 33;
 /// A column: its heading, its JSON key in a row, and its formatter.
 type Column = (&'static str, &'static str, fn(&Value) -> String);
 
-/// A table: its JSON key in the frame, its text when empty, and its columns.
+/// A table's definition: the JSON key of its rows, the text to show when it has no rows, and its columns.
 type Table = (&'static str, &'static str, &'static [Column]);
 
 const TABLES: [Table; 5] = [
@@ -76,10 +77,10 @@ const TABLES: [Table; 5] = [
     ),
 ];
 
-/// The lines of a frame, `height` at most. Where they do not fit, the longest tables are cut.
+/// Renders a frame as at most `height` lines, truncating the longest tables to fit.
 pub fn lines(frame: &Value, height: usize, output: &Output) -> Vec<String> {
     let mut shown = TABLES.map(|(field, ..)| rows(&frame[field]).len());
-    // The title, and an empty line and a heading for each table.
+    // Reserve one line for the title, and a blank line and a heading for each table.
     let room = height.saturating_sub(1 + 2 * TABLES.len());
     while shown.iter().sum::<usize>() > room {
         *shown.iter_mut().max().expect("there are tables") -= 1;
@@ -115,8 +116,8 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
         return vec![format!("{field}: {empty}")];
     }
     let (last, numbers) = columns.split_last().expect("a table has columns");
-    // A minimum width keeps columns from shifting between frames. Tables with many columns would then exceed 80
-    // characters.
+    // A minimum width keeps columns from shifting between frames. Tables with many columns have no minimum, so that
+    // they fit in 80 characters.
     let width = if numbers.len() > 5 { 0 } else { 9 };
     let mut lines = vec![String::new(); shown + 1];
     let cells = |&(heading, field, write): &Column| -> Vec<String> {
@@ -165,8 +166,8 @@ fn micros(value: &Value) -> String {
     }
 }
 
-/// Formats a latency's upper bound. The lowest bucket has the requests that were answered within one loop iteration,
-/// which are not timed.
+/// Formats the upper bound of a latency histogram bucket. The lowest bucket is shown as "instant", because it counts
+/// requests that a node answered within one event loop iteration, and those are not timed.
 fn below(value: &Value) -> String {
     match value.as_u64() {
         None => String::from("-"),

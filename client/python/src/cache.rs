@@ -1,4 +1,4 @@
-//! The cache, with its listings, watches, fills and near caches.
+//! Python bindings for the cache, including listings, watches, fills and near caches.
 
 use crate::call::{Call, lock};
 use crate::convert::{Binary, Data, Integer, Seconds, Text, error, failure};
@@ -13,7 +13,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
-/// The TTL, whether the key must be absent, and the version that it must have.
+/// The options of a put: the TTL, whether the key must be absent, and the version that the key must have.
 pub type PutOptions = (Option<Seconds>, bool, Option<Integer<u64>>);
 
 #[pyclass(frozen, module = "tercet._native")]
@@ -32,11 +32,13 @@ pub struct Watch(Local<Arc<Mutex<Watching>>>);
 
 struct Watching {
     watch: client::cache::Watch,
-    /// A change that Python has not taken yet, and the position before it. It outlasts an interrupted call.
+    /// A change that Python has not received yet, and the watch's position before that change. It is stored here so
+    /// that an interrupted call does not lose it.
     next: Option<(Change, Position)>,
 }
 
-/// The result of a call that has found a change. Its conversion takes the change.
+/// The result of a call that has found a change. Converting it to a Python object takes the change out of
+/// `Watching::next`.
 struct Changed(Arc<Mutex<Watching>>);
 
 #[pyclass(frozen, module = "tercet._native")]
@@ -77,7 +79,8 @@ pub fn prepare_delete(
 impl Cache {
     fn get(&self, key: Data<'_>) -> PyResult<Call> {
         let (cache, key) = (self.0.get()?.clone(), key.0.into_owned());
-        // The request is written in the first poll, which a blocking caller makes without the GIL.
+        // Call `get` inside the future, so that the request is sent on the first poll. A blocking caller has released
+        // the GIL by then.
         Ok(Call::new(async move { Ok(cache.get(key).await?.map(|entry| Binary(entry.value))) }))
     }
 
@@ -139,7 +142,8 @@ impl Cache {
         Ok(Call::new(async { Ok(Binary(key.await?)) }))
     }
 
-    /// The call's result is the value and the filler, of which at most one is present.
+    /// Reads a key, or obtains the right to fill it. The call's result is a (value, filler) pair, of which at most one
+    /// is present.
     fn get_or_fill(&self, key: Data<'_>, wait: Seconds) -> PyResult<Call> {
         let filled = self.0.get()?.get_stale_or_fill(key, wait.0);
         Ok(Call::new(async {
@@ -192,7 +196,7 @@ impl Filler {
         Ok(Call::new(async { Ok(Binary(put.await?.value)) }))
     }
 
-    /// Passes the right to the next waiting caller.
+    /// Passes the right to fill the key to the next waiting caller.
     fn discard(&mut self) {
         self.0.clear();
     }
@@ -214,7 +218,7 @@ impl Watch {
         }))
     }
 
-    /// Like `next`, but the result is `None` once all shards are known to be reachable.
+    /// Waits for a change like `next`, but yields `None` if all shards are confirmed to be reachable first.
     fn confirm(&self) -> PyResult<Call> {
         let watching = Arc::clone(self.0.get()?);
         let mut confirmed = lock(&watching).watch.confirm();
@@ -230,7 +234,7 @@ impl Watch {
 }
 
 impl Watching {
-    /// Waits until `next` has a change.
+    /// Polls the watch until `self.next` contains a change.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.next.is_none() {
             let before = self.watch.position();
@@ -271,7 +275,7 @@ impl NearCache {
         self.0.is_inherited()
     }
 
-    /// Returns the result of a hit, and a call for a miss.
+    /// Returns the value directly on a hit, or a `Call` to wait for on a miss.
     fn get(&self, py: Python<'_>, key: Data<'_>) -> PyResult<Py<PyAny>> {
         let near = self.0.get()?;
         if let Some(entry) = near.get_cached(&key) {
@@ -280,7 +284,8 @@ impl NearCache {
         let (near, key) = (near.clone(), key.0.into_owned());
         let mut call =
             Call::new(async move { Ok(near.get_async(key).await?.map(|it| Binary(it.value))) });
-        // An owned key, and a key that is cached as missing, are found in the first poll.
+        // Poll once before returning a `Call`. The read completes immediately if this near cache owns the key, or has
+        // cached that the key does not exist.
         call.advance(py, Waker::noop())?.map_or_else(|| call.into_py_any(py), Ok)
     }
 

@@ -16,18 +16,19 @@ use std::time::{Duration, Instant};
 /// The interval at which a blocked thread lets Python run its signal handlers.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The conversion of a call's result, which needs the GIL.
+/// A closure that converts a call's result to a Python object. It needs the GIL.
 type Finish = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 type Steps = Pin<Box<dyn Future<Output = Finish> + Send>>;
 
-/// A call in progress. Abandoning it returns any lock or message that it obtains.
+/// A call in progress. If the call is abandoned, any lock or message that it obtains is given back to the cluster.
 #[pyclass(generic, module = "tercet._native")]
 pub struct Call {
     /// The mutex is never locked. It only makes the future `Sync`.
     steps: Mutex<Local<Steps>>,
 }
 
-/// The tokens of the calls that an event loop should poll again. Its descriptor is readable while there are any.
+/// A list of tokens that identify the calls that an event loop should poll again. Its file descriptor is readable while
+/// the list is not empty.
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Wakeups(Local<Arc<Channel>>);
 
@@ -50,7 +51,7 @@ impl Call {
         Call::with_errors(future, failure)
     }
 
-    /// Like [`Call::new`], but `raise` converts the error.
+    /// Like [`Call::new`], but uses `raise` to convert the future's error to a Python exception.
     pub fn with_errors<T, E: Send + 'static>(
         future: impl Future<Output = Result<T, E>> + Send + 'static,
         raise: fn(E) -> PyErr,
@@ -85,7 +86,8 @@ impl Call {
             let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
             let steps = self.steps().get_mut()?;
             let finish = py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL)));
-            // A pending `KeyboardInterrupt` would discard the result, so it is raised before the result is taken.
+            // Raise a pending `KeyboardInterrupt` before converting the result. If it were raised afterwards, Python
+            // would discard a result that has already been consumed.
             py.check_signals()?;
             match finish {
                 Some(finish) => return finish(py),
@@ -102,12 +104,14 @@ impl Call {
     #[pyo3(signature = (timeout=None))]
     fn wait(&mut self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Py<PyAny>> {
         let result = self.block(py, timeout);
-        // A traceback can keep this object alive, and the call must not obtain a lock meanwhile.
+        // Cancel the call now instead of on drop. A traceback can keep this object alive, and an interrupted call must
+        // not go on to acquire a lock.
         self.abandon();
         result
     }
 
-    /// Returns the result in a tuple. Otherwise returns `None`, and `wakeups` gets `token` when the call can advance.
+    /// Polls the call once, and returns its result in a tuple if it is complete. Otherwise returns `None`, and `token`
+    /// is added to `wakeups` when the call should be polled again.
     fn poll(
         &mut self,
         py: Python<'_>,
@@ -139,7 +143,8 @@ impl Wakeups {
 
     fn take(&self) -> PyResult<Vec<u64>> {
         let channel = self.0.get()?;
-        // The byte is read first, so that a token that misses this list leaves the descriptor readable.
+        // Drain the descriptor before taking the tokens, so that a token added afterwards leaves the descriptor
+        // readable.
         let _empty = (&channel.reader).read(&mut [0; 64]);
         Ok(std::mem::take(&mut lock(&channel.tokens)))
     }

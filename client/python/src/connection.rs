@@ -1,4 +1,4 @@
-//! One process's connection to a cluster, from which all other objects come.
+//! One process's connection to a cluster. The package's other objects are created from this connection.
 
 use crate::batch::Batch;
 use crate::cache::{Cache, NearCache};
@@ -17,7 +17,7 @@ pub struct Connection {
     cache: Py<Cache>,
 }
 
-/// A client that becomes a [`Connection`].
+/// A connected client, which converts to a Python [`Connection`] object.
 struct Connected(Client);
 
 impl<'py> IntoPyObject<'py> for Connected {
@@ -90,7 +90,8 @@ impl Connection {
         Ok(Call::new(async { Ok(pushed.await?.to_string()) }))
     }
 
-    /// Returns a plain queue as a topic of one partition, whose deliveries can be extended.
+    /// Returns a handle to a plain queue. It uses the topic API, which treats the queue as a single partition and can
+    /// extend a message's visibility timeout.
     fn queue(&self, name: Data<'_>) -> PyResult<Topic> {
         Ok(Topic(Local::new(self.client.get()?.topic(name).without_creating())))
     }

@@ -9,27 +9,29 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The longest duration, about 136 years. Longer ones are cut to it, so that sums of durations cannot overflow.
+/// The longest accepted duration, about 136 years. Longer durations are clamped to this, so that sums of durations
+/// cannot overflow.
 const SECONDS_MAX: f64 = u32::MAX as f64;
 
-/// The classes of `tercet.errors` by name, and the subclasses of `Refused` also by error code.
+/// Maps class names to the exception classes of `tercet.errors`, and error codes to the subclasses of `Refused`.
 static CLASSES: OnceLock<BTreeMap<String, Py<PyAny>>> = OnceLock::new();
 
 /// A name or value: `bytes`, `bytearray`, or `str` as UTF-8.
 pub struct Data<'a>(pub Cow<'a, [u8]>);
 
-/// A duration, which Python gives in seconds or as a `timedelta`.
+/// A duration, which Python code passes as a number of seconds or as a `timedelta`.
 #[derive(Clone, Copy)]
 pub struct Seconds(pub Duration);
 
-/// An integer argument. One that `T` cannot hold raises `InvalidArgument`.
+/// An integer argument. A value outside the range of `T` raises `InvalidArgument`.
 #[derive(Clone, Copy)]
 pub struct Integer<T>(pub T);
 
-/// A result that becomes `bytes`.
+/// A wrapper that converts its value to Python `bytes`.
 pub struct Binary<T>(pub T);
 
-/// A name that becomes `str`. Bytes that are not UTF-8 become surrogates, which [`Data`] converts back.
+/// A name that is converted to a Python `str`. Bytes that are not UTF-8 become surrogates, which [`Data`] converts
+/// back.
 pub struct Text<T>(pub T);
 
 impl<'a> FromPyObject<'a, '_> for Data<'a> {
@@ -118,7 +120,7 @@ pub fn error(class: &str, text: &str) -> PyErr {
     create(class, text, None, None)
 }
 
-/// Returns the exception for an error of the client.
+/// Converts a client error into a Python exception.
 pub fn failure(error: Error) -> PyErr {
     let class = match error {
         Error::Refused { .. } => "Refused",
@@ -139,7 +141,7 @@ pub fn failure(error: Error) -> PyErr {
     create(class, &error.to_string(), code, version.filter(|version| *version > 0))
 }
 
-/// Like [`failure`], for an error that concerns a guard. The end of its session or client is then the loss of its lock.
+/// Like [`failure`], for an operation on a lock guard. A lost session or a closed client is reported as `LockLost`.
 pub fn lock_failure(error: Error) -> PyErr {
     match error {
         Error::SessionLost { .. } | Error::Closed { .. } => {
@@ -149,7 +151,8 @@ pub fn lock_failure(error: Error) -> PyErr {
     }
 }
 
-/// Loads the exception classes, so that raising one imports nothing.
+/// Caches the exception classes of `tercet.errors` in `CLASSES`, so that raising an exception later needs no Python
+/// import.
 pub fn load_classes(py: Python<'_>) -> PyResult<()> {
     let classes = py.import("tercet.errors")?.getattr("_CLASSES")?.extract()?;
     CLASSES.get_or_init(|| classes);

@@ -6,7 +6,7 @@
 use crate::convert::error;
 use pyo3::prelude::*;
 
-/// A value that only its own process can use or drop, until it is taken.
+/// A value that only the process that created it can use or drop. The wrapper is empty after `take` or `clear`.
 pub struct Local<T> {
     value: Option<T>,
     process: forkguard::Guard,
@@ -22,7 +22,7 @@ impl<T> Local<T> {
         self.process.clone().detected_fork()
     }
 
-    /// Returns the value, unless it is inherited or was taken.
+    /// Returns the value, unless it was inherited through a fork or has been taken.
     pub fn peek(&self) -> Option<&T> {
         self.value.as_ref().filter(|_| !self.is_inherited())
     }
@@ -42,7 +42,7 @@ impl<T> Local<T> {
         self.value.take().ok_or_else(taken)
     }
 
-    /// Drops the value now, or leaks it if it is inherited.
+    /// Drops the value now, or leaks it if this process inherited it through a fork.
     pub fn clear(&mut self) {
         let value = self.value.take();
         if self.is_inherited() {

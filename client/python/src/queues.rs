@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wire::limits::LEASE_MS_MAX;
 
-/// The number of extensions per visibility timeout. A prefetched message may arrive with only half of its timeout left.
+/// The number of times per visibility timeout that a consumer extends the timeout. The interval between extensions must
+/// be less than half the timeout, because a prefetched message may arrive with only half of its timeout left.
 const EXTENSIONS: u32 = 4;
 
 type Headers<'py> = Vec<(Bound<'py, PyAny>, Bound<'py, PyAny>)>;
@@ -25,10 +26,11 @@ pub struct Outgoing(pub client::topic::Outgoing);
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Message {
     pub received: Local<Received>,
-    /// The consumer's current message, which is this one until it is acked or the next one is requested.
+    /// The consumer's slot for the message whose visibility timeout it keeps extending. This message stays in the slot
+    /// until it is acked or the next message is requested.
     current: Option<Local<Current>>,
-    /// True once Python has read the message. Otherwise its call was interrupted, and dropping the message gives it
-    /// back.
+    /// True once Python has read the message. An unread message belongs to an interrupted call, and is given back to
+    /// the queue when dropped.
     is_read: AtomicBool,
 }
 
@@ -38,11 +40,11 @@ pub struct Consumer(Local<Consuming>);
 struct Consuming {
     consumer: client::topic::Consumer,
     current: Current,
-    /// Dropping it ends the thread that extends the current message.
+    /// Dropping this sender stops the thread that extends the current message's visibility timeout.
     _stop: mpsc::Sender<()>,
 }
 
-/// The message that a consumer keeps extending.
+/// A shared slot for the message whose visibility timeout a consumer keeps extending.
 #[derive(Clone, Default)]
 struct Current(Arc<Mutex<Option<Received>>>);
 
@@ -126,7 +128,8 @@ impl Topic {
         let consumer = self.0.get()?.consumer(options(visibility, prefetch.0, dead));
         let (current, (_stop, stopped)) = (Current::default(), mpsc::channel());
         let extended = current.clone();
-        // A native thread keeps extending while the handler holds the GIL or blocks the event loop.
+        // Extend from a native thread, so that extensions continue while the Python message handler holds the GIL or
+        // blocks the event loop.
         std::thread::Builder::new()
             .name("tercet-extend".into())
             .spawn(move || extended.keep_extending(visibility.0, &stopped))?;
@@ -142,7 +145,7 @@ impl Current {
     fn keep_extending(&self, visibility: Duration, stopped: &mpsc::Receiver<()>) {
         while stopped.recv_timeout(visibility / EXTENSIONS) == Err(RecvTimeoutError::Timeout) {
             if let Some(message) = &*lock(&self.0) {
-                // The extension is sent although its future is dropped. If the delivery is lost, the ack reports that.
+                // Dropping the future does not cancel the extension. If the delivery is lost, the later ack fails.
                 drop(message.extend(visibility));
             }
         }
@@ -163,7 +166,7 @@ impl Consumer {
         }))
     }
 
-    /// Stops extending, and gives back the prefetched messages.
+    /// Stops extending the current message's visibility timeout, and gives back the prefetched messages.
     fn drain(&mut self) -> PyResult<Call> {
         let Consuming { consumer, current, .. } = self.0.take()?;
         current.set(None);
@@ -179,7 +182,8 @@ impl Message {
 
     fn end(&self, how: AckKind) -> PyResult<Call> {
         let received = self.received.get()?;
-        // The client refuses a longer delay, so the delivery continues.
+        // Stop extending this message's visibility timeout, unless the call is a nack with a delay above
+        // `LEASE_MS_MAX`. The client refuses such a nack, so the message stays in flight.
         let is_refused =
             matches!(how, AckKind::Nack(it) if it > Duration::from_millis(LEASE_MS_MAX.into()));
         if let Some(current) = self.current.as_ref().filter(|_| !is_refused) {
@@ -194,7 +198,7 @@ impl Message {
 impl Drop for Message {
     fn drop(&mut self) {
         if !*self.is_read.get_mut() && !self.received.is_inherited() {
-            // The request is sent although its future is dropped.
+            // Dropping the future does not cancel the request.
             drop(self.end(AckKind::GiveBack));
         }
     }

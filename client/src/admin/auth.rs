@@ -20,7 +20,7 @@ use wire::message::{AuthIdentity, AuthPolicy, AuthRead, AuthWho, AuthWrite, Done
 use wire::{Code, Kind, WireError};
 
 const CHANGE: &str = "change policy";
-/// The group that stores the policy.
+/// The group number of the meta shard, which stores the policy.
 const META: u32 = 0;
 
 /// A handle to the cluster's policy. Created by [`Client::auth`](crate::Client::auth) or
@@ -91,8 +91,8 @@ impl Auth {
         })
     }
 
-    /// Replaces the policy, if the cluster's still has the version `policy.version`. Needs feature
-    /// level 16. The change takes up to a second to reach every node.
+    /// Replaces the cluster's policy, if its current version is still `policy.version`. Needs feature level 16. The
+    /// change takes up to a second to reach every node.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the policy is inconsistent, [`Error::Refused`] with the code
@@ -106,7 +106,8 @@ impl Auth {
             let tried = attempt(&self.transport, address, CHANGE, META, kind, answer, request);
             was_unanswered |= matches!(tried, Tried::Unanswered(_));
             match tried {
-                // A new cluster reaches its feature level a moment after it has started.
+                // Retry `LevelTooLow` for a short time, because a new cluster raises its feature level only shortly
+                // after it starts.
                 Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
                     if begun.elapsed() < LEVEL_RISES_WITHIN =>
                 {
@@ -148,7 +149,12 @@ impl Auth {
         }
     }
 
-    /// Determines whether a write conflicted with its own unanswered attempt.
+    /// Determines the outcome of a write that went unanswered, and whose retry got a version conflict. The conflict may
+    /// be with the first attempt, so this reads the current policy and returns:
+    ///
+    /// - `Ok` if its content equals `written`;
+    /// - `conflict` if it differs and is exactly one version newer, which means that another writer won;
+    /// - `OutcomeUnknown` in any other case.
     fn resolve_conflict(&self, written: &Policy, conflict: Error) -> Result<(), Error> {
         let unknown = |why| Error::OutcomeUnknown { subject: CHANGE.into(), why };
         let found = self.policy().map_err(|error| unknown(error.to_string()))?;
@@ -175,7 +181,8 @@ impl Auth {
                 Tried::Done((_, body)) => {
                     decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
                 }
-                // A read changes nothing, so its outcome is never in doubt.
+                // Treat an unanswered read as a plain retry. A read changes nothing, so it must not end in
+                // `OutcomeUnknown`.
                 Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
                 Tried::Redirect(leader) => Tried::Redirect(leader),
                 Tried::Denied(error) => Tried::Denied(error),

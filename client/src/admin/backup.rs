@@ -46,7 +46,7 @@ pub enum Failure {
         /// The operating system's error.
         why: io::Error,
     },
-    /// The output stream failed, or would have had to be rewound.
+    /// Writing to the output stream failed, or a shard had to be read again and the stream cannot be rewound.
     #[error("cannot stream the backup: {0}")]
     Stream(io::Error),
     /// The file is not a complete, intact backup.
@@ -151,7 +151,7 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
             }
             opened => {
                 let opened = opened?;
-                // Writes block from here on.
+                // Clear `NONBLOCK`, which was needed only for opening, so that writes block.
                 fcntl_setfl(&opened, OFlags::APPEND)?;
                 return Ok(File::from(opened));
             }
@@ -159,8 +159,8 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     }
 }
 
-/// Resolves symbolic links to the path that a finished backup is renamed to. Returns `None` if the target must be
-/// written in place.
+/// Follows symbolic links, and returns the path to which the finished backup will be renamed. Returns `None` if the
+/// target, such as a pipe, must be written in place.
 fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -180,7 +180,8 @@ fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
             ));
         }
         let dir = directory_of(&path).canonicalize()?;
-        // A link in /proc represents an open descriptor, whose owner would not see a new file at the link's target.
+        // A link in /proc represents an open file descriptor. Write through it in place, because the descriptor's owner
+        // would not see a replacement file.
         if dir.starts_with("/proc") {
             return Ok(None);
         }
@@ -285,7 +286,8 @@ struct Backup<'a> {
 enum ReadError {
     /// A transient failure: read the group again.
     Again(String),
-    /// The shard has split, and the file has no section for its child. The value is the new shard count.
+    /// The shard has split since the backup's header was written, so the backup would miss the new shard and must start
+    /// over. The value is the new shard count.
     Split(u32),
     Final(Failure),
 }
@@ -297,7 +299,8 @@ impl<E: Into<Failure>> From<E> for ReadError {
 }
 
 impl Backup<'_> {
-    /// Reads a group's snapshot, from whichever node leads it. Returns the group to read next.
+    /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the group to read next:
+    /// `group + 1`, or 0 if a shard split forces the backup to start over.
     fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
@@ -333,7 +336,7 @@ impl Backup<'_> {
             match attempt(self.transport, address, subject, group, kind, answer, |out| {
                 begin.encode(out)
             }) {
-                // The request changes no state, so a retry is safe. The node continues the same snapshot.
+                // The request changes no state, so a retry is safe. The node keeps serving the same snapshot.
                 Tried::Unanswered(why) => Tried::NotYet(why),
                 tried => tried,
             }
@@ -380,8 +383,11 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Checks that the snapshot which a node has just made is not of a later layout than the file's header. The file's first section
-    /// fixes that layout. A shard that splits after its snapshot does no harm.
+    /// Checks for shard splits since the backup began. Called right after `node` has taken the snapshot of `group`.
+    ///
+    /// The meta shard is read first, before the backup's header is written, so at that point the header adopts the new
+    /// shard count. For a data shard, returns `ReadError::Split` if that shard itself has split. A split after a
+    /// shard's snapshot is harmless, because the snapshot has the data of both halves.
     fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
         let Some((initial_shards, now)) = announced.and_then(|it| Some((it.birth, it.layout()?)))
@@ -448,13 +454,13 @@ impl Sink for Stream<'_> {
     }
 }
 
-/// A file that has a temporary name until it is complete. Dropping it earlier removes it.
+/// A file that has a temporary name until it is complete. Dropping this value before then deletes the file.
 struct Partial {
     last: PathBuf,
     new: PathBuf,
-    /// `None` once the file has its final name.
+    /// The open temporary file, or `None` once it has its final name.
     file: Option<File>,
-    /// Bytes that were written and not synced.
+    /// The number of bytes written since the last sync.
     unsynced: usize,
 }
 
@@ -506,7 +512,7 @@ impl Sink for Partial {
         self.file().write_all(bytes).map_err(|why| self.failed(why))?;
         self.unsynced += bytes.len();
         bytes.clear();
-        // One large sync at the end would stall a WAL on the same disk.
+        // Sync every `SYNC_BYTES`, because one large sync at the end would stall a node whose WAL is on the same disk.
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
             self.file().sync_data().map_err(|why| self.failed(why))?;

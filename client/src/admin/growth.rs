@@ -21,7 +21,7 @@ impl Transport {
                     let state = ClusterState::decode(&body).and_then(|it| State::decode(it.state));
                     state.map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
                 }
-                // A read has no outcome that could be unknown.
+                // A read changes nothing, so an unanswered read can simply be retried.
                 Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
                 Tried::Redirect(at) => Tried::Redirect(at),
                 Tried::Denied(error) => Tried::Denied(error),

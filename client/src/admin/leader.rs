@@ -34,7 +34,8 @@ pub(super) fn open(
 }
 
 impl Open {
-    /// Declares that this connection follows splits, and returns the layout. `None` if the node is too old to split.
+    /// Tells the node that this client supports shard splits, and returns the shard layout. Returns `None` if the
+    /// node's release does not support splits.
     pub fn follow(&mut self) -> Result<Option<ShardLayout>, ConnectionError> {
         let request = |out: &mut Vec<u8>| LayoutFollow { reserved: 0 }.encode(out);
         let (kind, body) = self.channel.ask(LayoutFollow::KIND, CONNECT_MAX, request)?;
@@ -61,7 +62,7 @@ impl Open {
     }
 }
 
-/// The result of one attempt.
+/// The result of one attempt to send an administrative request to a node.
 pub(super) enum Tried<T> {
     Done(T),
     /// The node at this address leads the group.
@@ -70,7 +71,8 @@ pub(super) enum Tried<T> {
     NotYet(String),
     /// The request may have been applied.
     Unanswered(String),
-    /// The node refused the credential. It may not know a new token yet.
+    /// The node refused the credential. This is retried briefly, because a newly created token may not have reached the
+    /// node yet.
     Denied(Error),
     Refused(Error),
 }
@@ -105,7 +107,8 @@ pub(super) fn with_retries<T>(
             {
                 error.to_string()
             }
-            // A denial says nothing about an earlier attempt.
+            // Report an unknown outcome instead of the denial, because an earlier, unanswered attempt may have been
+            // applied.
             Tried::Denied(error) | Tried::Refused(error)
                 if unanswered && error.code().is_some_and(is_denial) =>
             {
@@ -154,7 +157,8 @@ pub(super) fn attempt(
         let engine = engine_of_group(group, node.welcome.engines);
         if engine == 0 { Ok(node) } else { open(transport, address, engine) }
     });
-    // A node refuses the snapshot of a split shard to a tool that would not know of the child.
+    // Before a backup request, tell the node that this client supports shard splits. Otherwise the node refuses to
+    // snapshot a shard that has split, because an older client would leave the new shard out of the backup.
     let opened = opened.and_then(|mut node| match kind {
         BackupBegin::KIND => node.follow().map(|_| node),
         _ => Ok(node),
@@ -189,9 +193,11 @@ pub(super) fn attempt(
         Some(Code::Busy | Code::NotReady | Code::Stopping | Code::DeadlineExceeded) => {
             Tried::NotYet(text)
         }
-        // A deposed leader returns `Unavailable` for calls that it had already begun.
+        // The request may have been applied: a deposed leader returns `Unavailable` even for calls that it had already
+        // begun.
         Some(Code::Unavailable | Code::OutcomeUnknown) => Tried::Unanswered(text),
-        // An unknown code comes from a later version, and is not retried automatically.
+        // Do not retry any other code. That includes unknown codes from a newer server, which are reported as
+        // `UnknownKind`.
         code => Tried::Refused(Error::Refused {
             code: code.unwrap_or(Code::UnknownKind),
             subject: String::from(subject),

@@ -27,7 +27,7 @@ pub use plain::{
 pub use probe::{Probe, probe};
 pub use watch::{Change, Watch};
 
-// Names of released versions.
+// Aliases for the names that earlier releases exported.
 #[doc(hidden)]
 pub use self::{
     JoinMode as Joins, NewNode as Joiner, NodeIdentity as Present, Reachability as Met,
@@ -53,12 +53,12 @@ use wire::{Code, Header, Kind};
 pub struct NodeIdentity {
     /// The node's id.
     pub node: u32,
-    /// The incarnation of its data directory. It is `None` from a node that already belongs to a
-    /// cluster; read it from that node's [status](probe()).
+    /// The incarnation of the node's data directory. It is `None` if the node already belongs to a cluster; in that
+    /// case, read it from the node's [status](probe()).
     pub incarnation: Option<[u8; 16]>,
     /// The number of engines in the node.
     pub engines: u32,
-    /// The id of its cluster, if it belongs to one.
+    /// The id of the node's cluster, or `None` if the node has not joined one.
     pub cluster: Option<[u8; 16]>,
 }
 
@@ -71,8 +71,8 @@ pub struct Topology {
     pub cluster: [u8; 16],
     /// The current number of shards, including those that an unfinished split has added.
     pub shards: u32,
-    /// The nodes, sorted by id. In a cluster of one node that is unreachable at its advertised
-    /// address, that node has the address at which it answered.
+    /// The nodes, sorted by id. If the cluster has a single node and its advertised address is unreachable, the node is
+    /// listed with the address at which it answered.
     pub nodes: Vec<Node>,
     /// The placement of each shard, in shard order.
     pub placement: Vec<Placement>,
@@ -83,11 +83,11 @@ pub struct Topology {
 pub struct NewNode<'a> {
     /// The node's id.
     pub node: u32,
-    /// The incarnation of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: [u8; 16],
     /// The number of engines in the node.
     pub engines: u32,
-    /// The `host:port` at which other nodes and clients reach it.
+    /// The `host:port` at which other nodes and clients reach the new node.
     pub address: &'a str,
 }
 
@@ -96,16 +96,16 @@ pub struct NewNode<'a> {
 pub enum JoinMode {
     /// The node's id must be new.
     New,
-    /// The node may replace the member with the same id, whose data directory is lost.
+    /// The node may replace an existing member that has the same id and has lost its data directory.
     InPlace,
 }
 
 /// The result of one node's attempt to reach an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reachability {
-    /// This node answered at the address.
+    /// A node with the given identity answered at the address.
     Node(NodeIdentity),
-    /// No node answered, for this reason.
+    /// No node answered. The string gives the reason.
     Nobody(String),
 }
 
@@ -142,7 +142,8 @@ impl Transport {
         }
     }
 
-    /// Returns the nodes with their advertised addresses, even if the only one is unreachable there.
+    /// Returns the nodes with the addresses that they advertise. Unlike `topology`, it does not replace the unreachable
+    /// address of a single-node cluster with the address at which the node answered.
     ///
     /// # Errors
     /// [`Error::Connect`] if no node answers.
@@ -224,7 +225,8 @@ impl Transport {
                 Ok((kind, body)) => unexpected("hello", kind, &body),
                 Err(why) => why,
             };
-        // A cluster member accepts peer hellos only from its own cluster, but identifies itself to any client.
+        // The peer handshake failed, so connect as a client. A node that has joined a cluster accepts peer handshakes
+        // only from that cluster, but identifies itself to any client.
         match open(self, address, 0) {
             Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
@@ -251,7 +253,8 @@ impl Transport {
         }
     }
 
-    /// Reads a node's map. A lone node is listed at `address` unless its advertised one leads to it.
+    /// Reads the cluster map from the node at `address`. In a one-node cluster, `address` replaces the advertised
+    /// address if the node is not reachable there.
     fn reachable_map(&self, address: &str) -> Result<ClusterMap, ConnectionError> {
         let mut dialled = open(self, address, 0)?;
         let (mut map, Welcome { node, cluster, .. }) = (dialled.map()?, dialled.welcome);
@@ -265,7 +268,10 @@ impl Transport {
         Ok(map)
     }
 
-    /// Asks all nodes for the topology. It asks again for a while if none answers and one refuses the credential.
+    /// Fetches the cluster map from all `addresses` concurrently with `ask`, and returns one result per address.
+    ///
+    /// If all requests fail and at least one node refused the credential, retries for up to `CREDENTIAL_GRACE`, because
+    /// a newly created token may not have reached the nodes yet.
     fn ask_maps(
         &self,
         addresses: &[String],

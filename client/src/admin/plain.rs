@@ -1,4 +1,4 @@
-//! The administrative calls as free functions, which connect in plain text.
+//! The administrative calls as free functions. They connect without TLS.
 
 use super::{JoinMode, NewNode, NodeIdentity, Reachability, Topology};
 use crate::runtime::error::Error;
@@ -16,9 +16,9 @@ pub fn identify(address: &str) -> Result<NodeIdentity, Error> {
     Transport::plain().identify(address)
 }
 
-/// Asks each of `nodes`, concurrently, which node it reaches at `address`. The results are in the
-/// order of `nodes`, with [`Error::Connect`] for a node that does not answer or whose release does
-/// not support the request.
+/// Asks all `nodes` concurrently to contact `address`, and to report which node answers there. The results are in the
+/// order of `nodes`, with [`Error::Connect`] for a node that does not answer or whose release does not support the
+/// request.
 pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Reachability, Error>> {
     Transport::plain().reach(nodes, address)
 }
@@ -77,7 +77,7 @@ pub fn cluster_state(addresses: &[String]) -> Result<State, Error> {
     Transport::plain().cluster_state(addresses)
 }
 
-/// Changes cluster settings, all or none. It needs feature level 17. The shards apply the change afterwards.
+/// Changes cluster settings atomically. Requires feature level 17. The shards apply the new settings asynchronously.
 ///
 /// # Errors
 /// See [`node_add`]. A refusal has the reason, and changes nothing.
@@ -85,8 +85,8 @@ pub fn cluster_configure(addresses: &[String], changes: &[Change]) -> Result<(),
     Transport::plain().cluster_configure(addresses, changes)
 }
 
-/// Begins to split the cluster into `shards` shards, which is the current number times a power of two. It needs feature level 17.
-/// Follow the progress with [`cluster_state`].
+/// Begins to split the cluster into `shards` shards. `shards` must be the current count times a power of two. Needs
+/// feature level 17. Follow the progress with [`cluster_state`].
 ///
 /// The cluster does not check for clients that cannot follow a split. The nodes' status lists them.
 ///

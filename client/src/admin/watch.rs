@@ -15,13 +15,13 @@ use wire::WireError;
 use wire::message::TopologyPush;
 use wire::topology::{Node, Placement, read_nodes, read_placement};
 
-/// The maximum number of unacknowledged notifications.
+/// The maximum number of notifications that a node may send to this watch without an acknowledgement.
 const CREDIT: u32 = 32;
 
 /// A change in the cluster's topology, as known to the reporting node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// The watch has connected to this node, which reports the following changes.
+    /// The watch has connected to a node. Subsequent changes are reported by that node.
     Told {
         /// The node's id.
         node: u32,
@@ -55,9 +55,9 @@ pub enum Change {
 /// ```
 pub struct Watch {
     addresses: Vec<String>,
-    /// An override for the transport that a connection string in `addresses` describes.
+    /// The transport to connect through. If set, it overrides the transport of a connection string in `addresses`.
     transport: Option<Transport>,
-    /// `None` until the first call of `next`.
+    /// The topology subscription, or `None` until the first call of `next`.
     feed: Option<Subscription>,
     nodes: BTreeMap<u32, Node>,
     placement: BTreeMap<u32, Placement>,
@@ -71,7 +71,7 @@ struct Subscription {
 }
 
 impl Transport {
-    /// Like [`Watch::new`], through this transport.
+    /// Like [`Watch::new`], but connects through this transport.
     pub fn watch(&self, addresses: Vec<String>) -> Watch {
         Watch { transport: Some(self.clone()), ..Watch::new(addresses) }
     }

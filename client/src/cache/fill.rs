@@ -1,21 +1,21 @@
-//! Stampede protection: one caller computes a missing value while the others wait for it.
+//! Stampede protection: one caller, the *filler*, computes a missing value while the others wait for it.
 //!
 //! # How it works
 //!
-//! 1. A caller that misses requests the key's fill lock exclusively, provided that at most the
-//!    holder is ahead of it. The caller that is granted the lock computes the value.
-//! 2. The other callers request the lock in shared mode. They are admitted together once the value
-//!    is written, and read it.
-//! 3. If no value was written, the next exclusive waiter computes it, and the others wait again.
+//! Each key has a fill lock. A caller that misses requests it exclusively, and the caller that gets it computes the
+//! value. Only one more caller may queue for exclusive access, as a standby.
 //!
-//! The value is written under the lock, so a filler that took too long and lost the lock writes
-//! nothing.
+//! All other callers wait for the lock in shared mode. They are admitted together once the value is written, and read
+//! it. If the filler writes no value, the standby computes it, and the others wait again.
 //!
-//! A filler may also leave a *note*: an entry in the namespace `fill`, with the same hash tag,
-//! written under the same lock. It is read only if the key is missing. An empty note is a negative
-//! result. Any other note contains the version as a u64, followed by the computed value.
+//! The value is written under the lock, so a filler that took too long and lost the lock writes nothing.
 //!
-//! A principal that may not use `fill/` has both names under its own prefix; see `permitted`.
+//! A filler may also write a *note* under the same lock. This is a second cache entry with the key's hash tag, which is
+//! read only if the key is missing. An empty note records that no value exists (a negative result). Any other note is a
+//! stale copy: the version as a u64, followed by the value.
+//!
+//! The names of the lock and the note start with `fill/`. A principal without permission for `fill/` uses names under
+//! its own prefix instead; see `permitted`.
 
 use super::{Cache, Entry, checked_ttl_ms, invalid};
 use crate::locks::{Lock, LockGuard};
@@ -35,10 +35,10 @@ use wire::{Code, name};
 /// The maximum duration of one wait for the fill lock.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 
-/// The verbs that a filler needs.
+/// The permission verbs that a caller needs in order to fill a key.
 const FILL: &[Verb] = &[Verb::LockUse, Verb::CacheRead, Verb::CacheWrite];
 
-/// The result of [`Cache::get_or_fill`]: an entry, or the duty to compute it.
+/// The result of [`Cache::get_or_fill`]: an entry, or the obligation to compute its value.
 pub enum Filled {
     /// The key exists, and this is its entry.
     Line(Entry),
@@ -47,7 +47,7 @@ pub enum Filled {
     Stale(Entry),
     /// The key is missing, and a negative result is cached; see [`Filler::put_absent`].
     Absent,
-    /// The key is missing, and this caller must fill it while the others wait.
+    /// The key is missing. This caller must compute and store its value, while other callers wait.
     Missing(Filler),
 }
 
@@ -59,7 +59,7 @@ pub struct Filler {
     key: Vec<u8>,
     note: Vec<u8>,
     stale_ttl: Option<Duration>,
-    /// An earlier filler left a stale value.
+    /// True if an earlier filler stored a stale copy of the value.
     has_stale: bool,
     guard: LockGuard,
 }
@@ -113,18 +113,18 @@ impl Filler {
             let version = put.await?;
             if let Some(ttl) = stale_ttl {
                 let stale = [&u64_bytes(version)[..], &value].concat();
-                // The value is written, so a failure here is harmless: without the note, callers wait as they do after
-                // its eviction.
+                // Ignore a failure to store the stale copy, because the value itself is written. Without the copy,
+                // later callers just wait for the next filler, as they do if the copy is evicted.
                 let _unkept = cache.put(note, stale).ttl(ttl).under(&guard).await;
             }
-            // Release the waiters. The value is written even if the release fails.
+            // Release the fill lock to wake the waiters. The value is already written, even if the release fails.
             drop(guard);
             Ok(Entry { version, value: Bytes::from(value) })
         })
     }
 }
 
-/// Reads a key, or obtains the right to fill it, within `wait`.
+/// Reads a key. If it is missing, obtains the exclusive right to fill it, waiting at most `wait`.
 pub(crate) fn get_or_fill(
     cache: Cache,
     handle: Arc<Handle>,
@@ -153,7 +153,7 @@ pub(crate) fn get_or_fill(
             };
             let wait = if stale.is_some() { Duration::ZERO } else { left() };
             let error = match lock.clone().max_waiters_ahead(0).wait(wait).acquire().await {
-                // Another caller may have filled the key just before the lock was granted.
+                // Read the key again, because another caller may have filled it just before the lock was granted.
                 Ok(guard) => {
                     return Ok(match read_key_or_note(&cache, &key, &note).await? {
                         Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
@@ -198,8 +198,10 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
     })
 }
 
-/// Returns the names of a key's lock and note: those in `fill/` if the caller may use them, and
-/// otherwise the same names under the shortest prefix of the key on which it may fill.
+/// Chooses the names of a key's fill lock and note, according to the caller's permissions.
+///
+/// `shared` has the default names, which start with `fill/`. They are returned if the caller may use them. Otherwise
+/// they are moved under the shortest prefix of `key` on which the caller has all `FILL` permissions.
 fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
     if grants.allow(&[Verb::LockUse], &shared[0])
         && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &shared[1])
@@ -207,7 +209,8 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
         return Ok(shared);
     }
     let mut prefix = grants.prefixes(FILL).into_iter().find(|it| key.starts_with(it));
-    // A caller that may not fill can still read a note.
+    // A caller that may not fill can still use a filler's note (a stale value or a negative result). If it cannot read
+    // the default note, look for the note under a prefix that it may read.
     if prefix.is_none() && !grants.allow(&[Verb::CacheRead], &shared[1]) {
         prefix = grants.prefixes(&[Verb::CacheRead]).into_iter().find(|it| key.starts_with(it));
     }
@@ -223,7 +226,7 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
     Err(invalid("fill", key, what))
 }
 
-/// Reads a key, or its note if the key is missing.
+/// Reads a key. If it is missing, reads the filler's note instead, which has a stale value or a negative result.
 async fn read_key_or_note(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
     if let Some(entry) = cache.get(key).await? {
         return Ok(Some(Filled::Line(entry)));
@@ -250,7 +253,8 @@ fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
 }
 
-/// Returns the name of a key's note. The keys `a` and `{a}` share a lock, but must not share a note.
+/// Returns the name of a key's note: the second cache entry, which stores a negative result or a stale copy. The keys
+/// `a` and `{a}` share a fill lock, but must not share a note.
 fn note_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };

@@ -11,7 +11,7 @@ use wire::cache::read_rows;
 use wire::limits::CACHE_ROWS_MAX;
 use wire::message::CacheList;
 
-/// The reason why decoding a reply's rows cannot fail.
+/// The `expect` message for decoding a reply's rows, which the core has already validated.
 pub(super) const VALIDATED: &str = "the core has validated the reply's rows";
 
 /// A cache entry in a listing.
@@ -62,7 +62,7 @@ impl List {
         self.pages.cursor()
     }
 
-    /// Resumes at a cursor from a listing of the same kind.
+    /// Resumes the listing at `cursor`, which must come from an earlier listing of the same kind.
     pub fn from(mut self, cursor: Cursor) -> List {
         self.pages.seek(cursor);
         self

@@ -292,8 +292,8 @@ impl Cache {
         Watch::resume(&self.handle, prefix.as_ref(), position)
     }
 
-    /// Prepares a write of a key, whose result is the new version. It is not sent until you wait
-    /// for it, await it or call `send`.
+    /// Prepares a write of a key. The write returns the new version. It is not sent until you wait for it, await it or
+    /// call `send`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Put {
         Put {
             handle: NonBlockingDrop::new(Arc::clone(&self.handle)),
@@ -306,8 +306,8 @@ impl Cache {
         }
     }
 
-    /// Prepares a deletion of a key, whose result is the deleted version, or `None` if the key did
-    /// not exist. It is not sent until you wait for it, await it or call `send`.
+    /// Prepares a deletion of a key. The deletion returns the deleted version, or `None` if the key did not exist. It
+    /// is not sent until you wait for it, await it or call `send`.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
         let key = key.as_ref().to_vec();
         let handle = NonBlockingDrop::new(Arc::clone(&self.handle));
@@ -358,22 +358,21 @@ impl Put {
         self
     }
 
-    /// Writes only if the key does not exist. Otherwise the code is `VersionMismatch`.
+    /// Writes only if the key does not exist. Otherwise the write fails with the code `VersionMismatch`.
     pub fn if_absent(mut self) -> Put {
         self.expect = Expect::Absent;
         self
     }
 
-    /// Writes only if the key has this version (compare-and-set). The code is `VersionMismatch` if
-    /// it has another version, and `KeyUnknown` if the key is missing.
+    /// Writes only if the key has this version (compare-and-set). Fails with the code `VersionMismatch` if the key has
+    /// another version, and with `KeyUnknown` if the key is missing.
     pub fn if_version(mut self, version: u64) -> Put {
         self.expect = Expect::Version(version);
         self
     }
 
-    /// Writes only if `guard` still holds its lock exclusively, which the cluster checks when it
-    /// applies the write. Otherwise the code is `GuardStale` or `Taken`. The lock and the key must
-    /// have the same `{tag}`.
+    /// Writes only if `guard` still holds its lock exclusively when the cluster applies the write. Otherwise the write
+    /// fails with the code `GuardStale` or `Taken`. The lock and the key must have the same `{tag}`.
     pub fn under(self, guard: &LockGuard) -> Put {
         self.under_fence(guard.name(), guard.fence())
     }
@@ -443,8 +442,8 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// Deletes only if the key has this version. The code is `VersionMismatch` if it has another
-    /// version. A missing key gives the result `None`.
+    /// Deletes only if the key has this version. Fails with the code `VersionMismatch` if the key has another version.
+    /// A missing key gives the result `None`.
     pub fn if_version(mut self, version: u64) -> Delete {
         self.expect = Expect::Version(version);
         self

@@ -8,14 +8,14 @@ use crate::runtime::operation::Operation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+pub use wire::cache::namespaces::Policy;
 use wire::limits::{CACHE_TTL_MS_MAX, LEASE_MS_MAX};
 use wire::message::{CacheNamespaces, CacheNeverEvicting};
 pub use wire::message::{Eviction, NearCacheMode, OnFull};
-pub use wire::namespaces::Policy;
-// The name of released versions.
+// An alias for the name that earlier releases exported.
 #[doc(hidden)]
 pub use NearCacheMode as Sharing;
-use wire::namespaces::{Row, read_rows};
+use wire::cache::namespaces::{Row, read_rows};
 use wire::{Call, Code};
 
 /// A handle for setting and listing namespace policies. Created by
@@ -39,16 +39,16 @@ pub struct Namespaces {
 pub struct Namespace {
     /// The namespace's name.
     pub name: Vec<u8>,
-    /// The policy in the first shard that has one.
+    /// The namespace's policy, as reported by the first shard that has a policy for it.
     pub policy: Policy,
     /// The number of shards with a different policy or none. If it is not 0, an update is
     /// incomplete; set the policy again.
     pub shards_apart: u32,
-    /// The memory that its entries use of its own budgets, in bytes.
+    /// The number of bytes that the namespace's entries use of its own memory budget, summed over all shards.
     pub bytes: u64,
-    /// The number of reads that found their key, as counted by the current leaders.
+    /// The number of cache hits, as counted by the current shard leaders.
     pub hits: u64,
-    /// The number of reads that did not find their key, as counted by the current leaders.
+    /// The number of cache misses, as counted by the current shard leaders.
     pub misses: u64,
 }
 
@@ -104,7 +104,7 @@ impl Namespaces {
                 let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
-            // The count is read again after each shard, which may have split before it answered.
+            // Read the shard count again after each reply, because the shard may have split before it answered.
             for shard in (0..).take_while(|shard| *shard < handle.shards()) {
                 let op = match on_full {
                     Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
@@ -124,14 +124,15 @@ impl Namespaces {
         Operation::new(list(Arc::clone(&self.handle), op))
     }
 
-    /// Like `list`, but includes each namespace's behaviour when full. [`OnFull::Refuse`] is
-    /// reported if any shard has it, and the other shards count towards `shards_apart`.
+    /// Like `list`, but includes each namespace's behaviour when its budget is full. If the shards disagree, the result
+    /// is [`OnFull::Refuse`], and the shards without that setting count towards `shards_apart`.
     pub fn list_with_on_full(&self) -> Operation<Vec<(Namespace, OnFull)>> {
         let handle = Arc::clone(&self.handle);
         Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
             let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
-                // A node that does not know the request keeps the cluster below the level.
+                // Treat an unknown request as an empty list. A node too old to know it keeps the cluster below feature
+                // level 14, which `OnFull::Refuse` requires.
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
                 never => never?,
             };
@@ -148,7 +149,7 @@ impl Namespaces {
     }
 }
 
-/// Asks each shard for namespaces, and sums them.
+/// Lists the namespaces of every shard, and sums each namespace's statistics.
 async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
     let (mut all, mut shards) = (BTreeMap::<_, Namespace>::new(), 0);
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {

@@ -12,22 +12,23 @@ use wire::layout::{Layout, Range};
 pub struct Position {
     /// The first 64 bits of the cluster's id. Change numbers are meaningless in another cluster.
     pub(crate) cluster: u64,
-    /// The first of the shards that are watched.
+    /// The number of the first watched shard.
     pub(crate) first: u32,
     /// For each watched shard, the lowest change number not yet returned. Never 0, which would mean "from now on".
     pub(crate) cursors: Vec<u64>,
 }
 
 impl Position {
-    /// The range of names that each cursor covers. `initial_shards` is the shard count at bootstrap, and `hash` is the hash of the prefix
-    /// if it has a `{tag}`. Returns `None` if the position does not fit them.
+    /// Returns the range of names that each cursor covers. `initial_shards` is the shard count at bootstrap, and `hash`
+    /// is the hash of the prefix if it has a `{tag}`. Returns `None` if the position is inconsistent with these
+    /// arguments.
     pub(crate) fn ranges(&self, initial_shards: u32, hash: Option<u64>) -> Option<Vec<Range>> {
         let count = u32::try_from(self.cursors.len()).ok()?;
         let Some(hash) = hash else {
             let layout = Layout::with_count(initial_shards, count).filter(|_| self.first == 0)?;
             return Some((0..count).map(|shard| layout.range(shard)).collect());
         };
-        // The shard's first range. Later splits that left the tag in it are followed from there.
+        // Use the range that the shard had when it was created. The watch catches up with any later splits from there.
         let range =
             Layout::with_count(initial_shards, initial_shards.max(self.first.checked_add(1)?))?
                 .range(self.first);
@@ -38,7 +39,8 @@ impl Position {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}:{}:", self.cluster, self.first)?;
-        // Each cursor has a terminator, so truncated text lacks either the last `_` or a whole shard.
+        // End every cursor with `_`, so that truncation is detected. Truncated text lacks either the final `_` or a
+        // shard's whole cursor.
         self.cursors.iter().try_for_each(|cursor| write!(f, "{cursor}_"))
     }
 }

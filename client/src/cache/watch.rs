@@ -23,8 +23,8 @@ use wire::layout::{Layout, Range};
 use wire::message::CacheWatch;
 use wire::text::Readable;
 
-/// The duration of one long poll. Only a reply advances an idle watch's cursor, and a new leader may have no history
-/// for a much older cursor.
+/// The duration of one long poll. It is short because an idle watch's cursor advances only when a poll is answered. If
+/// the cursor fell far behind, a new leader might not have the change history back to it.
 const WATCH_WAIT: Duration = Duration::from_secs(2);
 
 const OTHER_SHARDS: &str =
@@ -39,7 +39,8 @@ pub struct Change {
     pub became: ChangeKind,
     /// The change's number, which increases within a shard. For a write, it is the new version.
     pub number: u64,
-    /// The written value. It is empty if the key has changed again since; that change follows.
+    /// The written value. It is empty if the key has changed again since, in which case a later `Change` reports the
+    /// newer change.
     pub value: Bytes,
 }
 
@@ -65,15 +66,15 @@ pub struct Watch {
     has_ended: bool,
 }
 
-/// A poll's result: the next cursor, and the changes before it.
+/// A poll's result: the cursor for the next poll, and the changes that this poll returned.
 type Changes = (u64, Vec<Change>);
 
 struct Watched {
-    /// The names that `cursor` covers. The shard may have split since.
+    /// The range of names that `cursor` covers. The shard may have split since the cursor was obtained.
     range: Range,
     /// Changes that were received but not yet returned.
     buffered: VecDeque<Change>,
-    /// The cursor after the buffered changes.
+    /// The position in the shard's change stream just after the last buffered change.
     cursor: u64,
     /// The poll in flight.
     in_flight: Option<Pending<Changes>>,
@@ -107,9 +108,12 @@ impl Watch {
         Watch { handle, prefix, cluster, shards, next_index: 0, has_ended: false }
     }
 
-    /// Like [`Watch::start`], for a position whose writer may have known of more splits than this client. A shard that
-    /// has split sends the new layout before its reply, so this polls the next shard to split until the layout has
-    /// caught up.
+    /// Like [`Watch::start`], but for a saved position. The position may name shards that this client does not know
+    /// yet, because the client that saved it had seen more splits.
+    ///
+    /// To learn of those shards, this polls the shard that is next to split in the known layout. If that shard has
+    /// split, it sends the new layout before its reply. This repeats until the layout includes all of the position's
+    /// shards, and fails with `Error::Invalid` if the layout stops growing first.
     fn start_resumed(self, subject: String) -> Operation<Watch> {
         let last = self.shards.iter().map(|it| it.range.shard).max().unwrap_or(0);
         if last < self.handle.shards() {
@@ -149,10 +153,10 @@ impl Watch {
         })
     }
 
-    /// Returns the position after the last change returned. It also advances while there are no
-    /// changes.
+    /// Returns the position after the last change that the watch returned. The position can advance even while no
+    /// watched key changes.
     pub fn position(&self) -> Position {
-        // The halves of a split that this watch has not reached yet both go on from the parent's cursor.
+        // If this watch has not processed a split yet, both resulting shards continue from the parent's cursor.
         let layout = self.handle.layout();
         let by_shard: BTreeMap<u32, &Watched> =
             self.shards.iter().map(|it| (it.range.shard, it)).collect();
@@ -168,8 +172,8 @@ impl Watch {
         Position { cluster: self.cluster, first, cursors }
     }
 
-    /// Returns a future for the next change, which waits through outages. Dropping the future loses
-    /// no change.
+    /// Returns a future for the next change. The future keeps waiting during an outage, and dropping it loses no
+    /// change.
     ///
     /// # Errors
     /// The code `ChangesForgotten` if changes were missed. Any other error comes from a request to
@@ -195,8 +199,8 @@ impl Watch {
 
     /// Blocks until the next change, or returns `None` if none arrives within `timeout`.
     ///
-    /// It returns `None` only after [`Watch::confirm`], so during an outage it fails up to one
-    /// deadline after `timeout`.
+    /// Before it returns `None`, it calls [`Watch::confirm`]. During an outage it therefore returns an error instead,
+    /// up to one call deadline after `timeout`.
     ///
     /// # Errors
     /// See [`Watch::changed_or_error`].
@@ -229,7 +233,8 @@ impl Watch {
         }
         Operation::new(async move {
             for probe in probes {
-                // A refusal, such as after a split, is an answer too. The long poll handles its cause.
+                // Ignore a refusal, such as one after a split, because it shows that the shard is reachable. The long
+                // poll handles the refusal's cause.
                 if let Some(outage) = probe.await.err().filter(Error::is_transient) {
                     return Err(outage);
                 }
@@ -257,7 +262,7 @@ impl Watch {
         Poll::Pending
     }
 
-    /// One shard's next change.
+    /// Polls for the next change from the shard at index `at`.
     fn poll_shard(&mut self, at: usize, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         loop {
             if let Some(change) = self.shards[at].buffered.pop_front() {
@@ -267,8 +272,10 @@ impl Watch {
         }
     }
 
-    /// Polls for one shard's next reply. Returns false if the shard has split: its reply may then lack the moved keys,
-    /// so both halves continue from the earlier cursor.
+    /// Polls for the next reply from the shard at index `at`. Returns true if the reply's changes were buffered.
+    ///
+    /// Returns false if the shard has split. The reply is then discarded, because it may lack the changes to keys that
+    /// moved. Each half of the shard that can contain the prefix is watched from the old cursor.
     fn poll_reply(
         &mut self,
         at: usize,
@@ -305,7 +312,7 @@ impl Watched {
 impl Iterator for Watch {
     type Item = Result<Change, Error>;
 
-    /// Blocks until the next change, also through outages. Returns `None` after an error that ended the watch.
+    /// Blocks until the next change, even during an outage. Returns `None` after an error that ended the watch.
     fn next(&mut self) -> Option<Result<Change, Error>> {
         if self.has_ended { None } else { wait_timeout(&mut self.changed(), Duration::MAX) }
     }

@@ -59,7 +59,7 @@ pub struct Batch {
 
 enum Write {
     Ready(Op),
-    /// A send to a topic, whose partition is not chosen yet.
+    /// A message for a topic. The message's partition has not been chosen yet.
     ToTopic(Box<Routed>),
 }
 
@@ -86,7 +86,7 @@ impl Batch {
         self.and(Ok(Op::new(CacheCheck { call, version, expect, key })))
     }
 
-    /// Adds a replacement of a key's TTL. The batch fails if the key is missing.
+    /// Adds a write that replaces a key's TTL. The batch fails if the key is missing.
     pub fn touch(self, key: impl AsRef<[u8]>, ttl: impl Into<Option<Duration>>) -> Batch {
         let (call, key) = (Call::NONE, key.as_ref());
         let ttl_ms = checked_ttl_ms(ttl.into()).map_err(|what| invalid("touch", key, what));
@@ -154,7 +154,9 @@ impl Batch {
         }
     }
 
-    /// Retries the batch until each message is routed to the right partition. A refused attempt applies nothing.
+    /// Sends a batch that includes messages for topics. If a message is refused with `TopicChanged` or `TopicBehind`,
+    /// updates its routing or repairs the topic, and sends the batch again. That is safe because a refused batch
+    /// applies nothing.
     async fn route(mut self) -> Result<(), Error> {
         for write in &mut self.writes {
             if let Write::ToTopic(routed) = write {
@@ -180,7 +182,7 @@ impl Batch {
                 Write::Ready(op) => op,
                 Write::ToTopic(routed) => &routed.op(),
             };
-            // All writes share a tag, so the first name routes the batch.
+            // All writes have the same hash tag, so the first write's name determines the batch's shard.
             name.get_or_insert_with(|| op.name().to_vec());
             // The batch is atomic, so guarding one write guards them all.
             match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {

@@ -1,6 +1,7 @@
-//! Calls on behalf of callers that run no client, for a front such as the HTTP API. Needs feature level 15.
+//! Calls on behalf of callers that run no client, for a front end such as the HTTP API. Needs feature level 15.
 //!
-//! This module runs what [`core::gateway`](crate::core::gateway) decides. It replaces [`proxy`](crate::proxy), which older clusters need.
+//! This module sends the requests that the logic in [`core::gateway`](crate::core::gateway) chooses. It replaces
+//! [`proxy`](crate::proxy), which older clusters need.
 
 use super::Batch;
 pub use super::ops::{Fetched, Snapshot};
@@ -25,7 +26,8 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// A client that makes calls on behalf of sessions and leases. Created by [`Client::delegate`].
+/// A client handle with which a gateway makes calls on behalf of its callers' sessions and leases. Created by
+/// [`Client::delegate`].
 #[derive(Clone)]
 pub struct Delegate {
     pub(super) handle: Arc<Handle>,
@@ -55,21 +57,22 @@ impl Delegate {
         self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms: millis(ttl) }))
     }
 
-    /// Renews a session in all shards. If it has ended in any, it is closed in all, and the code is `OwnerUnknown`.
+    /// Renews a session in all shards. If the session has ended in any shard, closes it in all of them and fails with
+    /// `OwnerUnknown`.
     pub fn renew(&self, owner: SessionId) -> Operation<()> {
         let (renewed, delegate) =
             (self.in_all_shards(&Op::new(OwnerRenew { call: Call::NONE, owner })), self.clone());
         Operation::new(async move {
             let renewed = renewed.await;
             if renewed.as_ref().is_err_and(has_ended) {
-                // In any shard where closing fails, the session expires by its TTL.
+                // Ignore errors: in any shard where closing fails, the session expires by its TTL.
                 let _closed = delegate.close(owner).await;
             }
             renewed
         })
     }
 
-    /// Renews an owner that exists only in the shard of the lock `name`.
+    /// Renews the lease `owner`, which exists only in the shard of the lock `name`.
     pub fn renew_lease(&self, owner: SessionId, name: &[u8]) -> Pending<()> {
         let op = Op::new(OwnerRenew { call: Call::NONE, owner });
         self.handle.call_for(op, name, Duration::ZERO, |_, outcome| outcome.map(drop))
@@ -82,7 +85,8 @@ impl Delegate {
 
     /// Acquires a lock. The request's note is prefixed with this host's name and process id.
     ///
-    /// Dropping the future ends the wait, and releases a grant that it obtains unless the order has a key.
+    /// Dropping the future ends the wait. If the lock is granted anyway, it is released, unless `order` has an
+    /// idempotency key.
     pub async fn acquire(
         &self,
         order: LockOrder,
@@ -91,7 +95,7 @@ impl Delegate {
         self.acquire_for(&self.handle.shared().whoami, order, acquire).await
     }
 
-    /// Like [`Delegate::acquire`], but the note is prefixed with `holder`.
+    /// Like [`Delegate::acquire`], but prefixes the grant's note with `holder` instead of this client's identity.
     pub async fn acquire_for(
         &self,
         holder: &str,
@@ -128,7 +132,7 @@ impl Delegate {
         }
     }
 
-    /// Cancels the acquire with this owner, key and transaction. Needs feature level 19.
+    /// Cancels the acquire with this owner, idempotency key and transaction. Needs feature level 19.
     ///
     /// If the acquire has already succeeded, the lock stays held and the result is its fencing token.
     pub fn cancel(
@@ -144,7 +148,7 @@ impl Delegate {
         })
     }
 
-    /// Releases an owner's grant, and stores `value` with the lock if there is one.
+    /// Releases an owner's grant. If `value` is given, stores it with the lock.
     pub fn release(
         &self,
         owner: SessionId,
@@ -158,13 +162,15 @@ impl Delegate {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// Checks that an owner holds a lock with this fencing token. If it does not, the error is the one that a release would return.
+    /// Checks that `session` holds the lock `name` with fencing token `fence`. Otherwise fails with the same error as a
+    /// release would.
     pub fn holds(&self, session: SessionId, (name, fence): (&[u8], u64)) -> Pending<()> {
         let check = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
         self.handle.call(Op::new(check), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// Lists one page of an owner's grants in a shard. Returns them with the cursor of the next page, which is 0 after the last.
+    /// Lists one page of an owner's grants in a shard. Returns the grants and the next page's cursor, which is 0 if
+    /// this is the last page.
     pub fn locks(&self, owner: SessionId, shard: u32, cursor: u64) -> Pending<(Vec<Listed>, u64)> {
         paging::ask_resumed(
             Arc::clone(&self.handle),
@@ -180,17 +186,19 @@ impl Delegate {
         )
     }
 
-    /// Returns a topic whose deliveries belong to an existing session or lease.
+    /// Returns a topic handle that receives messages on behalf of `owner`, an existing session or lease.
     pub fn topic(&self, owner: SessionId, name: &[u8]) -> Topic {
         Topic::new(self.handle.on_behalf(Behalf::Owner(owner)), name)
     }
 
-    /// Returns a topic whose deliveries belong to a lease, which exists while it has any. They outlast this client.
+    /// Returns a topic handle whose deliveries belong to a lease. The lease exists as long as it has deliveries, and
+    /// they remain valid after this client stops.
     pub fn leased_topic(&self, lease: SessionId, name: &[u8]) -> Topic {
         Topic::new(self.handle.on_behalf(Behalf::Lease(lease)), name)
     }
 
-    /// Returns a cache for one write, which is applied once however many gateways send it with this key.
+    /// Returns a cache handle for a single write. The write is applied only once, however many gateways send it with
+    /// this idempotency key.
     pub fn cache_once(&self, key: Fingerprint) -> Cache {
         Cache::new(self.handle.on_behalf(Behalf::Once(key)))
     }
@@ -200,7 +208,8 @@ impl Delegate {
         Batch::new(self.handle.on_behalf(Behalf::Once(key)))
     }
 
-    /// Sends a request to all shards at once. The owner's end is reported before any other failure.
+    /// Sends a request to all shards at once. If several fail, `OwnerUnknown` is returned in preference to other
+    /// errors.
     fn in_all_shards(&self, op: &Op) -> Operation<()> {
         let outcomes = paging::in_all_shards(&self.handle, op.clone());
         Operation::new(async move {

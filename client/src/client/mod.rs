@@ -137,7 +137,7 @@ impl Client {
         multi::all(self.transaction(), locks.into_iter().collect(), wait)
     }
 
-    /// Acquires one of `locks`: one that is free, or else the first to become free within `wait`.
+    /// Acquires any one of `locks`. If none is free, waits up to `wait` for the first that becomes free.
     pub fn acquire_any(
         &self,
         locks: impl IntoIterator<Item = Lock>,
@@ -240,7 +240,7 @@ impl Client {
     pub fn close_async(self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.handle.shared();
         let closed = closing::close(shared, self.handle.buffers(), shared.config.deadline);
-        // Dropping the last handle any earlier would cut the shutdown short.
+        // Keep the handle until the shutdown completes, because dropping the last handle would cut it short.
         let handle = self.handle;
         let closed = Promise::of(async move {
             closed.get().await;
@@ -255,9 +255,9 @@ impl Client {
         self.handle.close_within(limit);
     }
 
-    /// Sends a final heartbeat and stops the client without closing its session, which keeps what
-    /// it holds until its TTL expires. Use this in a process that exits between acquire and
-    /// release; see [`Config::resume`].
+    /// Sends a final heartbeat and stops the client without closing its session. The session keeps everything that it
+    /// holds until its TTL expires. Use this in a process that exits between acquire and release; see
+    /// [`Config::resume`].
     pub fn detach(self) {
         self.handle.detach();
     }

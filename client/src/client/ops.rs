@@ -1,4 +1,4 @@
-//! Lists of cache operations, for a front that combines the commands of many callers. Needs feature level 18.
+//! Lists of cache operations, for a front end that combines the commands of many callers. Needs feature level 18.
 
 use super::gateway::Delegate;
 use crate::runtime::call::{Op, Outcome, OwnedReply};
@@ -13,12 +13,12 @@ use wire::layout::Layout;
 use wire::message::{CacheApply, CacheFetch, CacheWatch};
 use wire::queues::{Receipt, Row};
 
-/// Entries of one shard at one moment. Returned by [`Delegate::fetch`].
+/// Cache entries that were read from one shard at the same moment. Returned by [`Delegate::fetch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
-    /// The shard's position at that moment. Every later change has a higher one.
+    /// The shard's watermark when the entries were read. Every later change has a higher number.
     pub mark: u64,
-    /// The entries of the first keys, in order. Those that did not fit into the reply are left out.
+    /// The entries of the requested keys, in order. Trailing keys that did not fit into the reply are omitted.
     pub entries: Vec<Fetched>,
 }
 
@@ -49,7 +49,8 @@ impl Delegate {
         })
     }
 
-    /// Reads `key` and `more` keys of the same shard, which [`cache::put_key`] has encoded.
+    /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains the others, each
+    /// encoded by [`cache::put_key`].
     pub fn fetch(&self, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
         self.handle.call(Op::new(CacheFetch { key, more }), Duration::ZERO, None, |_, outcome| {
             let (mark, rows) = rows(outcome)?;
@@ -80,8 +81,8 @@ impl Delegate {
                     read => read?,
                 };
             let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
-            // A cursor that does not advance means that the shard has not reached `to`, so the watermarks come from
-            // another shard.
+            // Also return true if the cursor did not advance. The shard has then not reached `to`, so the watermarks
+            // come from another shard and a change cannot be ruled out.
             if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
                 return Ok(true);
             }

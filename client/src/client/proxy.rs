@@ -1,9 +1,8 @@
-//! Proxied sessions, for gateways. A proxied session's owner runs no client, and may use a
-//! different gateway for each call.
+//! Proxied sessions, for gateways. A proxied session's owner does not run this library, and may use a different gateway
+//! for each call.
 //!
-//! The owner has the session opened and renewed within its TTL, so the session survives the failure
-//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's
-//! sequence numbers.
+//! The owner asks any gateway to open the session and to renew it within its TTL, so the session survives the failure
+//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's sequence numbers.
 
 use crate::core::{Numbering, SessionId};
 use crate::locks::Owner;
@@ -30,19 +29,18 @@ pub struct Gateway {
     node: u32,
 }
 
-/// A proxied session, which its owner keeps alive instead of this client. Created by
-/// [`Gateway::session`].
+/// A proxied session. Its owner must renew it; this client does not keep it alive. Created by [`Gateway::session`].
 #[derive(Clone)]
 pub struct ProxiedSession {
     handle: Arc<Handle>,
     id: SessionId,
-    /// If set, the session is open only in this name's shard instead of in all shards.
+    /// If set, the session is open only in the shard that owns this name, instead of in all shards.
     only_for: Option<Vec<u8>>,
 }
 
 impl Client {
-    /// Makes this client a gateway. Other gateways may then make calls in its session, and it in
-    /// theirs. Each gateway needs a distinct `node` id.
+    /// Makes this client a gateway. Gateways may make calls in each other's sessions. Each gateway needs a distinct
+    /// `node` id.
     pub fn gateway(&self, node: u32) -> Gateway {
         self.handle.shared().with(|inner, now| inner.read_wall_clock(now, node));
         Gateway { handle: Arc::clone(&self.handle), node }
@@ -61,14 +59,15 @@ impl Gateway {
 }
 
 impl ProxiedSession {
-    /// Restricts opening, renewing and closing the session to the shard of `name`.
+    /// Makes the calls that open, renew and close the session go only to the shard that owns `name`, instead of to all
+    /// shards.
     #[must_use]
     pub fn only_for(self, name: &[u8]) -> ProxiedSession {
         ProxiedSession { only_for: Some(name.to_vec()), ..self }
     }
 
-    /// Opens the session, or renews it if it is already open. It lasts for at least `ttl` from now,
-    /// which must be 1 s to 10 min.
+    /// Opens the session, or renews it if it is already open. The session lasts for at least `ttl` from now. `ttl` must
+    /// be between 1 s and 10 min.
     ///
     /// The id of a recently ended session is refused with the code `SessionUnknown`.
     pub fn open(&self, ttl: Duration) -> Operation<()> {
@@ -83,17 +82,17 @@ impl ProxiedSession {
         self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms }))
     }
 
-    /// Renews the session for at least its TTL from now. If it has ended in any shard, it is closed
-    /// in all, and the error is [`Error::SessionLost`].
+    /// Renews the session for at least its TTL from now. If the session has ended in any shard, this call closes it in
+    /// all shards and fails with [`Error::SessionLost`].
     pub fn renew(&self) -> Operation<()> {
-        // `SessionOpen` alone would recreate a session whose end the shard has forgotten. This no-op call succeeds only
-        // in a live session.
+        // First check that the session is alive, with a call that has no effect. `SessionOpen` alone would recreate a
+        // session that ended so long ago that the shard has forgotten it.
         let (liveness, session) =
             (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
         Operation::new(async move {
             let liveness = session.in_all_shards(&liveness).await;
             if let Err(Error::SessionLost { .. }) = liveness {
-                // In any shard where closing fails, the session expires by its TTL.
+                // Ignore errors: in any shard where closing fails, the session expires by its TTL.
                 let _closed = session.close().await;
             }
             liveness?;
@@ -113,9 +112,10 @@ impl ProxiedSession {
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None)
     }
 
-    /// Like `lock`, but within the transaction with this number, which starts at 1. In a deadlock,
-    /// the transaction with the highest `begun_ms` is refused. A `begun_ms` of 0 declares that it
-    /// holds at most one lock.
+    /// Like `lock`, but within a transaction. Transaction numbers start at 1.
+    ///
+    /// `begun_ms` is the transaction's start time. In a deadlock, the transaction with the highest `begun_ms` is
+    /// refused. A `begun_ms` of 0 declares that the transaction holds at most one lock.
     pub fn lock_in(&self, name: impl AsRef<[u8]>, transaction: u64, begun_ms: u64) -> Lock {
         let owner = Some(Owner { transaction, begun_ms });
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), owner)

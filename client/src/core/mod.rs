@@ -136,7 +136,7 @@ pub struct Settings {
     pub session_ttl: Duration,
     /// The timeout for obtaining the first cluster map.
     pub ready_within: Duration,
-    /// The number of connections to each engine that is used.
+    /// The number of connections that the client opens to each engine that it uses.
     pub lanes: u32,
     /// The number of sessions.
     pub sessions: u32,
@@ -146,7 +146,7 @@ pub struct Settings {
     pub seed: [u8; 16],
 }
 
-/// A session that another process left behind.
+/// The id and the next sequence number of a session that another process opened, and that this core resumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resume {
     /// The session's id.
@@ -193,13 +193,13 @@ pub struct Submission<A> {
     pub caller: Caller,
 }
 
-/// The client's side of the protocol.
+/// The client's protocol state machine. It performs no I/O.
 pub struct Core<A> {
     settings: Settings,
     /// The duration of a session's lease, counted from when a heartbeat was sent: the session's TTL
     /// minus a margin for clock drift.
     lease: Duration,
-    /// How long a connection may be silent while an answer is due.
+    /// The maximum time for which a connection may be silent while a reply is due.
     silence: Duration,
     half_silence: Duration,
     phase: Phase,
@@ -207,16 +207,17 @@ pub struct Core<A> {
     layout: Layout,
     /// The shard count at the cluster's bootstrap, once a node has reported it.
     bootstrap_shards: Option<u32>,
-    /// By address: the node that last welcomed a connection there, and its number of engines, which is newer than any topology's.
+    /// Maps an address to the (node id, engine count) in its latest welcome. That count overrides the topology's, which
+    /// may be outdated.
     engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
-    /// In a cluster of one node: its id, and the address at which it answered. That replaces its
-    /// advertised address, which a port mapping or another network can make unreachable.
+    /// In a one-node cluster, the node's id and the address at which it answered. This address replaces the advertised
+    /// one, which may be unreachable through a port mapping or from another network.
     lone_node: Option<(u32, Arc<str>)>,
     /// The cached connection to each shard's leader, indexed by shard.
     routes: Vec<Option<LinkId>>,
     fetch: Fetch,
     zone: Option<Zone>,
-    /// The check of the configured addresses, which comes before the first topology.
+    /// The startup check that all seed addresses belong to one cluster. It runs before the first topology fetch.
     seeds: Option<SeedCheck>,
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
@@ -231,9 +232,9 @@ pub struct Core<A> {
     timers: Timers,
     subscriptions: Subscriptions,
     out: Out<A>,
-    /// The time of the next tick for work other than call timers.
+    /// The time at which `tick` must next run. Call timers are tracked separately.
     due_at: Moment,
-    /// The start and the deadline of the wait for the first topology, while that wait lasts.
+    /// The start time and deadline for fetching the first cluster map. `None` once the core has stopped waiting for it.
     unready: Option<(Moment, Moment)>,
     call_bytes: usize,
     /// The number of calls accepted so far.
@@ -311,13 +312,13 @@ impl<A: ShardRequest> Core<A> {
         self.map.as_ref()
     }
 
-    /// The present id of a session.
+    /// Returns the current id of the session with this key.
     pub fn session_id(&self, session: SessionKey) -> SessionId {
         self.sessions[session.0 as usize].id
     }
 
-    /// Returns the time until which a session is guaranteed to be alive in a shard, and in the
-    /// shards that inherited it from there. Returns `None` if the session never used the shard.
+    /// Returns the time until which a session is guaranteed to be alive in a shard, and in the child shards that
+    /// inherited the session in splits. Returns `None` if the session never used the shard.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
         let in_shard = of.in_shard(shard)?;
@@ -414,7 +415,7 @@ impl<A: ShardRequest> Core<A> {
         self.out.finished.pop_front()
     }
 
-    /// The next connection that has bytes to be sent.
+    /// Returns the next connection with output to send, and removes it from the list of such connections.
     pub fn next_to_send(&mut self) -> Option<LinkId> {
         while let Some(id) = self.out.dirty.pop() {
             if let Some(link) = self.links.get_mut(id.0) {
@@ -444,7 +445,8 @@ pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
         client: [0; 16],
         engine,
         version_min: wire::header::VERSION,
-        // With an older version, a node would report a refused credential as `bad-message`.
+        // Offer the newest protocol version. With an older one, a node would report a refused credential as
+        // `bad-message`.
         version_max: wire::header::PROTOCOL_MAX,
         name: name.as_bytes(),
         credentials: &[],

@@ -35,7 +35,7 @@ pub use inspect::{List, Listed, LockInfo, Locks, Page, Party, owner};
 pub use watch::Contention;
 pub use wire::locks::history::EndReason;
 
-// Names of released versions.
+// Aliases for the names that earlier releases exported.
 #[doc(hidden)]
 pub use self::{
     Activity as Busy, Cycle as Circle, Explanation as Why, Finding as Found, History as Journal,

@@ -1,8 +1,8 @@
 //! The periodic check of long-held locks, by which a guard learns of a revocation without a watch.
 //!
-//! Heartbeats confirm a session, not its grants. So a background [`Task`] asks for each guard in
-//! [`ROUNDS_PER_TTL`] rounds per session TTL. A guard skips its first round, so a lock that is held
-//! briefly costs no request.
+//! A heartbeat confirms that a session is alive, but not that it still holds its locks. So a background [`Task`] asks
+//! each guard's shard whether the grant still exists. It does so in rounds, [`ROUNDS_PER_TTL`] times per session TTL. A
+//! new guard is left out of the first round after its creation, so a lock that is held briefly costs no request.
 
 use super::watch::{Held, LockEvent};
 use crate::core::Outcome;
@@ -16,28 +16,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 const ROUNDS_PER_TTL: u32 = 3;
-/// The maximum number of checks in flight.
+/// The maximum number of lock revocation checks in flight.
 const CHECKS_MAX: usize = 64;
 
-/// The guards that were created since the last round. Adding one does not take the client's mutex.
+/// The guards created since the last round of revocation checks. Adding a guard does not take the client's mutex.
 #[derive(Clone, Default)]
 struct NewGuards(Arc<Mutex<Vec<Weak<Held>>>>);
 
 #[derive(Default)]
 struct Checks {
     new: NewGuards,
-    /// The guards of the next round.
+    /// The guards to check in the next round.
     waiting: Vec<Weak<Held>>,
-    /// The guards that this round has yet to check.
+    /// The lock guards that still need a revocation check in the current round.
     due: VecDeque<Weak<Held>>,
-    /// The guards being checked, by the token of their call.
+    /// The lock guards whose revocation check is in flight, keyed by the token of the checking call.
     in_flight: BTreeMap<u64, Weak<Held>>,
     last_token: u64,
     interval: Duration,
     round_at: Option<Moment>,
 }
 
-/// Includes a new guard in the checks. The first one starts them.
+/// Registers a new guard for the periodic revocation checks. The client's first guard starts the background task.
 pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
     if handle.is_proxied() {
         return;
@@ -98,7 +98,7 @@ impl Task for Checks {
         self.ask(cx);
     }
 
-    /// Does nothing: the session's guards are lost, and the next round drops them.
+    /// Does nothing: the session's locks are lost, and the next round of checks drops their guards.
     fn on_session_ended(&mut self, _: &mut Context<'_>) {}
 
     fn on_shutdown(&mut self, _: &mut Context<'_>) {

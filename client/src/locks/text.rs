@@ -4,7 +4,7 @@ use super::{EndReason, LockInfo, Party};
 use crate::runtime::text::format_duration;
 use wire::message::LockMode;
 
-/// Describes a lock's state: free, held, or closed by a minimum hold time.
+/// Describes a lock's state: free, held, or unavailable until its minimum hold time ends.
 pub fn lock_state(seen: &LockInfo) -> String {
     match seen.holders {
         0 if seen.is_free() => String::from("free"),

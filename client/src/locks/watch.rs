@@ -1,8 +1,10 @@
 //! Notifications for guards: that other requests are waiting for the lock, or that it is lost.
 //!
-//! A guard has at most one long poll of each kind at its shard's leader. All local waiters share
-//! that poll, however often they restart. The polls run as a background [`Task`]. The expiry of the
-//! session or the lease is detected by the client's clock, even if no node answers.
+//! For each of these two events, a guard has at most one long poll open at its shard's leader. All callers that wait
+//! for the event share that poll, so dropping a wait and starting another sends no new request. The polls run as a
+//! background [`Task`].
+//!
+//! The expiry of the session or the lease is detected by the client's clock, even if no node answers.
 
 use crate::core::{Failure, Outcome as CoreOutcome, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
@@ -52,7 +54,7 @@ pub(super) struct Held {
     loss: OnceLock<Error>,
     /// True while the guard exists.
     guarded: AtomicBool,
-    /// The grant's number in a `WatchKey`, assigned by the first watch.
+    /// The number that identifies this grant in a `WatchKey`. It is assigned when the grant is first watched.
     number: OnceLock<u64>,
 }
 
@@ -89,7 +91,7 @@ impl Held {
         Some(Error::SessionLost { subject, why })
     }
 
-    /// Records a node's refusal if it means that the grant is lost, and returns whether it does.
+    /// If a node's error means that the grant is lost, records the error and returns true.
     pub fn note_loss(&self, error: &Error) -> bool {
         let is_loss =
             matches!(error.code(), Some(Code::Taken | Code::NotHolder | Code::SessionUnknown));
@@ -99,7 +101,7 @@ impl Held {
         is_loss
     }
 
-    /// Returns the request that waits for `event`, and is refused if the grant is lost.
+    /// Builds the long poll for `event`. The shard refuses the poll if the grant is lost.
     pub fn request(&self, event: LockEvent, wait: Duration) -> Op {
         Op::new(LockWatch {
             session: self.session_lease.session_state.id,
@@ -126,7 +128,7 @@ impl Held {
         Pending::detached(Arc::clone(handle.shared()), slot, finish)
     }
 
-    /// Records that the guard is gone, so that polls without a waiting caller are not repeated.
+    /// Records that the lock guard was dropped. From then on, a poll is repeated only if a caller waits for its result.
     pub fn on_guard_dropped(&self) {
         self.guarded.store(false, Ordering::Relaxed);
     }
@@ -142,7 +144,7 @@ pub(super) enum LockEvent {
 }
 
 impl LockEvent {
-    /// Returns the number of waiters at which the shard answers the poll.
+    /// Returns the number of waiters that a lock must have for the shard to answer a poll for this event.
     fn waiters_min(self) -> u32 {
         match self {
             LockEvent::Loss => u32::MAX,
@@ -151,10 +153,10 @@ impl LockEvent {
     }
 }
 
-/// A guard's number, and the event that it watches for.
+/// Identifies a watch by the number of its lock guard and the event that it waits for.
 type WatchKey = (u64, LockEvent);
 
-/// Packs a key into the token of a call.
+/// Encodes a `WatchKey` as the token that identifies the watch's call.
 fn token_of((guard, event): WatchKey) -> u64 {
     guard * 2 + u64::from(event == LockEvent::Waiters)
 }
@@ -170,7 +172,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// Returns whether to poll again after a poll without an event.
+    /// Returns true if a poll that ended without an event should be repeated. That is the case while a caller still
+    /// waits. A watch for the loss of a lock also continues while the lock's guard exists.
     fn is_wanted(&mut self, event: LockEvent) -> bool {
         self.slots.retain(|slot| slot.is_awaited());
         let guarded = event == LockEvent::Loss && self.held.guarded.load(Ordering::Relaxed);
@@ -238,7 +241,7 @@ impl Notices {
 impl Task for Notices {
     fn on_outcome(&mut self, token: u64, op: &Op, outcome: CoreOutcome<'_>, cx: &mut Context<'_>) {
         let key = key_of(token);
-        // The watch is gone if the grant has meanwhile expired by the client's clock.
+        // Ignore the outcome if the watch has already ended, because the grant expired by the client's clock.
         let Some(watch) = self.watches.get_mut(&key) else { return };
         match outcome {
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
@@ -246,7 +249,8 @@ impl Task for Notices {
                 let answer = Answer::without_grant(cx.now, given);
                 self.end(key, &Ok(answer), cx);
             }
-            // The poll ended without an event, or the lease expired.
+            // The poll ended without an event, or timed out. If the lease has expired, `poll` reports the loss instead
+            // of polling again.
             CoreOutcome::Done { .. } | CoreOutcome::Failed(Failure::Deadline { .. }) => {
                 if watch.is_wanted(key.1) {
                     self.poll(key, cx);
@@ -257,7 +261,9 @@ impl Task for Notices {
             CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
                 if !watch.held.note_loss(&error) && key.1 == LockEvent::Loss {
-                    // An older cluster cannot report a loss, but expiry by the client's clock still applies.
+                    // This refusal does not mean that the lock is lost, so retry later. A cluster that is too old for
+                    // watches is asked only rarely, but the watch stays so that it reports expiry by the client's
+                    // clock.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
                     return self.delay(cx.now, key, delay);

@@ -21,7 +21,7 @@ thread_local! {
     static MAY_BLOCK: Cell<bool> = const { Cell::new(true) };
 }
 
-/// Runs a future to its end. The first poll happens on this thread.
+/// Runs a future to completion in the background. The first poll happens on the calling thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     Arc::new(Job { future: Mutex::new(Some(Box::pin(future))), wakes: AtomicUsize::new(0) }).wake();
 }
@@ -36,7 +36,7 @@ pub(crate) struct NonBlocking {
     outer: bool,
 }
 
-/// A value that is dropped in a [`NonBlocking`] scope.
+/// A wrapper that drops its value inside a [`NonBlocking`] scope, so that the value's destructor knows not to block.
 pub(crate) struct NonBlockingDrop<T>(Option<T>);
 
 /// A result that is set once, and that any number of futures can wait for.
@@ -44,8 +44,8 @@ pub(crate) struct Promise<T>(Mutex<(Option<T>, Vec<Waker>)>);
 
 struct Job {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
-    /// The number of wake-ups that no finished poll has covered. The thread that raises it from 0
-    /// polls.
+    /// The number of wake-ups that no completed poll has handled yet. The thread that raises the count from 0 polls the
+    /// future.
     wakes: AtomicUsize,
 }
 
@@ -95,7 +95,8 @@ impl<T: Clone> Promise<T> {
         Arc::new(Promise(Mutex::new((None, Vec::new()))))
     }
 
-    /// Runs `future` in the background, so that it ends even if nobody polls for its output.
+    /// Runs `future` in the background, and returns a promise of its output. The future completes even if the promise
+    /// is never awaited.
     pub fn of(future: impl Future<Output = T> + Send + 'static) -> Arc<Promise<T>>
     where
         T: Send + 'static,
@@ -106,7 +107,7 @@ impl<T: Clone> Promise<T> {
         promise
     }
 
-    /// Sets the result, and wakes all who wait for it.
+    /// Sets the result, and wakes every waiting future.
     pub fn set(&self, result: T) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, wakers) = std::mem::replace(&mut *state, (Some(result), Vec::new()));

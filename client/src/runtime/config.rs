@@ -33,7 +33,7 @@ pub struct Config {
     pub(crate) connections: u32,
     pub(crate) resume: Option<[u8; 16]>,
     pub(crate) transport: Transport,
-    /// The error in the connection string, which connecting reports.
+    /// The error from parsing the connection string or reading its files. It is reported when the client connects.
     problem: Option<Error>,
 }
 
@@ -80,7 +80,7 @@ impl Config {
         }
     }
 
-    /// Replaces the TLS settings and the credential of the connection string.
+    /// Overrides the TLS settings and the credential that came from the connection string.
     #[must_use]
     pub fn transport(mut self, transport: Transport) -> Config {
         self.transport = transport;
@@ -125,8 +125,8 @@ impl Config {
         self
     }
 
-    /// Sets the number of connections to each engine in use. The default of 1 is pipelined and
-    /// carries thousands of concurrent calls.
+    /// Sets the number of connections that the client opens to each engine that it uses. The default is 1. Calls are
+    /// pipelined, so one connection carries thousands of concurrent calls.
     #[must_use]
     pub fn connections_per_engine(mut self, connections: u32) -> Config {
         self.connections = connections;
@@ -177,7 +177,8 @@ impl Config {
 }
 
 impl From<&ConnectionString> for Config {
-    /// Returns the default settings. An unusable file in `servers` is reported on connecting.
+    /// Creates a configuration with default settings. If `servers` names an unusable file, the error is reported when
+    /// the client connects.
     fn from(servers: &ConnectionString) -> Config {
         Config::of(servers.addresses().to_vec(), servers.transport())
     }

@@ -56,7 +56,8 @@ pub struct ConnectionString {
     origin: Origin,
 }
 
-/// The `@FILE` that a string follows, until its CAs or credentials are replaced. Comparisons ignore it.
+/// The path of the `@FILE` from which a connection string is reloaded. It is cleared when the string's CAs or
+/// credentials are replaced. Equality ignores it.
 #[derive(Clone, Default)]
 struct Origin(Option<PathBuf>);
 
@@ -69,7 +70,8 @@ impl PartialEq for Origin {
 impl Eq for Origin {}
 
 impl ConnectionString {
-    /// Parses any of the three forms. It reads `@FILE`, but none of the parameters' files.
+    /// Parses a list of addresses, a `tercets://` URL or `@FILE`. It reads the file of `@FILE`, but not the files that
+    /// parameters such as `ca-file` name.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the text is malformed or `@FILE` cannot be read.
@@ -85,7 +87,7 @@ impl ConnectionString {
         parsed.map_err(invalid)
     }
 
-    /// Returns a string for TLS that trusts the CAs with these fingerprints, and has no credential.
+    /// Returns a TLS connection string that trusts the CAs with these fingerprints, and has no credential.
     pub fn pinned<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         fingerprints: impl IntoIterator<Item = [u8; 32]>,
@@ -105,23 +107,23 @@ impl ConnectionString {
         self.is_tls
     }
 
-    /// Returns the token, if it is in the string itself.
+    /// Returns the token, if the connection string contains it directly rather than naming a token file.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// Returns the fingerprints of the trusted CAs. There are none with `ca-file`.
+    /// Returns the fingerprints of the trusted CAs. The list is empty if the connection string uses `ca-file`.
     pub fn fingerprints(&self) -> &[[u8; 32]] {
         &self.fingerprints
     }
 
-    /// Replaces the addresses. A missing port is 7400.
+    /// Replaces the addresses. An address without a port gets port 7400.
     #[must_use]
     pub fn with_addresses<A: Into<String>>(
         mut self,
         addresses: impl IntoIterator<Item = A>,
     ) -> ConnectionString {
-        // A malformed address is kept as written, and connecting reports it.
+        // Keep a malformed address as written. The error is reported when the client connects.
         let complete = |item: &str| address(item, PORT).unwrap_or_else(|_| String::from(item));
         self.addresses = items(&joined(addresses)).map(complete).collect();
         self
@@ -151,12 +153,12 @@ impl ConnectionString {
         ConnectionString { is_tls: true, fingerprints, ca_file: None, origin, ..self }
     }
 
-    /// Returns the text including the token. Treat it as a secret.
+    /// Returns the connection string with its token unmasked. Treat the result as a secret.
     pub fn reveal(&self) -> String {
         self.format(self.token.as_deref().map(encoded).as_deref())
     }
 
-    /// Reads the parameters' files, and returns the means to reach any node of the cluster.
+    /// Reads the files that the parameters name, and returns the transport for connecting to any node of the cluster.
     ///
     /// # Errors
     /// [`Error::Invalid`] if a file is unreadable or malformed, or if the string asks for TLS and
@@ -198,7 +200,8 @@ impl ConnectionString {
 
     /// Checks that a running client may take its CAs and credentials from `new`.
     fn check_successor(&self, new: &ConnectionString) -> Result<(), &'static str> {
-        // An anonymous client would have every right on a node whose security is optional.
+        // Refuse to drop TLS or the credential. The client would become anonymous, and so have every right on a node
+        // whose security is optional.
         if !new.is_tls || (self.has_credential() && !new.has_credential()) {
             return Err("no longer has TLS or a credential, which a running client never drops");
         }
@@ -232,7 +235,7 @@ impl ConnectionString {
 
     fn from_file(path: &Path) -> Result<ConnectionString, String> {
         let text = read_text(path)?;
-        // The file may be a key or another secret, so no part of it is quoted.
+        // The file may contain a key or another secret, so the error message quotes no part of it.
         let parsed = match unwrapped(&text) {
             text if strip_scheme(text).is_some() => ConnectionString::from_text(text),
             text => ConnectionString::from_text(text).map_err(|_| {
@@ -368,7 +371,8 @@ pub(super) fn invalid(what: String) -> Error {
     Error::Invalid { subject: String::from("connect"), what }
 }
 
-/// Reads a file with a token, or with the connection string that `tercet auth token create` prints.
+/// Reads a token from a file that contains either the bare token or the connection string printed by `tercet auth token
+/// create`.
 fn read_token(path: &Path) -> Result<String, String> {
     let text = read_text(path)?;
     let token = match unwrapped(&text) {
@@ -388,8 +392,8 @@ fn strip_scheme(text: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case(SCHEME).then_some(rest)
 }
 
-/// Returns whether the text seems to contain a token or a JWT. Both are valid host names and paths,
-/// and would otherwise reach a name server or an error message.
+/// Returns whether the text seems to contain a Tercet token or a JWT. A misplaced token would parse as a host name or a
+/// path, and could then leak to a DNS server or into an error message.
 fn has_token(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let is_random = |word: &str| word.contains(|c: char| c.is_ascii_uppercase());
@@ -412,7 +416,7 @@ fn parse_token(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses the addresses behind the scheme. An error quotes none, because it may be a misplaced token.
+/// Parses the addresses after the scheme. Errors never quote an address, because it may be a misplaced token.
 fn parse_hosts(hosts: &str) -> Result<Vec<String>, String> {
     let parse = |(number, item): (u32, &str)| {
         let parsed = address(item, PORT).ok().filter(|_| !has_token(item));

@@ -1,4 +1,4 @@
-//! The client's I/O on the application's event loop, in place of the I/O thread.
+//! Runs the client's I/O on the application's event loop instead of on a dedicated I/O thread.
 
 use super::call::Slot;
 use super::config::Config;
@@ -30,7 +30,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates a client and its driver. The slot is completed once the topology is known.
+    /// Creates a client and its driver. The returned `Slot` signals when the client has learned the cluster's topology.
     pub(crate) fn launch(config: Config) -> Result<(Driver, Arc<Handle>, Arc<Slot>), Error> {
         let (poller, registry) = Poller::for_driver().map_err(no_poller)?;
         let (handle, ready) = assemble(config, poller, registry)?;

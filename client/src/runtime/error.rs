@@ -19,9 +19,9 @@ pub enum Error {
     /// `CredentialExpired`, `CredentialRevoked` and `NotAllowed` mean that access was denied.
     #[error("{subject}: {text}{} [{}, from {node}]", DetailSuffix(detail), code.slug())]
     Refused {
-        /// The stable error code, which also provides advice.
+        /// The stable error code. `Code::advice` returns its suggested remedy.
         code: Code,
-        /// The operation and the name that it was called with.
+        /// The operation, and the name of the lock, queue or key that it addressed.
         subject: String,
         /// The address of the node that refused.
         node: String,
@@ -35,9 +35,9 @@ pub enum Error {
         "{subject}: timed out after {waited:?} and was not applied; last error: {last}. Retry, or raise the deadline"
     )]
     Deadline {
-        /// The operation and the name that it was called with.
+        /// The operation, and the name of the lock, queue or key that it addressed.
         subject: String,
-        /// The time spent on attempts.
+        /// The total time spent attempting the call.
         waited: Duration,
         /// The reason why the last attempt failed.
         last: String,
@@ -47,7 +47,7 @@ pub enum Error {
         "{subject}: it is not known whether it was applied ({why}). Check the current state before retrying"
     )]
     OutcomeUnknown {
-        /// The operation and the name that it was called with.
+        /// The operation, and the name of the lock, queue or key that it addressed.
         subject: String,
         /// The reason why the outcome is unknown.
         why: String,
@@ -58,7 +58,7 @@ pub enum Error {
         "{subject}: the session has ended ({why}); its locks and deliveries are lost. Acquire them again"
     )]
     SessionLost {
-        /// The operation and the name that it was called with.
+        /// The operation, and the name of the lock, queue or key that it addressed.
         subject: String,
         /// The reason why the session ended.
         why: String,
@@ -74,9 +74,9 @@ pub enum Error {
     /// An argument is invalid. Nothing was sent.
     #[error("{subject}: {what}")]
     Invalid {
-        /// The operation.
+        /// A description of the operation that failed.
         subject: String,
-        /// A description of the problem and of valid arguments.
+        /// A description of what is wrong, and of which arguments would be valid.
         what: String,
     },
     /// The client has too many open calls. Nothing was sent.
@@ -84,7 +84,7 @@ pub enum Error {
         "{subject}: {what} are open in this client, which is the limit. Wait for some to finish"
     )]
     TooManyCalls {
-        /// The operation.
+        /// A description of the operation that failed.
         subject: String,
         /// The limit that was reached.
         what: String,
@@ -92,7 +92,7 @@ pub enum Error {
     /// The client is closed. Nothing was sent.
     #[error("{subject}: the client is closed")]
     Closed {
-        /// The operation.
+        /// A description of the operation that failed.
         subject: String,
     },
     /// An operating system error: no thread, file descriptor or randomness was available, or a near
@@ -237,7 +237,7 @@ impl Error {
     }
 }
 
-/// Returns a node's error text, or the code's advice if the text is empty.
+/// Returns the error text of a node's refusal. If that text is empty, returns the standard advice for the error code.
 pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
     NodeError::of(&(*refusal).into()).to_string()
 }

@@ -1,4 +1,5 @@
-//! The client's own permissions, which decide where the library puts the names that it makes.
+//! The client's own permissions, which determine the prefix of names that the library generates, such as fill locks and
+//! reply queues.
 //!
 //! Such a name is in a shared namespace, like `fill/…`, if the principal may use it there. Otherwise
 //! it is `PREFIX.tercet/fill/…`, under a prefix on which the principal has the necessary verbs.
@@ -17,10 +18,10 @@ use wire::auth::{Policy, PrincipalId, Rights, Verb};
 use wire::message::AuthWho;
 use wire::text::Readable;
 
-/// The part of a library-made name that follows the principal's prefix.
+/// The reserved segment that follows the principal's prefix in a name that the library generates.
 pub(crate) const RESERVED: &[u8] = b".tercet/";
 
-/// A principal's rights, and the prefixes that its permissions name.
+/// A principal's rights, and the name prefixes that appear in its permissions.
 pub(crate) struct Grants {
     rights: Rights,
     prefixes: BTreeSet<Vec<u8>>,
@@ -28,14 +29,15 @@ pub(crate) struct Grants {
 
 type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
 
-/// The latest lookup at each shard's leader, and its expiry. A call depends on no shard but its own.
+/// Maps a shard to the expiry time and result of the latest permission lookup at its leader. Lookups are per shard, so
+/// that a call depends only on its own shard being available.
 #[derive(Default)]
 struct Lookups(BTreeMap<u32, (Moment, Lookup)>);
 
 impl Grants {
-    /// Returns the client's grants, as the leader of `name`'s shard recently reported them.
+    /// Returns the client's permissions, as recently reported by the leader of `name`'s shard.
     pub async fn of(handle: &Arc<Handle>, name: &[u8]) -> Result<Arc<Grants>, Error> {
-        // A credential needs TLS.
+        // Credentials are sent only over TLS, so a plain-text client is anonymous.
         if !handle.shared().config.transport.is_tls() {
             return Ok(Grants::anonymous());
         }
@@ -64,7 +66,7 @@ impl Grants {
         verbs.iter().all(|verb| self.rights.allows(*verb, name))
     }
 
-    /// Returns the prefixes with all of the verbs, except those that extend another such prefix.
+    /// Returns the prefixes on which all of `verbs` are allowed, except those that extend another such prefix.
     pub fn prefixes(&self, verbs: &[Verb]) -> Vec<&[u8]> {
         let mut widest: Vec<&[u8]> = Vec::new();
         for prefix in &self.prefixes {
@@ -75,8 +77,8 @@ impl Grants {
         widest
     }
 
-    /// Returns `name` under the only prefix with all of the verbs. It does not choose among several,
-    /// because other tenants may share one of them.
+    /// Returns `name` placed under the prefix on which all of `verbs` are allowed. Fails unless there is exactly one
+    /// such prefix. It does not choose among several, because other tenants may share one of them.
     pub fn private_name(
         &self,
         verbs: &[Verb],
@@ -103,14 +105,16 @@ impl Grants {
     }
 
     fn read(outcome: Outcome) -> Result<Arc<Grants>, Error> {
-        // A node without principals can be behind a proxy that terminates TLS.
+        // Treat the client as anonymous if the node's release predates authentication. Such a node can still be reached
+        // over TLS, through a proxy.
         if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             return Ok(Grants::anonymous());
         }
         let OwnedReply::Value { version: principal, value } = outcome?.reply else {
             unreachable!("the core has checked the answer's kind")
         };
-        // A later version's policy may be unreadable. The nodes then decide on the shared names.
+        // A later release's policy may fail to decode. Use the shared namespaces then, and let the nodes allow or deny
+        // each request.
         let Ok(policy) = Policy::decode(&value) else { return Ok(Grants::anonymous()) };
         let permissions = policy.roles.iter().flat_map(|role| &role.permissions);
         let prefixes = permissions.map(|it| it.prefix.clone()).collect();

@@ -18,20 +18,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// The reference to the client inside every value that the application holds. Dropping the last one stops the client.
+/// A reference to the client. Every library object that the application holds contains one, and dropping the last one
+/// stops the client.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
     /// The session in which this handle makes calls.
     pub(super) session: SessionKey,
-    /// For a gateway's derived handle: the client's main handle, which it keeps alive.
+    /// The client's main handle, if a gateway derived this handle from it. The reference keeps the client running.
     host: Option<Arc<Handle>>,
-    /// For a gateway: the party that its calls are for.
+    /// The owner or idempotency key on whose behalf this handle makes calls. Set only in a gateway.
     pub(super) behalf: Option<Behalf>,
     watermarks: Mutex<Watermarks>,
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// Whether a call has had to fall back to a request of an older feature level.
+    /// True once a call has had to fall back to a request from an older feature level.
     pub has_fallen_back: AtomicBool,
 }
 
@@ -101,7 +102,7 @@ impl Handle {
         self.shared.with(|inner, _| inner.core.new_transaction())
     }
 
-    /// Locks the watermarks for reads with bounded staleness.
+    /// Locks and returns the watermarks, which are used by reads with bounded staleness.
     pub fn watermarks(&self) -> MutexGuard<'_, Watermarks> {
         self.watermarks.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -113,7 +114,7 @@ impl Handle {
         buffers.push(buffer);
     }
 
-    /// Returns the registered buffers that still exist.
+    /// Returns the write buffers that were registered with `flush_on_close` and have not been dropped.
     pub fn buffers(&self) -> Vec<Arc<dyn WriteBuffer>> {
         let buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
         buffers.iter().filter_map(Weak::upgrade).collect()
@@ -144,7 +145,7 @@ impl Handle {
         self.close_within(self.shared.config.deadline);
     }
 
-    /// As [`Handle::close`], within `limit`.
+    /// Like [`Handle::close`], but waits for at most `limit`.
     pub fn close_within(&self, limit: Duration) {
         closing::close_blocking(&self.shared, &self.buffers(), limit);
     }

@@ -1,4 +1,4 @@
-//! The future for an operation of several calls.
+//! The future for an operation that consists of several calls.
 
 use super::background::{NonBlocking, NonBlockingDrop};
 use super::error::Error;

@@ -1,4 +1,5 @@
-//! Requests that visit every shard while shards may split: listings, page by page, and calls that all shards must apply.
+//! Requests that must reach every shard even if shards split meanwhile: paged listings, and calls that all shards must
+//! apply.
 
 use super::call::{Op, Outcome};
 use super::error::Error;
@@ -12,19 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::layout::{Layout, Range};
 
-/// A position from which a listing can be resumed, for callers that cannot keep the list value
-/// itself. A resumed listing may repeat items of earlier pages.
+/// A position from which a listing can be resumed, for callers that cannot keep the listing object between pages. A
+/// resumed listing may repeat items of earlier pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// The shard.
+    /// The number of the shard that has the next page.
     pub shard: u32,
     /// The position within the shard.
     pub place: u64,
 }
 
-/// The progress of a listing. An item that exists throughout appears once, even if leaders change or shards split.
+/// The progress of a listing. An item that exists throughout the listing appears once, even if leaders change or shards
+/// split.
 ///
-/// Shards are read in ascending order up to the latest count, and a child has a higher number than its parent, so no name is missed.
+/// Shards are read in ascending order, and the shard count is checked again after each one. A split moves names only to
+/// a new shard with a higher number, so no name is missed.
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub handle: Arc<Handle>,
@@ -32,19 +35,20 @@ pub(crate) struct Pages {
     pub prefix: Vec<u8>,
     /// If set, only this shard is listed.
     pub shard: Option<u32>,
-    /// If set, only the shard of the names with this hash is listed.
+    /// If set, only the shard that contains this name hash is listed.
     pub anchor: Option<u64>,
     /// The shard and the cursor of the next page, or `None` before the first page.
     at: Option<(u32, u64)>,
-    /// True if another process may have read the earlier shards.
+    /// True if the listing was resumed from a `Cursor`, so another process may have read the earlier shards.
     is_resumed: bool,
-    /// The layout when the listing of this shard began.
+    /// The shard layout at the time when the listing of the current shard began.
     begun_in: Layout,
-    /// The ranges that are listed completely. Their later children are skipped.
+    /// The name ranges that have been listed completely. Shards that later split off from them are skipped.
     covered: Vec<Range>,
-    /// The hashes of the items in this shard's earlier pages.
+    /// The hashes of the items already returned from the shard that is being listed.
     seen: HashSet<u64>,
-    /// Like `seen`, for shards that split while they were listed, whose children repeat some of those items.
+    /// The hashes of the items already returned from shards that split during their listing. Their child shards repeat
+    /// some of those items.
     inherited: HashSet<u64>,
     hash: RandomState,
 }
@@ -91,19 +95,20 @@ impl Pages {
         self.is_resumed = true;
     }
 
-    /// Whether the next page needs [`ask_resumed`].
+    /// True if this is a resumed listing of all shards. Its pages must be requested with [`ask_resumed`], which detects
+    /// splits that this client has missed.
     pub fn needs_layout_check(&self) -> bool {
         self.is_resumed && self.only(self.handle.layout()).is_none()
     }
 
-    /// Records an item, and returns whether no earlier page had it.
+    /// Records a listed item. Returns true if this listing has not returned the item before.
     pub fn is_new(&mut self, key: impl Hash) -> bool {
         let hash = self.hash.hash_one(key);
         !self.inherited.contains(&hash) && self.seen.insert(hash)
     }
 
-    /// Advances past a page of `shard`. `cursor` starts the shard's next page, or is 0 after its last. Returns whether
-    /// more pages follow.
+    /// Advances past a page of `shard`. `cursor` is the position of the shard's next page, or 0 after its last page.
+    /// Returns whether more pages follow.
     pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
         let (range, only) = (layout.range(shard), self.only(layout));
@@ -127,14 +132,16 @@ impl Pages {
     }
 }
 
-/// The hash that all names with a prefix share, if the prefix contains a whole `{tag}`.
+/// If `prefix` contains a complete `{tag}`, returns the hash shared by all names that start with `prefix`.
 pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
     (wire::name::tag(prefix).len() < prefix.len()).then(|| wire::name::hash(prefix))
 }
 
-/// Requests a page of a resumed listing. Another client may have read the earlier shards after a split that this client
-/// does not know of. So before a page of the last shard, this queries the next shard to split, which sends any new
-/// layout before its reply.
+/// Requests a page of a resumed listing.
+///
+/// Another client may have read the earlier pages after a split that this client does not know of. This client would
+/// then stop before the new shard, and miss its names. So before reading its last known shard, it queries the shard
+/// that is next to split. If that shard has split, it sends the new layout ahead of its reply.
 pub(crate) fn ask_resumed<T: Send + 'static>(
     handle: Arc<Handle>,
     op: Op,
@@ -152,8 +159,8 @@ pub(crate) fn ask_resumed<T: Send + 'static>(
     Pending::of_steps(steps.begun())
 }
 
-/// Makes a call in all shards at once, and returns the outcomes. A shard that has split before its reply did nothing for its child, so
-/// the call is also made in every shard that appears meanwhile.
+/// Makes a call in all shards at once, and returns the outcomes. The call is also made in every shard that is created
+/// meanwhile, because the new shard may have split off before its parent applied the call.
 pub(crate) fn in_all_shards(
     handle: &Arc<Handle>,
     op: Op,

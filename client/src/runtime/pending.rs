@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 type FinishDetached<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
 type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send>;
 
-/// The continuation after a call's outcome: the result, or further calls.
+/// The next step after a call has finished: return the result, or make further calls.
 pub(crate) enum Next<T> {
     Done(T),
     Steps(Operation<T>),
@@ -34,7 +34,7 @@ pub struct Pending<T> {
 
 enum Stage<T> {
     Failed(Error),
-    /// An operation of several calls.
+    /// An operation that consists of several calls.
     Steps(Operation<T>),
     Call {
         handle: Arc<Handle>,
@@ -73,14 +73,15 @@ impl<T> Pending<T> {
         if let Some(Stage::Call { call, .. }) = &self.stage { *call } else { None }
     }
 
-    /// Ends the call's wait in its shard. It is still answered, perhaps with what it waited for.
+    /// Cancels the call's wait in its shard. The call still gets a reply, which may grant the lock or message that it
+    /// waited for.
     pub(crate) fn cancel_wait(&self) {
         if let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage {
             handle.shared().with(|inner, now| inner.core.cancel(now, *call));
         }
     }
 
-    /// Returns whether the call has met no redirect and no failed connection so far.
+    /// Returns true if the call has not been redirected or lost its connection so far.
     pub(crate) fn is_in_first_attempt(&self) -> bool {
         let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage else { return false };
         handle.shared().with(|inner, _| inner.core.is_in_first_attempt(*call))

@@ -12,7 +12,7 @@ use crate::core::{Resume, Settings};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Starts a client. The slot is completed once the topology is known.
+/// Starts a client. The returned `Slot` completes once the client knows the cluster's topology.
 pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
     let (poller, sleeper, registry) = Poller::new().map_err(no_poller)?;
     let (handle, slot) = assemble(config, poller, registry)?;
@@ -24,7 +24,8 @@ pub(super) fn no_poller(error: std::io::Error) -> Error {
     Error::Machine { what: format!("could not create a poller: {error}") }
 }
 
-/// Like [`launch`], but nothing does the client's I/O yet.
+/// Creates a client's state and first handle, without starting an I/O thread. The slot is completed once the topology
+/// is known.
 pub(super) fn assemble(
     config: Config,
     poller: Poller,
@@ -49,7 +50,8 @@ fn whoami() -> String {
 }
 
 fn settings(config: &Config, seed: [u8; 16]) -> Settings {
-    // The Unix time in microseconds exceeds every sequence number of the session's previous user.
+    // Start a resumed session's sequence numbers at the Unix time in microseconds, which exceeds every number that the
+    // previous process used.
     let resume = config.resume.map(|session| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);

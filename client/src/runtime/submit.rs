@@ -1,5 +1,5 @@
-//! The methods by which services make calls. They pass a request to the client's state, and return
-//! a `Pending` unless nobody waits for the outcome.
+//! The methods through which the services submit requests to the client's state. Each returns a `Pending`, except those
+//! whose outcome nobody waits for.
 
 use super::call::{Answer, CallRequest, Op, Outcome, Recipient, Slot};
 use super::error::Error;
@@ -27,7 +27,7 @@ impl Handle {
         })
     }
 
-    /// As [`Handle::call`], but further calls may follow from the outcome.
+    /// Like [`Handle::call`], but `finish` may start a follow-up call instead of returning the result.
     pub fn call_then<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -50,7 +50,8 @@ impl Handle {
         })
     }
 
-    /// As [`Handle::call_shard`], in the shard of `name`, which the request need not contain.
+    /// Like [`Handle::call_shard`], but calls the shard that owns `name`. The request itself need not contain that
+    /// name.
     pub fn call_for<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -70,7 +71,8 @@ impl Handle {
         });
     }
 
-    /// As [`Handle::send_release`], but first cancels the wait of `call` and lets that call end.
+    /// Like [`Handle::send_release`], but first cancels the waiting `call`. The release is sent once that call has
+    /// ended.
     pub fn send_release_after(&self, call: CallId, op: Op, bound: SessionId) {
         self.shared().with(|inner, now| inner.give_back_after(now, call, self.session, op, bound));
     }
@@ -144,10 +146,11 @@ fn check(op: &Op) -> Result<(), Error> {
         let length = op.name().len();
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
-    // The cheap bound comes first: nearly every request is far smaller.
+    // Decode the request only if its total size exceeds the value limit. Nearly every request is far smaller.
     let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
     match op.facts().kind() {
-        // Topics check their own messages, because the largest payload plus its metadata exceeds this limit.
+        // Skip the check for sends, because a message of the largest size plus its metadata exceeds the value limit.
+        // `Topic` validates its messages itself.
         QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
         CacheApply::KIND if payload <= APPLY_BYTES_MAX => Ok(()),
         CacheApply::KIND => invalid(format!(

@@ -24,7 +24,7 @@ pub fn format_duration(span: Duration) -> String {
     }
 }
 
-/// Returns the message for a duration that is not within `min_ms..=max_ms`.
+/// Returns the error message for a duration outside `min_ms..=max_ms`.
 #[cold]
 pub(crate) fn out_of_range(what: &str, min_ms: u32, max_ms: u32, got: Duration) -> String {
     let [min, max] = [min_ms, max_ms].map(|ms| exact_duration(Duration::from_millis(ms.into())));
@@ -44,7 +44,7 @@ fn exact_duration(span: Duration) -> String {
         ("us", 1_000),
         ("ns", 1),
     ];
-    // The Python package cuts longer durations, including infinity, to this one.
+    // The Python package clamps longer durations, including infinity, to `u32::MAX` seconds.
     if span == Duration::from_secs(u32::MAX.into()) {
         return String::from("more than 136 years");
     }

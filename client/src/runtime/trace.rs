@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 thread_local! {
-    /// This thread's trace id; all zeros = none.
+    /// This thread's trace id, or all zeros if it has none.
     static CURRENT: Cell<[u8; 16]> = const { Cell::new([0; 16]) };
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn current() -> [u8; 16] {
     CURRENT.get()
 }
 
-/// The enclosing trace id, which is restored on drop, even after a panic.
+/// A guard that restores the enclosing scope's trace id when dropped, even during a panic.
 struct Outer([u8; 16]);
 
 impl Drop for Outer {

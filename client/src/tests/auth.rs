@@ -1,4 +1,4 @@
-//! Reading and changing the policy.
+//! Tests of reading and changing the access policy.
 
 use super::fake::{Act, Fake, refuse};
 use crate::auth::{Auth, Policy, PrincipalId, Verb};

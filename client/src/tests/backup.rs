@@ -11,7 +11,7 @@ use wire::message::{BackupBegin, BackupRead};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A file in a temporary directory, which is removed on drop.
+/// The path of a file in a temporary directory. Dropping this value removes the directory.
 struct Temp(PathBuf);
 
 impl Temp {
@@ -45,7 +45,7 @@ fn three_nodes() -> Arc<Fake> {
     fake
 }
 
-/// Every group's snapshot in a file.
+/// Reads each Raft group's snapshot from a backup file.
 fn groups(file: &Path) -> Vec<(u32, Vec<u8>)> {
     let (mut groups, mut parser) = (Vec::new(), Parser::default());
     let fed = parser.feed(&std::fs::read(file).unwrap(), &mut |part| match part {
@@ -207,7 +207,7 @@ fn a_backup_to_a_link_replaces_its_target_and_leaves_the_link() {
     let (fake, file) = (three_nodes(), Temp::new());
     let link = file.0.with_file_name("link");
     std::os::unix::fs::symlink("backup", &link).unwrap();
-    // First the target does not exist, then it has other bytes.
+    // The link's target is missing in the first iteration, and is an existing file in the second.
     for _ in 0..2 {
         let taken = take(&fake.addresses(), &link, TIMEOUT, &mut |_| {}).unwrap();
         assert!(link.is_symlink());

@@ -118,7 +118,8 @@ fn a_refused_write_was_certainly_not_applied() {
     fake.rule(|s| if s.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let error = client.cache().get("k").wait().unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
-    // A deposed leader also returns `Unavailable` for calls that it had already begun.
+    // `Unavailable` leaves the outcome unknown, because a deposed leader also returns it for calls that it had already
+    // begun.
     fake.rule(|s| if s.kind == CachePut::KIND { refuse(Code::Unavailable) } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
@@ -136,7 +137,7 @@ fn a_connection_error_names_every_address() {
 
 #[test]
 fn the_window_is_bounded_and_moves_on() {
-    // The remaining slots are reserved for releases.
+    // The number of puts that can be in flight: the session's window, less the slots reserved for releases.
     let room = WINDOW_REPLIES_MAX - SLOTS_RESERVED;
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
@@ -257,7 +258,8 @@ fn a_silent_connection_is_given_up() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(1)).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // Everything on this connection vanishes; the next one works.
+    // Ignore the next put and every other frame until the put is retried, so that the client must give up the
+    // connection.
     let calls = Arc::new(AtomicU32::new(0));
     let hush = Arc::clone(&calls);
     fake.rule(move |s| match s.kind {

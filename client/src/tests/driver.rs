@@ -1,4 +1,4 @@
-//! A client whose I/O runs on the application's event loop.
+//! Tests of a client whose I/O runs on the application's event loop.
 
 use super::fake::{Act, Fake};
 use super::{config, ms};

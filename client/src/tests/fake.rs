@@ -23,7 +23,7 @@ use wire::message::*;
 use wire::topology::{Node, Placement, write_node, write_placement};
 use wire::{Code, Header, Kind, Request};
 
-/// A fake node's handling of a frame.
+/// The action that a fake node takes when it receives a frame.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Act {
     /// Serve the request normally.
@@ -55,7 +55,7 @@ pub struct Seen {
     pub answered_below: u64,
 }
 
-/// Shard, session, sequence.
+/// The identity of a call: (shard, session id, sequence number).
 type CallKey = (u32, [u8; 16], u64);
 type Rule = Box<dyn FnMut(&Seen) -> Act + Send>;
 
@@ -63,13 +63,13 @@ type Rule = Box<dyn FnMut(&Seen) -> Act + Send>;
 pub struct Memory {
     pub seen: Vec<Seen>,
     pub leaders: Vec<u32>,
-    /// The credit that new connections get.
+    /// The flow-control credit that each new connection gets, in bytes.
     pub credit_bytes: u32,
-    /// Sessions by shard.
+    /// The open sessions, as (shard, session id).
     pub open: BTreeSet<(u32, [u8; 16])>,
     pub ended: BTreeSet<(u32, [u8; 16])>,
     replies: HashMap<CallKey, (Kind, Vec<u8>)>,
-    /// How often each (shard, session, sequence) was applied.
+    /// The number of times that each call was applied.
     pub applied: BTreeMap<CallKey, u32>,
     pub entries: HashMap<Vec<u8>, (u64, Vec<u8>)>,
     pub queues: HashMap<Vec<u8>, VecDeque<(u64, Vec<u8>)>>,
@@ -100,7 +100,7 @@ impl Fake {
         Fake::behind(nodes, shards, |address| address)
     }
 
-    /// Like `new`, but each node advertises the address that `front` returns for its real one.
+    /// Like `new`, but each node advertises `front(address)` instead of its real address.
     pub fn behind(nodes: usize, shards: u32, front: impl Fn(String) -> String) -> Arc<Fake> {
         let listeners: Vec<TcpListener> =
             (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -213,7 +213,7 @@ impl Fake {
         };
         self.memory.lock().unwrap().seen.push(seen);
         match act {
-            // This hello only authenticates the peer frame behind it.
+            // This hello only authenticates the peer-protocol frame that follows it, and gets no welcome.
             Act::Serve
                 if header.kind == Hello::KIND && Hello::decode(body).unwrap().name == b"reach" =>
             {
@@ -367,7 +367,8 @@ impl Memory {
                 Value { version: *version, value }.encode(&mut out);
                 return (Value::KIND, out);
             }
-            // These nodes know plain queues only.
+            // The fake supports only plain queues, so it answers like a cluster whose feature level is too low for
+            // topics.
             wire::message::QueueShow::KIND => return refusal(Code::LevelTooLow, 0, 0),
             _ => {}
         }
@@ -442,7 +443,7 @@ impl Memory {
     }
 }
 
-/// The session, sequence and answered-below that a body carries.
+/// Returns the session id, the sequence number and `answered_below` from a request's body.
 fn call_of(kind: Kind, body: &[u8]) -> ([u8; 16], u64, u64) {
     match Request::decode(kind, body) {
         Ok(Request::Session(

@@ -1,4 +1,4 @@
-//! The library's futures do not block, even when they hold the client's last handle.
+//! Tests that the library's futures do not block, even when they hold the client's last handle.
 
 use super::fake::{Act, Fake, refuse};
 use super::{connect, eventually};
@@ -16,7 +16,7 @@ use wire::message::{CacheFill, CacheLookup, SessionClose};
 fn returns_before_the_client_stops(end: impl Fn(Client)) {
     let fake = Fake::new(1, 1);
     fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });
-    // On a busy host, the shutdown may time out before this thread checks it.
+    // Retry, because on a busy host the shutdown may time out before this thread reads the client's phase.
     eventually("it returns first", || {
         let client = connect(&fake);
         client.cache().put("k", "v").wait().unwrap();
@@ -29,12 +29,12 @@ fn returns_before_the_client_stops(end: impl Fn(Client)) {
     });
 }
 
-/// Returns a future that holds the client's last handle.
+/// Starts `call` and drops `client`, so that the returned future holds the last handle to the client.
 fn last<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) -> F {
     call(&client.cache())
 }
 
-/// Polls such a future to its end.
+/// Creates a future that holds the client's last handle, and polls it to completion.
 fn finish<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) {
     let (mut future, mut context) = (pin!(last(client, call)), Context::from_waker(Waker::noop()));
     eventually("it completes", || future.as_mut().poll(&mut context).is_ready());

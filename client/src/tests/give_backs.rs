@@ -1,4 +1,4 @@
-//! Releases, acks and nacks are retried for as long as the session lasts.
+//! Tests that releases, acks and nacks are retried for as long as the session lasts.
 
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, eventually, ms};
@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use wire::message::{LockConvert, LockRelease, QueueAck, QueueNack};
 
-/// Returns a client whose window is full behind a waiting upgrade of lock "b".
+/// Returns a client whose session window is full, its guard of lock "a", and its pending upgrade of lock "b". The
+/// upgrade is never answered, which keeps the window from advancing.
 fn with_a_full_window(fake: &Fake) -> (Client, crate::LockGuard, crate::Pending<crate::LockGuard>) {
     let client = config(fake).deadline(ms(500)).connect().unwrap();
     let guard = client.lock("a").acquire().wait().unwrap();

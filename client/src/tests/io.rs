@@ -1,4 +1,4 @@
-//! The runtime's I/O: which thread reads a reply, full sockets, and host names.
+//! Tests of the runtime's I/O: which thread reads a reply, and how full sockets and host names are handled.
 
 use super::fake::{Act, Fake};
 use super::{config, connect, eventually, ms};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CacheGet, CachePut};
 
-/// Records the thread that wakes it.
+/// A waker that records which thread woke it.
 #[derive(Default)]
 struct WokenBy(Mutex<Option<Thread>>);
 
@@ -47,7 +47,8 @@ fn a_blocked_caller_reads_the_replies_of_others() {
     let fake = Fake::new(1, 1);
     let cache = connect(&fake).cache();
     delay(&fake, ms(50), ms(100));
-    // The I/O thread may happen to be reading when a wait begins, and then keeps the job.
+    // Retry, because the caller cannot take over the sockets if the I/O thread happens to be reading when the wait
+    // begins.
     eventually("the caller reads", || {
         let mut get = cache.get("k");
         let woken_by = poll_once(&mut get);

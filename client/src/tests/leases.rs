@@ -1,4 +1,4 @@
-//! A guard's validity under a lease, and in a session that another process opened.
+//! Tests of how long a lock guard stays valid under a lease, and in a session that another process opened.
 
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
@@ -14,8 +14,8 @@ fn a_stalled_client_does_not_trust_an_expired_lease() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(30)).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // The replies to a put and then to the acquire arrive while the client is stalled. The grant answers either a retry
-    // or the first attempt.
+    // Delay the replies to a put and to the acquire, so that both arrive while the client is stalled below. The grant
+    // may answer the acquire's first attempt or a retry.
     let granted = Arc::new(Mutex::new(None));
     let at = Arc::clone(&granted);
     fake.rule(move |seen| match seen.kind {
@@ -70,7 +70,7 @@ fn a_resumed_session_is_trusted_once_it_is_confirmed() {
     let session = first.session();
     first.lock("l").acquire().wait().unwrap().detach();
     first.detach();
-    // No heartbeat is confirmed, so the session may end at any moment.
+    // Drop all heartbeats, so that the resuming client cannot know how long the session will last.
     fake.rule(|seen| if seen.kind == Heartbeat::KIND { Act::Swallow } else { Act::Serve });
     let client = config(&fake).resume(session).connect().unwrap();
     let guard = client.lock("m").acquire().wait().unwrap();

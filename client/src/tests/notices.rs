@@ -1,4 +1,4 @@
-//! Notifications for guards: contention and the loss of a lock.
+//! Tests of the notifications that a lock guard receives when its lock is contended or lost.
 
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, eventually, ms};
@@ -33,7 +33,7 @@ fn repeated_waits_of_a_guard_share_one_poll() {
     let guard = client.lock("l").acquire().wait().unwrap();
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..1_000 {
-        // As in a `select!` loop in which another branch always completes first.
+        // Poll each future once and drop it, like a `select!` loop in which another branch always completes first.
         assert!(matches!(pin!(guard.until_lost()).poll(&mut context), Poll::Pending));
         assert!(matches!(pin!(guard.until_contended()).poll(&mut context), Poll::Pending));
     }
@@ -43,7 +43,7 @@ fn repeated_waits_of_a_guard_share_one_poll() {
     assert_eq!(one.wait().unwrap().waiters, 3);
     assert_eq!(other.wait().unwrap().since, Some(ms(1_500)));
     assert_eq!(fake.seen(LockWatch::KIND).len(), 2);
-    // A new wait after the notification starts a new poll.
+    // The notification has completed the `LockWatch` request, so a new wait sends another.
     let again = guard.until_contended();
     eventually("it is asked for", || fake.seen(LockWatch::KIND).len() == 3);
     fake.tell_waiters(1);

@@ -1,4 +1,4 @@
-//! The rate at which the client fetches the topology.
+//! Tests of how often the client fetches the topology.
 
 use super::fake::{Act, Fake};
 use super::{config, eventually, ms};
@@ -13,7 +13,7 @@ fn a_shard_without_a_leader_is_asked_for_less_and_less_often() {
     let shard = wire::name::shard(b"x", 2);
     fake.memory.lock().unwrap().leaders[shard as usize] = 0;
     let before = fake.seen(Topology::KIND).len();
-    // Many waiting calls must not cause more fetches.
+    // The number of topology fetches must not grow with the number of waiting calls.
     let puts: Vec<_> = (0..50).map(|_| client.cache().put("x", "v").send()).collect();
     for put in puts {
         put.wait().unwrap_err();

@@ -1,4 +1,4 @@
-//! TLS and credentials, against fake nodes that each have a TLS proxy in front.
+//! Tests of TLS and credentials, against fake nodes that each sit behind a TLS proxy.
 
 use super::driver::EventLoop;
 use super::fake::{Act, Fake, refuse};
@@ -46,7 +46,7 @@ impl Secured {
         Secured { fake, secret, remotes }
     }
 
-    /// Returns a connection string for the first node, so that the others must be discovered.
+    /// Returns a connection string that lists only the first node, so that the client must discover the others.
     fn servers(&self) -> ConnectionString {
         let pins = self.secret.secret.fingerprints().into_iter().map(|it| it.0);
         ConnectionString::pinned([&self.fake.addresses()[0]], pins)

@@ -30,7 +30,7 @@ fn a_guard_is_lost_a_twentieth_before_the_ttl_when_packets_vanish() {
     fake.rule(|_| Act::Swallow);
     let begun = Instant::now();
     eventually("the guard is lost", || !guard.is_valid());
-    // The lease ends at most 950 ms after the last heartbeat. The rest is slack for this thread.
+    // The lease ends at most 950 ms after the last heartbeat. Allow this thread another 35 ms to notice.
     assert!(begun.elapsed() <= TTL - ms(15), "{:?}", begun.elapsed());
     fake.rule(|_| Act::Serve);
     std::thread::sleep(ms(400));

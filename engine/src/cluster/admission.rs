@@ -1,10 +1,10 @@
 //! Admission of peers: a running member checks each hello against the cluster's member list.
 //!
-//! A wiped node comes back with another incarnation and is refused, because it has forgotten its votes. A member that does
-//! not know its cluster yet, because it missed the announcement or was just added, is sent the announcement.
+//! A wiped node comes back with another incarnation and is refused, because it has forgotten its votes. A member that
+//! does not know its cluster yet, because it missed the announcement or was just added, is sent the announcement.
 //!
-//! A member may have any engine count. That is not tied to the feature level that this node knows: a node that was down when the
-//! level rose learns of it only over a link.
+//! A member with a different engine count is admitted, even if the feature level known to this node requires equal
+//! counts. The level may have risen while this node was down, and it can learn that only over a link to a peer.
 
 use super::bootstrap::write_announcement;
 use super::limits::ENGINES_MAX;
@@ -25,11 +25,11 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// Its data directory's incarnation.
+    /// The incarnation of this node's data directory.
     pub incarnation: Incarnation,
-    /// How many engines this node has.
+    /// The number of engines on this node.
     pub engines: u32,
-    /// How many shards the cluster has.
+    /// The number of shards in the cluster.
     pub shards: u32,
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
@@ -40,7 +40,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity in an engine's configuration.
+    /// Extracts the node's identity from an engine's configuration.
     pub fn of(config: &EngineConfig) -> Identity {
         Identity {
             cluster: config.cluster,
@@ -63,7 +63,7 @@ impl Identity {
         newer
     }
 
-    /// The other nodes, by id.
+    /// The other nodes, in order of id.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
         let others = self.nodes.nodes().filter(|node| node.node != self.node);
         others.map(|node| (node.node, node.incarnation))
@@ -80,13 +80,13 @@ impl Identity {
         self.nodes.node(self.node).is_some_and(|node| node.incarnation == self.incarnation)
     }
 
-    /// Appends this node's hello for the link of an engine.
+    /// Appends the hello that this node sends on the peer link of `engine`.
     pub fn write_hello(&self, engine: u32, out: &mut Vec<u8>) {
         self.write_hello_to(engine, engine, self.engines, out);
     }
 
     /// Appends the hello for the link to `peer_engine` of a peer that is assumed to have `peer_engines` engines. If
-    /// that count is not this node's, the header carries both numbers.
+    /// that count differs from this node's, the frame header carries `peer_engine` and `peer_engines`.
     pub fn write_hello_to(
         &self,
         engine: u32,
@@ -109,8 +109,10 @@ impl Identity {
         wire::frame(out, &header, |body| hello.encode(body));
     }
 
-    /// The engine that an accepted peer has dialled. `None` if the peer assumes a wrong engine count for this node,
-    /// which the answering hello corrects.
+    /// Returns the number of the local engine that an admitted peer wants to link to.
+    ///
+    /// Returns `None` if that engine is not paired with the peer's engine, or if the peer assumes a wrong engine count
+    /// for this node. The peer learns the right count from this node's answering hello.
     pub fn dialled_engine(&self, header: &Header, hello: &PeerHello) -> Option<u32> {
         let (engine, engines) = match header.epoch {
             0 => (hello.engine, hello.engines.into()),
@@ -120,8 +122,8 @@ impl Identity {
         (engines == u64::from(self.engines) && pairing.position(engine).is_some()).then_some(engine)
     }
 
-    /// Appends the announcement for a member that does not know its cluster yet. It has the bootstrap parameters,
-    /// preceded by the member list if that has changed since.
+    /// Appends the announcement for a member that does not know its cluster yet. It contains the parameters with which
+    /// the cluster was founded. If the member list has changed since the founding, the current list comes first.
     pub fn write_announcement(&self, out: &mut Vec<u8>) {
         let mut nodes = Vec::new();
         if self.nodes.epoch() > 0 {

@@ -1,30 +1,37 @@
-//! Bootstrap: a starting node founds a cluster, joins one, or checks that its peers still belong to its own.
+//! Bootstrap: a starting node founds a cluster, joins one, or checks that its peers still belong to its cluster.
 //!
-//! [`Bootstrap`] runs before any engine. Its driver feeds it what arrives, and performs its [`BootstrapAction`]s in order.
+//! [`Bootstrap`] runs before any engine. Its driver passes it the messages from peers, and performs its
+//! [`BootstrapAction`]s in order.
 //!
 //! **Founding** (`discovery`):
 //!
 //! 1. Every initial member starts with an empty data directory: no cluster, and a random incarnation.
-//! 2. The one with the lowest id asks the others. Once all are present and empty, it saves a record with a new cluster id
-//!    and the incarnation of each. That write is the commit point.
-//! 3. It announces the cluster to the others. One that misses this gets the announcement from any running member.
+//! 2. The member with the lowest id queries the others. Once all have answered that they are empty, it saves a record
+//!    with a new cluster id and each member's incarnation. That write is the commit point.
+//! 3. It then announces the cluster to the others. A member that misses the announcement gets it from any running
+//!    member.
 //!
-//! A lone node has nobody to ask. It listens for a [roll call](super::roll_call) first.
+//! A node without peers first listens for a [roll call](super::roll_call), in case an existing cluster lists it.
 //!
-//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not know. It keeps asking
-//! until `add-node` or `replace-node` lists it, and then gets the announcement. Below feature level 17 it adopts the cluster's
-//! engine count, as the initial members adopt that of the lowest id.
+//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not know. It keeps
+//! querying its peers until `add-node` or `replace-node` makes it a member, and then gets the announcement.
 //!
-//! **Restarting** (`restart`). A member asks its peers once, and stops if they show that its directory is out of place.
+//! Below feature level 17, all nodes need the same engine count. A joining node then adopts the cluster's count.
+//! Initial members adopt the count of the member with the lowest id.
+//!
+//! **Restarting** (`restart`). A member queries its peers once. It stops if their answers show that it was removed, or
+//! that they belong to another cluster.
 //!
 //! # Invariants
 //!
 //! - A cluster id is durable on the founding node before any other node learns it.
-//! - A node accepts an announcement only while it has no cluster, and only if it lists the node's own incarnation.
-//! - A node that an existing cluster has just called founds nothing.
+//! - A node accepts an announcement only while it has no cluster, and only if the announcement lists the node's own
+//!   incarnation.
+//! - A node that has just received a roll call from an existing cluster does not found a cluster.
 //! - A node with a saved [`Halt`] does not start, unless it is empty and `--peers` now names another node.
 //!
-//! Nodes are not authenticated: anybody who reaches an empty node's port can found a cluster with it, or halt it.
+//! Bootstrap does not authenticate nodes: anybody who reaches an empty node's port can found a cluster with it, or halt
+//! it.
 
 mod announcement;
 mod discovery;
@@ -46,71 +53,74 @@ use wire::peer::{PeerHello, RollCall, RollCallReply};
 /// The settings that matter to bootstrap.
 #[derive(Clone, Debug)]
 pub struct BootstrapConfig {
-    /// `--peers`, which includes this node unless it is empty.
+    /// The addresses given by `--peers`. A non-empty list includes this node.
     pub peers: PeerAddresses,
     /// The address at which others reach this node.
     pub advertised: String,
     /// The configured cache budget, used if this node founds a cluster.
     pub cache_bytes_asked: Option<u64>,
-    /// The configured engine count; `None` takes the cluster's, where all nodes must have the same.
+    /// The configured engine count. With `None`, the node adopts the cluster's count if the cluster requires equal
+    /// counts.
     pub engines_asked: Option<u32>,
-    /// The newest feature level that this node takes part in.
+    /// The highest feature level that this node accepts.
     pub level_max: Level,
     /// A random id, used if this node founds a cluster.
     pub new_cluster: ClusterId,
 }
 
-/// Work for the driver. A save must be durable before the next action starts, and before the node answers anybody.
+/// An action for the I/O driver to perform. Saved data must be durable before the next action starts, and before the
+/// node sends any reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapAction {
     /// Replace the node's record.
     SaveRecord(NodeRecord),
-    /// Replace the node's origin.
+    /// Save the node's origin, which records how its data directory came to belong to the cluster.
     SaveOrigin(Origin),
-    /// Save or remove the reason to stay stopped.
+    /// Save the reason why the node must stay stopped, or remove the saved reason if `None`.
     SaveHalt(Option<Halt>),
-    /// Ask a peer, and always report the result to [`Bootstrap::on_answer`].
+    /// Send the question to a peer. Report the result to [`Bootstrap::on_answer`], even if the peer does not answer.
     Ask(PeerQuestion),
-    /// Greet the node at an address, and send it these frames. Failure is harmless.
+    /// Send `hello` and then `frames` to the node at `address`. A failure is harmless.
     Announce {
         /// The node's address.
         address: String,
         /// This node's greeting.
         hello: PeerHello,
-        /// The announcement.
+        /// The encoded frames that announce this node.
         frames: Vec<u8>,
     },
-    /// Log this.
+    /// Log this message at the info level.
     Info(String),
-    /// Log this as a warning.
+    /// Log this message as a warning.
     Warn(String),
-    /// Give this as the reason why the node is not ready.
+    /// Report this text as the reason why the node is not ready.
     Status(String),
-    /// Start the engines with this record, or exit. It is the last action.
+    /// Start the engines with this record, or exit with this error. No further action follows.
     Finish(Result<NodeRecord, BootstrapError>),
 }
 
-/// A question to one peer.
+/// A greeting to send to one peer, to learn which cluster the peer belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerQuestion {
-    /// The peer.
+    /// The peer's node id.
     pub node: NodeId,
-    /// Its address.
+    /// The peer's address.
     pub address: String,
-    /// This node's greeting. If it names no cluster, an announcement may follow the peer's answer.
+    /// This node's greeting. If this node has no cluster yet, the peer may follow its answer with an announcement of
+    /// its cluster.
     pub hello: PeerHello,
-    /// A roll call to send as well, on another connection.
+    /// An optional roll call to send in addition to the greeting, on a separate connection.
     pub call: Option<RollCall>,
 }
 
 /// A peer's answer to a greeting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerAnswer {
-    /// Its own greeting.
+    /// The peer answered with its own greeting.
     Hello(PeerHello),
-    /// A refusal.
+    /// The peer refused the greeting.
     Refused {
-        /// The number of a [`wire::Code`].
+        /// The numeric value of a [`wire::Code`].
         code: u16,
         /// The peer's explanation.
         text: String,
@@ -121,37 +131,37 @@ pub enum PeerAnswer {
     Silent,
 }
 
-/// Why a node does not start.
+/// The reason why a node does not start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapError {
-    /// It must stay stopped.
+    /// The node is halted until the operator acts.
     Halted(Halt),
     /// The cluster is at a feature level that this node does not know.
     Outdated(Outdated),
     /// Most of the peers that answer belong to another cluster.
     OtherCluster {
-        /// One such answer.
+        /// A description of one such peer's answer, for the error message.
         why: String,
     },
     /// The node was removed from its cluster.
     Removed,
     /// `--peers` names a node that is not a member.
     UnknownPeer {
-        /// That node.
+        /// The id of the unknown node.
         node: NodeId,
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
     },
     /// The node has more engines than the cluster has shards.
     IdleEngines {
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
-        /// Its number of shards.
+        /// The cluster's number of shards.
         shards: u32,
     },
 }
 
-/// The answers of one round of questions, by peer. `None` is still awaited.
+/// Maps each peer that was asked in a round to its answer and roll call reply, or to `None` until it has answered.
 type Answers = BTreeMap<NodeId, Option<(PeerAnswer, Option<RollCallReply>)>>;
 
 /// The state machine of a starting node.
@@ -159,18 +169,18 @@ type Answers = BTreeMap<NodeId, Option<(PeerAnswer, Option<RollCallReply>)>>;
 pub struct Bootstrap {
     config: BootstrapConfig,
     record: NodeRecord,
-    /// The engine count before any other node's was adopted.
+    /// This node's original engine count, before it adopted another node's count.
     engines_own: u32,
     origin: Origin,
     discovery: Discovery,
-    /// The round that is under way, or empty.
+    /// The answers of the current round of questions. Empty between rounds.
     answers: Answers,
     actions: VecDeque<BootstrapAction>,
     is_finished: bool,
 }
 
 impl Bootstrap {
-    /// Starts a node that accepts connections from `now` on.
+    /// Creates the bootstrap state machine of a node that began to accept connections at `now`.
     pub fn start(now: Time, config: BootstrapConfig, disk: NodeDisk) -> Bootstrap {
         let NodeDisk { record, origin, halt } = disk;
         let mut bootstrap = Bootstrap {
@@ -184,7 +194,7 @@ impl Bootstrap {
             is_finished: false,
         };
         if let Some(halt) = halt {
-            // An empty node that was given peers cannot found a cluster on its own, so it may start again.
+            // Lift the halt only if the node is empty and now has peers. Such a node cannot found a cluster on its own.
             if bootstrap.record.has_cluster() || bootstrap.is_lone() {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
@@ -198,17 +208,17 @@ impl Bootstrap {
         bootstrap
     }
 
-    /// The next action.
+    /// Removes and returns the next action for the driver to perform.
     pub fn next_action(&mut self) -> Option<BootstrapAction> {
         self.actions.pop_front()
     }
 
-    /// The answer to any node's greeting.
+    /// The hello with which this node answers any other node's greeting.
     pub fn hello(&self) -> PeerHello {
         self.record.hello()
     }
 
-    /// Takes the result of a [`BootstrapAction::Ask`].
+    /// Handles the result of a [`BootstrapAction::Ask`].
     pub fn on_answer(
         &mut self,
         now: Time,
@@ -276,7 +286,8 @@ impl Bootstrap {
         self.finish(Err(BootstrapError::Halted(halt)));
     }
 
-    /// Lets the engines start, with the initial members' addresses as they are configured now.
+    /// Completes the bootstrap and lets the engines start, using the currently configured addresses of the initial
+    /// members.
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
         let members = self.record.members();
@@ -286,7 +297,8 @@ impl Bootstrap {
                 let cluster = self.record.cluster;
                 return self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
             }
-            // The named node was removed, is yet to be added, or was added while this node was down.
+            // Only warn, because the named node may have been removed, be about to be added, or have been added while
+            // this node was down.
             self.act(BootstrapAction::Warn(alloc::format!(
                 "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
             )));

@@ -29,7 +29,7 @@ use alloc::vec::Vec;
 use wire::header::VERSION;
 use wire::peer::PeerHello;
 
-/// The addresses that `--peers` gives, by node.
+/// The address of each node, as given in `--peers`.
 pub type PeerAddresses = BTreeMap<NodeId, String>;
 
 /// The part of a node's manifest that says who the node is and which cluster it belongs to.
@@ -49,7 +49,7 @@ pub struct NodeRecord {
     pub cache_bytes_max: u64,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
-    /// The newest known snapshot of the meta shard. If it is empty, the members are the initial ones.
+    /// The newest known snapshot of the meta shard, which lists the members. If empty, `initial_members` applies.
     pub nodes: Vec<u8>,
     /// The engines that were rebuilt after damage, in ascending order.
     pub renewed: Vec<u32>,
@@ -86,7 +86,7 @@ impl NodeRecord {
         })
     }
 
-    /// The node's greeting to a peer.
+    /// Builds the hello message that this node sends to a peer.
     pub fn hello(&self) -> PeerHello {
         PeerHello {
             cluster: self.cluster.0,
@@ -99,36 +99,37 @@ impl NodeRecord {
     }
 }
 
-/// How a data directory came to belong to its cluster.
+/// The way in which a data directory came to belong to its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Origin {
-    /// Through `--peers`. Also the value for a directory that does not record its origin.
+    /// The cluster was configured with `--peers`. This is also the value for a directory that does not record its
+    /// origin.
     #[default]
     Explicit,
     /// The node founded a one-member cluster because it had no `--peers`.
     Implicit,
     /// The directory was restored from a backup.
     Restored {
-        /// The cluster that the backup was taken of.
+        /// The cluster from which the backup was taken.
         from: ClusterId,
     },
 }
 
-/// The durable reason why a node must not serve. It holds until the operator acts.
+/// The reason why a node must not serve. It is stored on disk, and applies until an operator intervenes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Halt {
-    /// Another cluster has a member with this node's id at this node's address.
+    /// A member of another cluster has the same node id and address as this node.
     IdTaken {
-        /// That cluster.
+        /// The id of the other cluster.
         cluster: ClusterId,
-        /// The member that called.
+        /// The member of the other cluster that sent the roll call.
         caller: NodeId,
     },
-    /// A cluster that was restored from this node's cluster answers at a member's address.
+    /// A member's address now belongs to another cluster, which was restored from a backup of this node's cluster.
     Superseded {
         /// The restored cluster.
         cluster: ClusterId,
-        /// The member at whose address it answers.
+        /// The member at whose address the restored cluster answers.
         member: NodeId,
     },
 }
@@ -138,8 +139,8 @@ pub enum Halt {
 pub struct NodeDisk {
     /// The node's identity.
     pub record: NodeRecord,
-    /// How it came to belong to its cluster.
+    /// The way in which the node came to belong to its cluster.
     pub origin: Origin,
-    /// Why it stopped, if it must stay stopped.
+    /// The reason why the node must stay stopped, if any.
     pub halt: Option<Halt>,
 }

@@ -1,50 +1,55 @@
-//! Repair of a damaged engine: it restarts empty, and its shards come from the other nodes.
+//! Repair of a damaged engine: it restarts empty, and its shards are copied from the other nodes.
 //!
-//! An engine's data is trusted as a whole or not at all, because the damage may have taken a vote or an acknowledged entry.
-//! So nothing is saved from the damaged directory. The engine restarts with an empty one and **founds no Raft group**: to
-//! the groups it is a node without replicas. Their leaders remove the lost replicas and add new ones
-//! ([`crate::shard::moves`]). A group with a damaged majority has no leader, so nothing is removed from it.
+//! An engine's data is trusted as a whole or not at all, because the damage may have destroyed a vote or an
+//! acknowledged entry. So nothing is salvaged from the damaged directory. The engine restarts with an empty directory
+//! and **founds no Raft group**: to the groups it is a node without replicas. Their leaders remove the lost replicas
+//! and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so nothing is removed
+//! from it.
 //!
 //! [`plan`] gives the steps, and a crash may follow any of them:
 //!
-//! 1. [`RepairStep::SaveRecord`]. After a crash the damage is found again. If it is no longer seen, the engine continues
-//!    with all its data, since the record only forbids it to found groups.
-//! 2. [`RepairStep::RemoveHighWaterMark`]. After a crash the copy inside the directory still shows that it was written to.
+//! 1. [`RepairStep::SaveRecord`]. After a crash the damage is found again. If the damage has disappeared, the engine
+//!    continues with all its data, since the record only forbids it to found groups.
+//! 2. [`RepairStep::RemoveHighWaterMark`]. After a crash, the mark's copy inside the directory still shows that the
+//!    directory was written to.
 //! 3. [`RepairStep::MoveAside`]. After a crash there is no directory, and the engine opens an empty one.
 
 use super::NodeRecord;
 use crate::machine::meta::Meta;
 use alloc::vec::Vec;
 
-/// The most damaged directories that are kept of one engine. More damage than that is no longer bad luck.
+/// The maximum number of damaged directories kept for one engine. Further damage suggests a persistent fault, and is
+/// not repaired.
 pub const DAMAGED_MAX: u32 = 3;
-/// The fewest other nodes with replicas from which a majority remains.
+/// The minimum number of other nodes with replicas, so that they form a majority without the damaged one.
 const OTHERS_MIN: usize = 2;
 
 /// One step of a repair. Each must be durable before the next starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepairStep {
-    /// Replace the node's record with one that lists the engine as renewed.
+    /// Replace the node's record with one that marks the engine as renewed, which forbids it to found Raft groups.
     SaveRecord(NodeRecord),
     /// Remove the copy of the WAL's high-water mark that lies beside the engine's directory.
     RemoveHighWaterMark,
-    /// Rename the engine's directory to `engine-KK.damaged-N`, with this N.
+    /// Rename the engine's directory to `engine-KK.damaged-N`, where N is the given number.
     MoveAside(u32),
 }
 
-/// Why a damaged engine is not repaired.
+/// The reason why a damaged engine is not repaired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairRefusal {
-    /// The other nodes may not be a majority.
+    /// Too few other nodes are known to hold replicas, so they might not form a majority without this node.
     TooFewPeers,
     /// [`DAMAGED_MAX`] damaged directories exist already.
     TooOften,
 }
 
-/// Plans the repair of `engine`. `set_aside` has the numbers of its damaged directories that still exist.
+/// Plans the repair of `engine`. `set_aside` lists the numbers of the damaged directories that remain from its earlier
+/// repairs.
 ///
 /// # Errors
-/// [`RepairRefusal`]; nothing must be changed then.
+/// [`RepairRefusal`] if there are too few other nodes to recover from, or too many damaged directories. The caller must
+/// then change nothing.
 pub fn plan(
     record: &NodeRecord,
     engine: u32,
@@ -65,20 +70,26 @@ pub fn plan(
     Ok(steps)
 }
 
-/// Whether the engine may found its Raft groups. A renewed engine may not: it has forgotten its votes.
+/// True if the engine may create its initial Raft groups. An engine that restarted empty (a renewed engine) may not,
+/// because it has lost its votes.
 pub fn may_found_groups(record: &NodeRecord, engine: u32) -> bool {
     !record.renewed.contains(&engine)
 }
 
-/// True if the engine may start without a WAL. An initial member that has saved the member list has served, and would
-/// found its groups a second time.
+/// True if the engine may start without a WAL. One of these must hold:
+///
+/// - The engine was rebuilt after damage.
+/// - The node has not saved a member list, so it has not served yet.
+/// - The node is not an initial member.
+///
+/// Any other engine has lost its WAL, and would found its Raft groups a second time.
 pub fn may_start_empty(record: &NodeRecord, engine: u32) -> bool {
     record.renewed.contains(&engine) || record.nodes.is_empty() || !record.is_initial_member()
 }
 
-/// The number of other nodes that surely hold replicas.
+/// Returns a lower bound on the number of other nodes that hold replicas.
 fn other_holders(record: &NodeRecord) -> usize {
-    // In a cluster with fewer initial members, this node may still be the only voter.
+    // Count no more than the other initial members: nodes that were added later may not be voters yet.
     let initial_members = record.initial_members.iter().filter(|it| it.node != record.node).count();
     let holders = |members: Meta| members.members().filter(|node| *node != record.node).count();
     holders(record.members()).min(initial_members)

@@ -22,17 +22,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::peer::{RollCall, RollCallReply};
 
-/// The time from the start of one call to the start of the next, unless the first takes longer.
+/// The interval between roll calls to a peer, measured from start to start. A call that takes longer delays the next.
 pub const CALL_EVERY: Duration = Duration::from_millis(100);
-/// The time that a call may take to connect.
+/// The connection timeout for a roll call.
 pub const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for which a lone node listens before it founds a cluster.
 pub const LISTEN_FOR: Duration = Duration::from_millis(500);
 
-// A call that started just before the node listened may be lost. The next one must arrive in time.
+// A roll call that starts just before the lone node begins to listen may be lost. The node must listen long enough for
+// that call to time out and the next one to arrive.
 const _: () = assert!(CALL_TIMEOUT.as_millis() + CALL_EVERY.as_millis() < LISTEN_FOR.as_millis());
 
-/// A member's view of which peers are present.
+/// A node's roll call state: the cluster's members, and which of them the node is connected to.
 #[derive(Clone, Debug)]
 pub struct Attendance {
     record: NodeRecord,
@@ -40,30 +41,31 @@ pub struct Attendance {
     configured: PeerAddresses,
     members: Meta,
     linked: BTreeSet<NodeId>,
-    /// Whether any peer was linked since the node started.
+    /// True if this node has been connected to any peer since it started.
     was_linked: bool,
 }
 
 impl Attendance {
-    /// The view of a node that has no link yet.
+    /// Creates the roll call state of a node that is not yet connected to any peer.
     pub fn new(record: NodeRecord, origin: Origin, configured: PeerAddresses) -> Attendance {
         let (members, linked) = (record.members(), BTreeSet::new());
         Attendance { record, origin, configured, members, linked, was_linked: false }
     }
 
-    /// Takes a newer list of members.
+    /// Replaces the member list with a newer one.
     pub fn on_members(&mut self, members: Meta) {
         self.members = members;
     }
 
-    /// Takes the set of peers that are linked now.
+    /// Records the set of peers that are linked now.
     pub fn on_links(&mut self, linked: BTreeSet<NodeId>) {
         self.was_linked |= !linked.is_empty();
         self.linked = linked;
     }
 
-    /// The calls to repeat, each with its address. A peer is called at the address that the cluster knows, and at the one
-    /// in `--peers`. A node that was removed or replaced calls nobody.
+    /// The roll calls to send periodically to unlinked peers, each with its destination address. A peer is called at
+    /// its address in the member list, and also at the one in `--peers` if that differs. The list is empty if this node
+    /// was removed or replaced.
     pub fn calls(&self) -> Vec<(String, RollCall)> {
         let NodeRecord { cluster, node: own, incarnation, .. } = self.record;
         let mut calls = Vec::new();
@@ -84,7 +86,7 @@ impl Attendance {
         peer != self.record.node && !self.linked.contains(&peer)
     }
 
-    /// Answers a call.
+    /// Answers a roll call.
     ///
     /// # Errors
     /// The [`Halt`] to make durable. The node must stop serving at once.
@@ -95,7 +97,8 @@ impl Attendance {
         }
     }
 
-    /// Whether no operator ever asked for this cluster: it was founded without `--peers`, and has no other member.
+    /// True if this cluster may have been founded by accident: this node founded it without `--peers`, and is its only
+    /// member.
     fn is_unconfirmed(&self) -> bool {
         let is_alone = self.members.nodes().all(|it| it.node == self.record.node);
         let is_implicit = self.origin == Origin::Implicit && self.record.is_initial_member();
@@ -103,7 +106,8 @@ impl Attendance {
     }
 }
 
-/// The conflict that a call shows, if it comes from another cluster and names this node's id.
+/// Returns `Halt::IdTaken` if a roll call comes from another cluster and names this node's id. The caller decides
+/// whether to halt.
 pub(super) fn claim(record: &NodeRecord, call: &RollCall) -> Option<Halt> {
     let cluster = ClusterId(call.cluster);
     let is_foreign = cluster != ClusterId::NONE && cluster != record.cluster;
@@ -111,7 +115,7 @@ pub(super) fn claim(record: &NodeRecord, call: &RollCall) -> Option<Halt> {
     (is_foreign && is_named).then_some(Halt::IdTaken { cluster, caller: NodeId(call.from) })
 }
 
-/// A node's answer to a call.
+/// Builds this node's reply to a roll call.
 pub(super) fn reply(record: &NodeRecord, origin: Origin, was_linked: bool) -> RollCallReply {
     let restored_from = match origin {
         Origin::Restored { from } => from.0,

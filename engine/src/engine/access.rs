@@ -1,5 +1,5 @@
-//! Access control at the edge: connections are authenticated, and requests pass their principal's rates and rights before a
-//! shard sees them. The checks that need a shard's state are made by its leader.
+//! Access control before a request reaches a shard. Connections are authenticated here, and each request is checked
+//! against its principal's rate limits and rights. Checks that need a shard's state are made by the shard's leader.
 //!
 //! An anonymous connection skips all of this. It has every right except access to the policy, and may use any session.
 
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use wire::auth::Credential;
 use wire::{Code, Request};
 
-/// The time after which a client at its quota of connections may try again, in milliseconds.
+/// The retry delay suggested to a client that has reached its connection quota, in milliseconds.
 const CONNECTION_RETRY_MS: u32 = 500;
 
 const AWAITS_POLICY: &str = "the node has just started, and is fetching the current access policy. Try another node, or retry";
@@ -33,12 +33,13 @@ pub(super) struct Greeting<'a> {
 }
 
 impl Engine {
-    /// Sets the use of the thread's slots for client connections, before a connection opens.
+    /// Records how many of the thread's client connection slots are in use. Call it before opening a connection.
     pub fn set_client_slots(&mut self, slots: Fill) {
         self.shared.conns.access.slots = slots;
     }
 
-    /// Welcomes a client with a credential, or refuses it and closes its connection.
+    /// Authenticates a new client connection by its credential, and either sends the welcome or refuses and closes the
+    /// connection.
     pub(super) fn on_opened_as(
         &mut self,
         now: Time,
@@ -68,7 +69,8 @@ impl Engine {
             (Rejection::Share, _) => {
                 responder.over_share(hello, "connections", CONNECTION_RETRY_MS)
             }
-            // The gateway has a newer policy than this engine.
+            // The gateway names a principal that this engine's copy of the access policy does not have yet, so ask it
+            // to retry.
             (_, Credential::Delegated(id)) if *id > policy.last_id => {
                 responder.error(hello, Code::Unavailable, Hint::retry(20));
             }
@@ -79,8 +81,12 @@ impl Engine {
         self.disconnect(hello.conn, effects);
     }
 
-    /// Whether the stored policy may lack a revocation from while this node was down. A peer sends its policy first on each new link,
-    /// so a node that has heard the meta shard's leader has the current one.
+    /// True while a restarted node waits for the current access policy, because its stored copy may lack a revocation
+    /// made while it was down.
+    ///
+    /// The wait ends once the node knows the meta shard's leader. It then has the current policy, because a peer sends
+    /// its policy first on each new link. The wait also ends when `policy_wait` runs out, and a single-node cluster
+    /// never waits.
     fn awaits_policy(&self) -> bool {
         self.shared.conns.access.policy_wait > 0
             && self.nodes.nodes().nth(1).is_some()
@@ -88,7 +94,8 @@ impl Engine {
             && !self.follows_meta_leader()
     }
 
-    /// Ends the wait for good once it is over, so that a later election refuses nobody.
+    /// Ends the engine's wait for an up-to-date access policy once `awaits_policy` is false. The wait never resumes, so
+    /// that clients are not refused during a later election in the meta shard.
     #[cold]
     pub(super) fn review_policy_wait(&mut self) {
         if !self.awaits_policy() {
@@ -96,7 +103,8 @@ impl Engine {
         }
     }
 
-    /// Checks an authenticated request against its principal's rates and rights. `None` if it was refused.
+    /// Checks an authenticated request against its principal's rate limits and permissions. Returns `None` if the
+    /// request was refused.
     #[inline]
     pub(super) fn guard(
         &mut self,
@@ -126,7 +134,7 @@ impl Engine {
         None
     }
 
-    /// Takes the wall clock, which comes about once a second, and does the periodic work of access control.
+    /// Records a wall clock reading, which arrives about once a second, and does the periodic work of access control.
     pub(super) fn on_calendar(&mut self, now: Time, unix_ms: u64, effects: &mut Effects) {
         self.shared.wall_clock = Some((now, unix_ms));
         if self.follows_meta_leader() {
@@ -159,13 +167,15 @@ impl Engine {
         }
     }
 
-    /// Closes a connection here at once, so that it gets no further reply and renews nothing.
+    /// Drops a connection's state immediately and asks the node to close it, so that it gets no further reply and
+    /// renews no session.
     fn disconnect(&mut self, conn: ConnId, effects: &mut Effects) {
         self.on_closed(conn);
         effects.closes.push(conn);
     }
 
-    /// Whether a replica of the meta shard is here, and knows a leader. It forgets one that is silent for an election timeout.
+    /// True if this engine has a replica of the meta shard that knows a leader. The replica forgets a leader that is
+    /// silent for an election timeout.
     fn follows_meta_leader(&self) -> bool {
         self.position_of(GroupId::META).is_some_and(|at| self.shards[at].raft().leader().is_some())
     }

@@ -1,4 +1,5 @@
-//! The requests that the audit log records, and the descriptions of their targets. `policy.rs` describes changes of the policy.
+//! Decides which requests the audit log records, and describes each request's target. Policy changes are described in
+//! `policy.rs`.
 
 use crate::ids::GroupId;
 use alloc::format;
@@ -11,7 +12,8 @@ use wire::queues::{Action, Policy, PolicyAction, Quota, Row, SubQueue};
 use wire::text::Readable;
 use wire::{Kind, Request, namespaces};
 
-/// The group that carries out an audited request, and the request's target for the audit log.
+/// Returns the Raft group that executes an audited request, and a description of the request's target for the audit
+/// log.
 pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
     let name = |group| match GroupId(group).shard() {
         Some(shard) => format!("shard {shard}"),
@@ -27,7 +29,8 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
             (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
         }
         AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
-        // A change of the policy, the settings or the shards is audited once it is validated.
+        // Reads are not audited. A change of the access policy, the settings or the shard count is audited by its own
+        // handler, after validation.
         AdminRequest::AuthWrite(_)
         | AdminRequest::ClusterConfigure(_)
         | AdminRequest::ClusterSplit(_)
@@ -40,7 +43,7 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
     })
 }
 
-/// Whether [`target_of_write`] may describe a request of this kind.
+/// True if a shard write of this kind may need auditing. [`target_of_write`] decides for each request.
 #[inline]
 pub(super) fn may_be_audited(kind: Kind) -> bool {
     matches!(
@@ -55,7 +58,7 @@ pub(super) fn may_be_audited(kind: Kind) -> bool {
     )
 }
 
-/// The target of a write to a shard, if the write is audited.
+/// Describes the target of a shard write for the audit log. Returns `None` if the write is not audited.
 #[cold]
 pub(super) fn target_of_write(request: &Request<'_>) -> Option<String> {
     let (name, change) = match request {

@@ -47,7 +47,7 @@ pub(super) struct Frame<'a> {
 }
 
 impl Engine {
-    /// Answers the hello of a connection that is accepted.
+    /// Sends `Welcome` in reply to an accepted connection's `Hello`.
     pub(super) fn welcome(&mut self, caller: Caller, version: u8, effects: &mut Effects) {
         let welcome = Welcome {
             cluster: self.config.cluster.0,
@@ -115,7 +115,8 @@ impl Engine {
             Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
         caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
         let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
-        // A heartbeat is answered even beyond the connection's credit, so that an overloading client keeps its locks.
+        // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are exempt, so that a client
+        // that sends too much still keeps its session and locks.
         if !admitted && (header.kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
@@ -239,7 +240,7 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        // An anonymous request has not been checked yet.
+        // Requests on anonymous connections skip `guard`, so check the rights here.
         let tenant = self.shared.conns.tenant_of(frame.caller.conn);
         if let Err(denial) = tenant.check(&wire::Request::Admin(request)) {
             return self.shared.responder(effects).deny(frame.caller, &denial);
@@ -267,12 +268,13 @@ impl Engine {
         }
     }
 
-    /// Whether a group that a client has named exists, and is led by this engine.
+    /// Returns true if the group in a client's request exists and this engine leads it.
     fn leads_here(&self, group: GroupId) -> bool {
         self.is_ours(group) && self.leads_group(group)
     }
 
-    /// True if a reply of `bytes` may be sent now. Otherwise the caller gets `Busy`.
+    /// Returns true if there is output buffer space for a reply of `bytes` bytes. Otherwise replies `Busy` and returns
+    /// false.
     pub(super) fn check_reply_room(
         &mut self,
         caller: Caller,
@@ -296,7 +298,7 @@ impl Engine {
         self.shared.responder(effects).error(caller, code, hint);
     }
 
-    /// The engine that hosts a group on `node`, or on this node if that is unknown.
+    /// The number of the engine that hosts a group on `node`, or on this node if `node` is unknown.
     fn engine_to_ask(&self, group: GroupId, node: Option<NodeId>) -> u32 {
         let row = self.nodes.nodes().find(|row| Some(row.node) == node);
         let engines = row.map_or(self.config.engines, |row| self.engines_of(row));
@@ -318,7 +320,7 @@ impl Engine {
             if state.session_ttl(session).is_none() {
                 continue;
             }
-            // A heartbeat renews only a session that its principal may use.
+            // Do not renew a session that belongs to a different principal than the heartbeat's sender.
             if principal != PrincipalId::ANONYMOUS && state.is_foreign(session, principal) {
                 is_foreign = true;
                 continue;
@@ -333,7 +335,8 @@ impl Engine {
                 self.shared.scratch.put_u32(id);
             }
         }
-        // Another principal that opens the same id in one shard must not stop the renewals in the others.
+        // Deny the heartbeat only if the caller owns the session in no shard. Otherwise another principal could block
+        // renewals by opening the same session id in one shard.
         if is_foreign && !is_own {
             return self.shared.responder(effects).deny_foreign(caller);
         }
@@ -341,7 +344,7 @@ impl Engine {
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 
-    /// Queues a status request. The engine's caller collects the status once for all requests that are waiting.
+    /// Queues a status request. The code that drives the engine collects the status once for all queued requests.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
         if !self.check_reply_room(caller, self.shared.layout.count() as usize * ROW_BYTES, effects)
         {
@@ -377,8 +380,8 @@ impl Engine {
         }
     }
 
-    /// The nodes with a replica of a group. The source is the local replica, else the leader's report, else the
-    /// placement.
+    /// The ids of the nodes with a replica of a group. They come from the local replica's Raft configuration if there
+    /// is one. Otherwise they are the members that the leader reported or, without a report, the target placement.
     pub(super) fn replica_nodes_of(&self, group: GroupId) -> Vec<u32> {
         let (known, wanted) =
             (&self.known[group.0 as usize].members, &self.placement[group.0 as usize].nodes);
@@ -392,7 +395,7 @@ impl Engine {
         }
     }
 
-    /// Proposes a change of the cluster's nodes or of its policy, whose rights have been checked.
+    /// Proposes a change to the cluster's nodes or policy. The client's rights must already have been checked.
     pub(super) fn propose_to_meta(
         &mut self,
         now: Time,
@@ -451,7 +454,7 @@ impl Engine {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
-        // This backup has moved on, so drop its snapshots of other groups.
+        // The backup has proceeded to this group, so drop its snapshots of other groups.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
             if other(&self.shards[at]) {
@@ -526,7 +529,7 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
     let (SessionRequest::SessionOpen(SessionOpen { session, .. })
     | SessionRequest::SessionClose(SessionClose { session })) = request
     else {
-        // Only a leader may name the principal of a session.
+        // Refuse `SessionOpenFor` from a client. It names the session's owner, so only the leader may create it.
         return step.shared.responder(step.effects).error(caller, Code::BadMessage, Hint::NONE);
     };
     let call = CallId { session: SessionId(session), sequence: 0 };
@@ -541,8 +544,9 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
             open.encode(&mut body);
             return shard.on_write(step, &Proposal { kind, body: &body, ..proposal }, &open.into());
         }
-        // Only the initial admin exists below that level. For anybody else, the shard is about to follow the cluster, and the
-        // session would stay unowned for its whole life.
+        // This shard's feature level cannot record session owners yet, so a session opened now would never have one.
+        // Allow that only for the initial admin, the only principal that exists at such a level. Other principals must
+        // retry until the shard reaches the cluster's level.
         if sender.principal != PrincipalId::ADMIN {
             return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
         }
@@ -550,7 +554,7 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
     shard.on_write(step, &proposal, &wire::Request::Session(request));
 }
 
-/// The moment at which a request's deadline passes.
+/// Converts a request's relative deadline to an absolute time. A `deadline_ms` of 0 means no deadline.
 fn deadline(now: Time, deadline_ms: u32) -> Time {
     if deadline_ms == 0 { Time::MAX } else { now + millis(deadline_ms) }
 }

@@ -24,7 +24,7 @@ use wire::topology::engine_of_group;
 use wire::{Header, WireError};
 
 impl Engine {
-    /// Routes the envelopes that the groups have queued in this iteration.
+    /// Routes the cross-shard messages that the Raft groups have queued in this loop iteration.
     #[inline]
     pub(super) fn send_envelopes(&mut self, now: Time, effects: &mut Effects) {
         if !self.shared.envelopes.is_empty() {
@@ -56,7 +56,7 @@ impl Engine {
         }
     }
 
-    /// Delivers or forwards an envelope that comes from this node, and is for a group of this engine.
+    /// Delivers or forwards a cross-shard message that was sent on this node to one of this engine's Raft groups.
     #[cold]
     pub(super) fn on_across(
         &mut self,
@@ -78,7 +78,8 @@ impl Engine {
             let _ = self.on_envelope(now, header, body, effects);
             return;
         }
-        // The cluster reaches a level only once all nodes support it, so an older build never gets an envelope.
+        // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only once all nodes support
+        // it, so an older build never gets an envelope.
         let is_supported = self.nodes.level() >= Level::OUTBOX;
         let leader =
             self.known[group.0 as usize].leader.filter(|leader| *leader != self.config.node);
@@ -111,7 +112,8 @@ impl Engine {
         match header.kind {
             Mail::KIND => {
                 let mail = Mail::view(body)?;
-                // The state keeps a row for each sender. Accepting only known shards bounds those rows.
+                // Ignore mail from an unknown shard. The receiving state machine keeps a row for each sender, so this
+                // bounds the number of rows.
                 if (1..self.known.len()).contains(&(mail.from as usize)) {
                     shard.on_outbox_batch(step, &mail);
                 }

@@ -20,9 +20,9 @@ use wire::topology::engine_of_group;
 #[derive(Clone, Debug)]
 pub(super) struct KnownGroup {
     pub leader: Option<NodeId>,
-    /// The leader's term, if only the leader has reported it.
+    /// The term of `leader`, from the local replica or from the leader's announcement.
     pub term: Term,
-    /// The members that a leader has reported. Empty if none has.
+    /// The group's members, as reported by one of its leaders. Empty until a leader reports them.
     pub members: Vec<NodeId>,
 }
 
@@ -31,23 +31,24 @@ impl KnownGroup {
 }
 
 impl Engine {
-    /// The cluster's layout, as far as this engine knows it. It only grows.
+    /// The cluster's shard layout, as far as this engine knows it. Its shard count never decreases.
     pub fn layout(&self) -> Layout {
         self.shared.layout
     }
 
-    /// All known groups. The last ones may not have been created yet.
+    /// The ids of all known groups. The highest ones may belong to shards that a split has yet to create.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..).map(GroupId).take(self.known.len())
     }
 
-    /// Whether a group is known, and its replica on this node would be on this engine.
+    /// True if the group is known and maps to this engine, whether or not this node has a replica of it.
     pub(super) fn is_ours(&self, group: GroupId) -> bool {
         let engine = engine_of_group(group.0, self.config.engines);
         (group.0 as usize) < self.known.len() && engine == self.config.engine
     }
 
-    /// Adopts the layout and the groups of the meta shard's state, after `placement` was computed from it.
+    /// Updates the shard layout and the list of known groups from the meta shard's state in `self.nodes`.
+    /// `self.placement` must already match that state.
     pub(super) fn learn_groups(&mut self, effects: &mut Effects) {
         self.shared.raise_layout(self.nodes.layout(), effects);
         let replicas = self.shards.iter().map(|shard| shard.group().0);
@@ -55,7 +56,7 @@ impl Engine {
         self.add_groups_up_to(GroupId(last.max(self.shared.layout.count())));
     }
 
-    /// Makes all groups up to `last` known.
+    /// Extends the table of known groups to include all groups up to `last`.
     pub(super) fn add_groups_up_to(&mut self, last: GroupId) {
         let count = self.known.len().max(last.0 as usize + 1);
         self.known.resize(count, KnownGroup::NOTHING);

@@ -10,36 +10,36 @@ use wire::auth::Credential;
 /// An event for [`Engine::on`](super::Engine::on).
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
-    /// A client without a credential said hello and wants this engine.
+    /// A client without a credential has connected to this engine and sent its hello.
     Opened {
-        /// Its connection.
+        /// The client's connection.
         conn: ConnId,
-        /// The request id of its hello, for the welcome.
+        /// The request id of the client's hello, which the welcome echoes.
         request: u64,
-        /// The version of the protocol that both speak.
+        /// The negotiated protocol version.
         version: u8,
     },
     /// A client with a credential said hello. If the credential is invalid, the hello is answered with an error, and
     /// the connection is listed in `Effects::closes`.
     OpenedAs {
-        /// Its connection.
+        /// The client's connection.
         conn: ConnId,
-        /// The request id of its hello.
+        /// The request id of the client's hello.
         request: u64,
-        /// The version of the protocol that both speak.
+        /// The negotiated protocol version.
         version: u8,
         /// The client's credential, which the node has verified.
         credential: &'a Credential,
-        /// The session that its hello names; all zero = none.
+        /// The session named in the client's hello, or all zeros if there is none.
         session: SessionId,
     },
-    /// The identity of an open connection's client, for the lists of clients in the status.
+    /// Reports the identity of a connection's client, so that the node's status can list that client.
     Named {
-        /// Its connection.
+        /// The client's connection.
         conn: ConnId,
-        /// The name in its hello.
+        /// The name in the client's hello.
         name: &'a str,
-        /// Its IP address; empty = unknown.
+        /// The client's IP address, or empty if it is unknown.
         host: &'a str,
     },
     /// A client's connection is gone. Nothing more may be sent to it.
@@ -49,17 +49,18 @@ pub enum Input<'a> {
     },
     /// A client's output buffer is full, so large replies to it are deferred until [`Input::Drained`].
     Filled {
-        /// Its connection.
+        /// The client's connection.
         conn: ConnId,
     },
     /// The client has read half of its output buffer.
     Drained {
-        /// Its connection.
+        /// The client's connection.
         conn: ConnId,
     },
-    /// The clients' output buffers together are full, so all large replies are deferred until [`Input::Eased`].
+    /// The total size of all clients' output buffers has reached its limit, so all large replies are deferred until
+    /// [`Input::Eased`].
     Crowded,
-    /// Those buffers have room again.
+    /// The total size of the clients' output buffers is below its limit again.
     Eased,
     /// A client's frame, checked by [`wire::split`].
     Frame {
@@ -74,7 +75,7 @@ pub enum Input<'a> {
     SlowFrame {
         /// The connection.
         conn: ConnId,
-        /// When its first byte was seen: its deadline counts from then.
+        /// The time at which the frame's first byte arrived. The request's deadline counts from then.
         since: Time,
         /// The frame's header.
         header: Header,
@@ -91,7 +92,7 @@ pub enum Input<'a> {
         /// The node.
         peer: NodeId,
     },
-    /// The link is gone. What was sent may or may not have arrived.
+    /// The link to a peer is lost. Frames sent on it may or may not have arrived.
     PeerDown {
         /// The node.
         peer: NodeId,
@@ -105,42 +106,43 @@ pub enum Input<'a> {
         /// The frame's body.
         body: &'a [u8],
     },
-    /// The write that was asked for is on the disk.
+    /// The WAL write that `Effects::write` requested is durable.
     Synced {
-        /// Its position.
+        /// The WAL position of the write.
         position: Position,
     },
-    /// A segment is on the disk, all zeros, and may be written.
+    /// A zero-filled WAL segment is on disk, and is ready for writes.
     SegmentReady {
-        /// Its slot.
+        /// The segment's slot.
         slot: u32,
     },
     /// A snapshot is on the disk.
     SnapshotSaved {
         /// The group.
         group: GroupId,
-        /// The last log index that it includes.
+        /// The last log index that the snapshot includes.
         index: Index,
     },
-    /// A page's file is on the disk.
+    /// A page of message bodies has been saved to its file.
     PageSaved {
         /// The group.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
     },
-    /// A page's file was read.
+    /// A page of message bodies was read from its file.
     PageLoaded {
         /// The group.
         group: GroupId,
-        /// The page.
+        /// The page's number.
         page: u64,
-        /// Its bytes; none: it could not be read.
+        /// The file's contents, or `None` if it could not be read.
         file: Option<&'a [u8]>,
     },
-    /// The engine has just been opened. It follows the first [`Input::Calendar`], and precedes all else.
+    /// The engine has just been opened. This input follows the first [`Input::Calendar`], and precedes all other
+    /// inputs.
     Started {
-        /// This boot of the host, if that is known.
+        /// The id of the host's current boot, if it is known.
         boot: Option<BootId>,
         /// The last `Effects::stamp` that was saved; empty if there is none.
         stamp: &'a [u8],
@@ -155,29 +157,31 @@ pub enum Input<'a> {
     LeaderHint {
         /// The group.
         group: GroupId,
-        /// Its leader, if known.
+        /// The group's leader, if known.
         leader: Option<NodeId>,
     },
-    /// The member list from another engine of this node (its `Effects::nodes`).
+    /// The cluster's member list, which another engine of this node emitted in `Effects::nodes`.
     Nodes {
         /// A snapshot of the meta group's state.
         nodes: &'a [u8],
     },
-    /// A cross-shard frame from another engine of this node (its `Effects::across`), for a group of this engine.
+    /// A cross-shard frame for one of this engine's groups. Another engine of this node emitted it in
+    /// `Effects::across`.
     Across {
         /// The frame's header.
         header: Header,
         /// The frame's body.
         body: &'a [u8],
     },
-    /// The node is about to stop. The engine transfers each of its leaderships that another node can take.
+    /// The node is about to stop. For each group that the engine leads, it transfers leadership if another node can
+    /// take over.
     Resign,
     /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,
 }
 
 impl<'a> Input<'a> {
-    /// The input for an update from another engine of this node.
+    /// Converts an update from another engine of this node into an input.
     pub fn of(update: &'a EngineUpdate) -> Input<'a> {
         match update {
             EngineUpdate::Leader { group, leader } => {

@@ -27,7 +27,7 @@ impl Engine {
         self.shared.wal.has_room(ENTRY_HEADER_BYTES)
     }
 
-    /// How many shards the cluster has.
+    /// The number of shards in the cluster.
     pub fn shard_count(&self) -> u32 {
         self.shared.layout.count()
     }
@@ -67,7 +67,8 @@ impl Engine {
         effects.notes.push(Note::ChangeAnswered { group, change, answer });
     }
 
-    /// Proposes a cross-shard message in group `from`, which must be led here. Returns false if it was not proposed.
+    /// Proposes a cross-shard message in group `from`, which this engine must lead. Returns false if the message was
+    /// not proposed.
     pub fn send_cross_shard(
         &mut self,
         now: Time,
@@ -81,8 +82,8 @@ impl Engine {
         self.shards.touch(at).write_to_outbox(step, to, message)
     }
 
-    /// Sends a probe, which is neither logged nor retried, from a group that is led here. Returns false if it was not
-    /// sent.
+    /// Sends a probe from a group that this engine leads. Probes are neither logged nor retried. Returns false if the
+    /// probe was not sent.
     pub fn probe(
         &mut self,
         now: Time,
@@ -96,7 +97,7 @@ impl Engine {
         self.shards.touch(at).probe(step, to, bytes)
     }
 
-    /// The cross-shard messages and probes that each group has received since the last call.
+    /// Takes the cross-shard messages and probes that each group has received since the last call.
     pub fn drain_cross_shard(&mut self) -> Vec<Arrived> {
         let count = self.shards.len();
         let drain = |at| {

@@ -1,15 +1,18 @@
 //! The shard layout as clients see it, and the protection of clients that cannot follow a split.
 //!
-//! A released client keeps the shard count N of its first topology, and ignores the count in later welcomes. It must not trust a
-//! shard for names that have left it:
+//! A client follows splits by subscribing with `LayoutFollow`. A client of an older release does not. It keeps the
+//! shard count N of its first topology, and ignores the count in later welcomes. It must not trust a shard for names
+//! that have left that shard:
 //!
 //! 1. Client C holds lock L, which moves from shard s to shard s + N.
-//! 2. C reconnects to the leader of s after the doubling has ended, and is welcomed with 2N shards.
+//! 2. C then reconnects to the leader of s after the doubling has ended, and is welcomed with 2N shards.
 //! 3. If s now confirmed C's session, C would rely on L while its session expires in s + N.
 //!
-//! So a session that has lived through a split is confirmed only to followers, however new the connection is. A listing, a watch or a
-//! policy would silently cover half of the names, so nameless requests are refused too. For those, the epoch in the request's header
-//! reveals the count of the client's topology.
+//! So a session that existed during a split is confirmed only on connections that follow splits, however new the
+//! connection is.
+//!
+//! An outdated client's requests without a name are refused too, because a listing, a watch or a policy would silently
+//! cover only half of the names. The epoch in such a request's header shows which shard count the client assumes.
 
 use super::Engine;
 use crate::effects::Effects;
@@ -21,7 +24,8 @@ use wire::message::{SessionRequest, ShardLayout};
 use wire::{Code, Header, Request};
 
 impl Engine {
-    /// The placement epoch. It rises whenever the cluster's nodes change, and by a stride with each doubling of the shards.
+    /// The placement epoch. It rises whenever the cluster's nodes change, and by `EPOCH_STRIDE` with each doubling of
+    /// the shards.
     pub(super) fn epoch(&self) -> u64 {
         let doublings = (self.shared.layout.base() / self.shared.bootstrap_shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
@@ -34,7 +38,7 @@ impl Engine {
         self.shared.responder(effects).reply(caller, ShardLayout::KIND, |b| layout.encode(b));
     }
 
-    /// Refuses a request that names a shard which does not exist here, or which does not have the request's name.
+    /// Refuses a request for a shard that does not exist here, or that does not own the name in the request.
     #[cold]
     pub(super) fn on_misrouted(
         &mut self,
@@ -55,7 +59,8 @@ impl Engine {
         }
     }
 
-    /// Whether a nameless request to the replica at `at` would mislead a client that does not follow splits.
+    /// True if a request that names no lock, queue or key (such as a listing) would get a misleading result from the
+    /// replica at `at`, because the client does not follow splits.
     #[inline(never)]
     pub(super) fn is_outdated(
         &mut self,
@@ -76,7 +81,8 @@ impl Engine {
         }
     }
 
-    /// Whether a client believes that a shard has names which it has given away. `epoch` is that of its request; 0 = none.
+    /// True if a client still assumes that `shard` owns names that a split has moved away. `epoch` is the placement
+    /// epoch in the client's request, or 0 if it has none.
     pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
         let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
         if layout.count() == initial_shards || shard >= layout.count() {
@@ -89,7 +95,9 @@ impl Engine {
         })
     }
 
-    /// Whether the replica at `at` may tell a connection that a session is alive.
+    /// Whether the replica at `at` may tell a connection that a session is alive. It may not if the session existed
+    /// during a split and the connection does not follow splits, because that client does not renew its session in the
+    /// new shard.
     pub(super) fn may_confirm(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
         !self.shards[at].state().has_outlived_split(session)
             || self.shared.conns.followers.fixed_count(conn).is_none()

@@ -9,11 +9,12 @@ use crate::time::{Duration, Time};
 use wire::Header;
 use wire::peer::FeatureLevel;
 
-/// How soon a leader checks again whether its group has reached a level that it may have.
+/// The delay before a leader checks again whether its group has reached the target feature level.
 const RAISE_RETRY: Duration = Duration::from_millis(20);
 
 impl Engine {
-    /// A peer reports the newest level that it knows. It may be the last one that the cluster waited for.
+    /// Records the highest feature level that a peer supports. The report may be the last one needed to raise the
+    /// cluster's level.
     pub(super) fn on_peer_level(&mut self, now: Time, peer: NodeId, level: Level) {
         let before = self.shared.peers.level(peer);
         self.shared.peers.on_level(peer, level);
@@ -31,8 +32,8 @@ impl Engine {
         }
     }
 
-    /// Proposes a higher level in the groups that are led here. The meta group rises to the level that all nodes
-    /// support, and each shard to the meta group's level.
+    /// Proposes a higher feature level in the groups that this engine leads. The meta group rises to the level that all
+    /// nodes support, and each shard rises to the meta group's level.
     pub(super) fn raise_levels(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             let (group, current) = (self.shards[at].group(), self.shards[at].state().level());
@@ -40,7 +41,8 @@ impl Engine {
                 GroupId::META => self.common_level(),
                 _ => self.nodes.level(),
             };
-            // An unapplied entry of the meta group may add a node whose level is not known yet.
+            // Raise the meta group's level only once its whole log is applied, because an unapplied entry may add a
+            // node that does not support the new level.
             let (raft, applied) = (self.shards[at].raft(), self.shards[at].applied());
             let is_applied = group != GroupId::META || raft.last_index() == applied;
             if target <= current || !raft.is_leader() {
@@ -55,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// The highest level that every node supports, according to its report on the current link.
+    /// Returns the highest feature level that all nodes support, as each peer has reported over its current link.
     fn common_level(&self) -> Level {
         let own = self.config.level_max;
         let others = self.nodes.nodes().filter(|node| node.node != self.config.node);

@@ -27,9 +27,9 @@ use wire::peer::{
 use wire::peer::{PageCensus, PageMissing, StateHash};
 use wire::{Header, Kind, WireError};
 
-/// The interval at which an engine repeats which groups it leads.
+/// The interval at which an engine tells its peers which groups it leads.
 const LEADS_EVERY: Duration = Duration::from_secs(1);
-/// The largest cluster in which every engine passes on each new state of the meta shard.
+/// The largest number of nodes at which every engine still relays each new state of the meta shard to its peers.
 const RELAYING_NODES_MAX: usize = 9;
 
 impl Engine {
@@ -54,7 +54,7 @@ impl Engine {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
                 if self.should_offload_clients(now) {
-                    // An idle shard is suspended, and would keep its leadership.
+                    // Wake all shards: an idle shard is suspended, and would otherwise not transfer its leadership.
                     self.shards.touch_all().for_each(|_| {});
                 }
             }
@@ -102,7 +102,7 @@ impl Engine {
         Ok(())
     }
 
-    /// A peer asks for a page of message bodies, or replies.
+    /// Handles a peer's request for a page of message bodies, or its reply to such a request.
     fn on_page_message(
         &mut self,
         now: Time,
@@ -140,7 +140,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The election timeout that the round trip to a peer must fit. No election needs a non-voting node, however distant it is.
+    /// The election timeout against which a peer's round-trip time is checked, to warn of a slow link. It is
+    /// `Duration::MAX` if either node is non-voting, because no election needs that link.
     fn timeout_towards(&self, peer: NodeId) -> Duration {
         let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
         if votes && self.config.profile.is_voting {
@@ -152,7 +153,7 @@ impl Engine {
 
     /// Handles a snapshot of the meta group's state, from a peer or from another engine of this node.
     pub(super) fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
-        // Most are repetitions, whose policy is not worth decoding.
+        // Most snapshots repeat a known state, so check the epoch first to avoid decoding the access policy.
         if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
             return;
         }
@@ -189,12 +190,13 @@ impl Engine {
             return;
         }
         if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
-            // The shards that are led here adopt the level and settings at the end of this iteration.
+            // Make `broadcast` run at the end of this iteration. It proposes the new feature level and settings in the
+            // shards that this engine leads.
             self.broadcast_at = Time::ZERO;
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-        // Only a change of the policy alone cannot affect the balance.
+        // Have the placement's balance checked again, unless the only change is to the access policy.
         self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
@@ -218,8 +220,8 @@ impl Engine {
         effects.nodes = Some(bytes);
     }
 
-    /// In a small cluster every engine passes a new state on, which gets it around broken links. In a large one that would be quadratic,
-    /// so only the replicas of the meta shard do.
+    /// True if this engine relays a new meta state to its peers. In a small cluster every engine does, which bypasses
+    /// broken links. In a large one that traffic would be quadratic, so only the replicas of the meta shard do.
     fn relays_nodes(&self) -> bool {
         self.shared.peers.linked.len() < RELAYING_NODES_MAX
             || self.position_of(GroupId::META).is_some()
@@ -247,14 +249,19 @@ impl Engine {
         }
     }
 
-    /// True if this engine learns a group's leader only over its own links. That excludes groups with a local replica,
-    /// and groups of other engines, which have their own links and report the loss of a leader themselves.
+    /// True if this engine learns a group's leader only from announcements over its own peer links.
+    ///
+    /// It is false if a local replica knows the leader through Raft. It is also false for another engine's group,
+    /// because that engine has its own links and reports the loss of the leader itself.
     fn is_known_by_links(&self, group: GroupId) -> bool {
         self.is_ours(group) && !self.has_informed_replica(group)
     }
 
-    /// Whether a replica here is the source of who leads a group. A forming child is that only while it follows a leader: it reports
-    /// that leader once, so the other engines would not learn it again.
+    /// True if this engine learns a group's leader from a local replica.
+    ///
+    /// A replica of a newly split shard that is still forming qualifies only while it follows a leader. That leader
+    /// must not be forgotten when a link drops: the replica reports it just once, so this node's other engines would
+    /// not learn it again.
     fn has_informed_replica(&self, group: GroupId) -> bool {
         let shard = self.position_of(group).map(|at| &self.shards[at]);
         shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())
@@ -269,18 +276,19 @@ impl Engine {
         }
     }
 
-    /// Sets whether this engine has almost no free slot for client connections. Its peers learn it with the next pulse.
+    /// Sets whether this engine has almost no free slot for client connections. Peers are told with the next peer
+    /// heartbeat.
     pub fn set_clients_full(&mut self, is_full: bool) {
         self.shared.peers.is_full = is_full;
     }
 
-    /// Reports that the last slot for client connections is taken. The engine hands its leaderships over until it is no longer
-    /// [almost full](Engine::set_clients_full).
+    /// Reports that the last slot for client connections is taken. The engine then transfers leadership of its groups
+    /// to peers until it is no longer [almost full](Engine::set_clients_full).
     pub fn on_clients_exhausted(&mut self) {
         self.shared.peers.is_exhausted = true;
     }
 
-    /// Whether this engine has run out of slots for clients, while a running peer that may lead has room for them.
+    /// True if this engine has no free slots for clients, and a running peer that is allowed to lead has some.
     pub(super) fn should_offload_clients(&self, now: Time) -> bool {
         let peers = &self.shared.peers;
         let votes = |node: NodeId| self.nodes.profile(node).is_none_or(|it| it.is_voting);
@@ -290,8 +298,13 @@ impl Engine {
 
     // ---- Leader announcements ----
 
-    /// Does the periodic broadcast, whose repetition makes up for lost messages. Each peer gets the groups led here of
-    /// which it has no replica, the member list, and this node's feature level while the cluster's is lower.
+    /// Sends the periodic messages to all peers. Repeating them makes up for lost ones. Each peer gets:
+    ///
+    /// - The groups that this engine leads and of which the peer has no replica.
+    /// - The member list, if this engine leads the meta group.
+    /// - The highest feature level that this node supports, while the cluster's level is lower.
+    ///
+    /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
         if now < self.broadcast_at && !self.shared.readings.is_report_due {
             return;
@@ -343,7 +356,7 @@ impl Engine {
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
         while let Some((group, term, members, rest)) = parse_leads_row(rows) {
             rows = rest;
-            // A peer with another engine count also reports the groups of this node's other engines.
+            // Skip the groups of this node's other engines. A peer with a different engine count reports those too.
             if !self.is_ours(group) {
                 continue;
             }
@@ -366,7 +379,8 @@ impl Engine {
     /// Records a group's leader as reported by another engine of this node.
     pub(super) fn on_hint(&mut self, group: GroupId, leader: Option<NodeId>) {
         if self.position_of(group).is_none() {
-            // That engine may know of a split before this one does, and does not repeat the hint.
+            // The other engine may learn of a split before this one does, and sends the hint only once, so add the
+            // group now.
             self.add_groups_up_to(group);
             self.known[group.0 as usize].leader = leader;
         }
@@ -406,7 +420,8 @@ impl Engine {
         }
     }
 
-    /// The number of groups whose wanted replica on this node is missing, or does not vote yet. A new node that is not placed yet counts 1.
+    /// The number of replicas that the placement assigns to this engine but that are missing or not yet voters. A new
+    /// node that has no placement yet reports 1.
     pub(super) fn lacking(&self) -> usize {
         let votes = |group: GroupId| {
             let raft = self.position_of(group).map(|at| self.shards[at].raft());

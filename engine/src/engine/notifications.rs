@@ -41,18 +41,18 @@ pub const POLL_EVERY: Duration = Duration::from_millis(20);
 /// A client's subscription to the topology.
 struct Subscription {
     caller: Caller,
-    /// The number of the last change that was sent.
+    /// The sequence number of the last topology change that was sent.
     last_sent: u32,
     /// True if the next notification must contain the whole topology.
     needs_all: bool,
     credit: usize,
-    /// The changes that were sent and are not acknowledged yet.
+    /// The change numbers of the notifications that were sent and are not acknowledged yet.
     unread: VecDeque<u32>,
-    /// The time since which the subscription has had pending changes but no credit.
+    /// The time at which the subscription became blocked: it has changes to send, but no flow-control credit.
     stuck_since: Option<Time>,
 }
 
-/// An encoded row of the topology, and the number of its last change.
+/// An encoded row of the topology, and the sequence number of its last change.
 #[derive(Default)]
 struct TopologyRow {
     bytes: Vec<u8>,
@@ -61,9 +61,9 @@ struct TopologyRow {
 
 /// The subscriptions, and the topology as of the last poll.
 pub(super) struct Notifications {
-    /// A random id of this run of the engine. It is the upper half of each cursor.
+    /// A random id that is chosen each time the engine starts. It forms the upper 32 bits of each subscription cursor.
     run_id: u32,
-    /// The number of the latest change.
+    /// The sequence number of the latest topology change.
     change: u32,
     subscriptions: Vec<Subscription>,
     nodes: TopologyRow,
@@ -72,7 +72,7 @@ pub(super) struct Notifications {
 }
 
 impl Notifications {
-    /// Starts without subscriptions. `seed` must differ at each start.
+    /// Creates the state, with no subscriptions. `seed` must differ each time the engine starts.
     pub(super) fn new(seed: u64) -> Notifications {
         let run_id = (seed >> 32) as u32 ^ seed as u32 | 1;
         let (subscriptions, placement) = (Vec::new(), Vec::new());
@@ -100,13 +100,14 @@ impl Notifications {
         u64::from(self.run_id) << 32 | u64::from(change)
     }
 
-    /// The change that a cursor refers to, or `None` if this run of the engine did not issue it.
+    /// Returns the number of the change that a cursor refers to, or `None` if the engine has not issued this cursor
+    /// since it last started.
     fn change(&self, cursor: u64) -> Option<u32> {
         let change = (cursor & u64::from(u32::MAX)) as u32;
         ((cursor >> 32) as u32 == self.run_id && change <= self.change).then_some(change)
     }
 
-    /// How many subscriptions a connection has.
+    /// The number of subscriptions that a connection has.
     fn count_of(&self, conn: ConnId) -> usize {
         self.subscriptions.iter().filter(|subscriber| subscriber.caller.conn == conn).count()
     }
@@ -118,7 +119,8 @@ impl Notifications {
         self.subscriptions.iter_mut().find(is_it)
     }
 
-    /// Stores the current rows, and gives a new change number to those that differ from the last poll.
+    /// Stores the current topology rows, and gives a new change number to each row that has changed since the last
+    /// poll.
     fn poll(&mut self, nodes: Vec<u8>, placement: impl Iterator<Item = Vec<u8>>) {
         let change = self.change.checked_add(1).expect("there are fewer than 2^32 changes");
         let mut changed = self.nodes.update(nodes, change);
@@ -160,7 +162,7 @@ impl Subscription {
         }
     }
 
-    /// True if changes have waited for credit for [`NOTIFICATION_READ_MS_MAX`].
+    /// True if the subscription has had pending changes but no credit for at least [`NOTIFICATION_READ_MS_MAX`].
     fn is_stuck(&mut self, now: Time, change: u32) -> bool {
         if self.last_sent == change || self.unread.len() < self.credit {
             self.stuck_since = None;
@@ -170,7 +172,7 @@ impl Subscription {
         now.since(since) >= millis(NOTIFICATION_READ_MS_MAX)
     }
 
-    /// The change after which rows must be sent.
+    /// The change number above which a topology row must be included in the next notification.
     fn newer_than(&self) -> u32 {
         if self.needs_all { 0 } else { self.last_sent }
     }
@@ -265,7 +267,7 @@ impl Engine {
         self.notifications.subscriptions = subscriptions;
     }
 
-    /// The encoded topology rows of all nodes.
+    /// Encodes one topology row for each node, with its id, engines and address.
     pub fn node_rows(&self) -> Vec<u8> {
         let mut rows = Vec::new();
         for node in self.nodes.nodes() {
@@ -275,12 +277,13 @@ impl Engine {
         rows
     }
 
-    /// A node's number of engines. After a restart with another number, this node's own row lags for a moment.
+    /// A node's number of engines. For this node it comes from the configuration, because its row in the member list is
+    /// briefly stale after a restart with another count.
     pub(super) fn engines_of(&self, row: &meta::Node) -> u32 {
         if row.node == self.config.node { self.config.engines } else { row.engines }
     }
 
-    /// The encoded topology row of a shard: its leader and its replicas.
+    /// Encodes a shard's row of the topology, which lists the shard's leader and replicas.
     pub fn placement_row(&self, shard: u32) -> Vec<u8> {
         let group = GroupId::of_shard(shard);
         let leader = self.known[group.0 as usize].leader.map_or(0, |leader| leader.0);
@@ -292,7 +295,8 @@ impl Engine {
 }
 
 impl Notifications {
-    /// Sends a subscriber the changed rows, if it has credit. Returns false if the subscription has timed out.
+    /// Sends the changed topology rows to a subscriber that has flow-control credit. Returns false if the subscription
+    /// has timed out.
     fn notify(
         &self,
         now: Time,

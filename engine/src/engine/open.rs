@@ -32,7 +32,7 @@ pub enum OpenError {
     /// A snapshot that the WAL refers to is missing or damaged.
     #[error("E102 the snapshot of {} at index {index} is missing or damaged", .group.shard_name())]
     Snapshot {
-        /// The group.
+        /// The Raft group whose snapshot is missing or damaged.
         group: GroupId,
         /// The last log index that the snapshot includes.
         index: Index,
@@ -43,9 +43,9 @@ pub enum OpenError {
         .group.shard_name()
     )]
     Contradiction {
-        /// The group.
+        /// The Raft group whose WAL records contradict each other.
         group: GroupId,
-        /// The inconsistency.
+        /// The inconsistency that Raft found when restoring the replica.
         error: crate::raft::RestoreError,
     },
     /// The cluster or a group is at a feature level above what this build supports, or above `--level-max`.
@@ -53,9 +53,9 @@ pub enum OpenError {
         "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
     )]
     NewerLevel {
-        /// The level.
+        /// The feature level that the data requires.
         level: Level,
-        /// The highest level that this node accepts.
+        /// The highest feature level that this node accepts.
         known: Level,
     },
 }
@@ -99,7 +99,7 @@ pub(crate) fn open(
     disk: Disk<'_>,
 ) -> Result<Opened, OpenError> {
     let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
-    // The WAL itself names the groups that splits have added.
+    // List only the groups that existed at bootstrap. Groups created by splits are discovered during WAL replay.
     let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
     let wal_config = WalConfig {
         segment_bytes: config.segment_bytes,
@@ -219,12 +219,13 @@ fn shard(
         placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
     let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, (index, term));
-    // Any replica of a child may take the start of its log from the parent, even one that a leader has asked to join.
+    // If a split created this group and the replica is not a member yet, let it copy the start of its log from the
+    // parent shard's local replica. That is allowed even if a leader has asked this replica to join.
     parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
     Ok(shard)
 }
 
-/// An empty replica that joins its group.
+/// Creates an empty replica that is about to join its Raft group.
 pub(crate) fn joining(
     config: &EngineConfig,
     wanted: &Replicas,
@@ -286,8 +287,8 @@ fn raft_config(
     }
 }
 
-/// The entries that the meta group's first leader proposes: the initial members, then the bootstrap record. That record
-/// comes last, so a state that has it has all members.
+/// Builds the entries that the meta group's first leader proposes: the initial members, then the bootstrap record. The
+/// record comes last, so any state that contains it also contains all initial members.
 fn bootstrap_entries(config: &EngineConfig) -> Vec<(Kind, Vec<u8>)> {
     let mut entries = Vec::new();
     for node in initial_members(config) {

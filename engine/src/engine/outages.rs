@@ -1,4 +1,4 @@
-//! Exchanges readings of the expiry clocks with the other nodes, and keeps their stamp: see [`crate::outage`].
+//! Exchanges readings of the expiry clocks with the other nodes, and saves them to disk: see [`crate::outage`].
 
 use super::Engine;
 use crate::effects::Effects;
@@ -9,7 +9,7 @@ use wire::peer::{ExpiryClocks, OutageAsk, OutageReply};
 use wire::{Header, WireError};
 
 impl Engine {
-    /// Continues the readings of the stamp that was found at the start.
+    /// Restores the expiry clock readings from `stamp`, which was saved before this start.
     pub(super) fn on_started(&mut self, now: Time, boot: Option<BootId>, stamp: &[u8]) {
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
         let shards = &self.shards;
@@ -19,7 +19,7 @@ impl Engine {
         self.shared.readings.resume(boot, now, unix_ms, stamp, self.config.cluster, is_current);
     }
 
-    /// Sends the expiry clocks of the groups that are led here to every other node.
+    /// Sends every other node the expiry clock of each group that this engine leads.
     pub(super) fn send_expiry_clocks(&mut self, now: Time, effects: &mut Effects) {
         let rows = &mut self.shared.scratch;
         rows.clear();
@@ -39,7 +39,7 @@ impl Engine {
         self.renew_stamp(now, effects);
     }
 
-    /// Takes a peer's [`ExpiryClocks`], [`OutageAsk`] or [`OutageReply`].
+    /// Handles a peer's [`ExpiryClocks`], [`OutageAsk`] or [`OutageReply`].
     pub(super) fn on_outage_message(
         &mut self,
         now: Time,

@@ -18,7 +18,8 @@ use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
 use wire::{Code, Request};
 
 impl Engine {
-    /// Reads the policy from the meta shard's leader. This engine's own copy may be stale, and would fail a compare-and-set.
+    /// Serves a read of the access policy through the meta shard's leader. This engine's own copy may be stale, and a
+    /// client's compare-and-set based on a stale copy would fail.
     pub(super) fn on_auth_read(
         &mut self,
         now: Time,
@@ -50,7 +51,8 @@ impl Engine {
         else {
             return self.redirect(frame.caller, GroupId::META, effects);
         };
-        // The document is validated against, and described by its difference from, the policy that it will replace.
+        // Reply `Busy` until the meta shard's whole log is applied. Validation and the audit description both compare
+        // the new policy with the one that it replaces, which an unapplied entry could change.
         let shard = &self.shards[at];
         let is_applied = shard.raft().last_index() == shard.applied();
         let Some(meta) = shard.state().meta().filter(|_| is_applied) else {
@@ -70,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// Tells a client who it is, and which rights and quotas this engine applies to it.
+    /// Replies with the client's principal, and with the rights and quotas that this engine applies to that principal.
     pub(super) fn on_auth_who(&mut self, caller: Caller, effects: &mut Effects) {
         let tenant = self.shared.conns.tenant_of(caller.conn);
         let (principal, name) = (tenant.principal, tenant.name.clone());
@@ -89,7 +91,8 @@ impl Engine {
     }
 }
 
-/// Describes what a document would change. The error says why it is invalid.
+/// Validates a new policy document, and returns a description of how it differs from `old`. An error explains why the
+/// document is invalid.
 fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String> {
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
@@ -98,7 +101,8 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
         return Err(format!("{} needs feature level {}", Verb::ScriptRun, Level::REDIS));
     }
     if new.version != old.version {
-        // The state machine tells a retry from a conflict.
+        // Propose the write despite the version mismatch. The state machine decides whether it is a retry or a
+        // conflict.
         return Ok(format!("version {}, but the policy is at {}", new.version, old.version));
     }
     if !new.may_follow(old) {

@@ -23,7 +23,8 @@ use alloc::vec::Vec;
 pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
-    /// The WAL position of the removal record, once it is appended, and the snapshot to delete.
+    /// The WAL position of the removal record, and the index of the snapshot to delete. `None` until the record is
+    /// appended.
     gone: Option<(Position, Option<Index>)>,
     /// The page files to delete.
     pages: Vec<u64>,
@@ -55,7 +56,7 @@ impl Engine {
         let wanted = &self.placement[group.0 as usize];
         let shard = open::joining(config, wanted, wal, group, incarnation, now);
         self.shards.push(shard);
-        // A group that is new to the WAL reduces the share of the others.
+        // A new group reduces every other group's share of the WAL, so update their limits.
         let (append, tail) = (wal.append_bytes_max(), wal.tail_bytes_max());
         self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
         self.divide_queue_budget();
@@ -86,12 +87,13 @@ impl Engine {
         self.shared.queue_share = self.config.queue_budget.among(shards);
     }
 
-    /// True if the group's local replica is being deleted, until that is durable.
+    /// True while the group's local replica is being deleted and the deletion is not yet durable.
     pub(super) fn is_being_removed(&self, group: GroupId) -> bool {
         self.removals.iter().any(|removal| removal.group == group)
     }
 
-    /// Appends the removal record of each replica that is being deleted and has no file write in progress.
+    /// Appends a removal record to the WAL for each replica that is being deleted. Skips replicas that are still
+    /// writing a file.
     pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
         for removal in 0..self.removals.len() {
             let Removal { group, incarnation, gone, .. } = self.removals[removal];

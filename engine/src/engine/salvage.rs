@@ -12,7 +12,9 @@ impl Engine {
     /// empty state. The engine must not be used afterwards.
     pub fn salvage(&mut self, each: &mut dyn FnMut(Salvaged)) {
         let count = self.shared.layout.count();
-        // A child beyond the layout may be needed too: its parent's log can have a cut that is not known to be committed.
+        // Also include a shard that a split is creating, although it is not in the layout yet. Its parent's log may
+        // already contain the entry that hands names over to it, even if this node does not know that entry to be
+        // committed.
         let exists = |group: &GroupId| group.0 <= count || self.position_of(*group).is_some();
         let groups: Vec<GroupId> =
             self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();

@@ -19,15 +19,16 @@ const QUIET_AFTER: Duration = Duration::from_millis(500);
 
 /// The scheduling state of one shard.
 struct Schedule {
-    /// The time by which the shard must be visited; [`Time::ZERO`] once it was touched.
+    /// The time by which the engine must next process the shard. The `touch` methods set it to [`Time::ZERO`].
     due: Time,
-    /// True if the shard waits for a WAL sync, or was touched and so may.
+    /// True if the shard may be waiting for a WAL sync. The `touch` methods set this conservatively, until the engine
+    /// next processes the shard.
     awaits_sync: bool,
-    /// True if the shard leads a replica that is catching up.
+    /// True if the shard is a leader with a learner that is catching up.
     has_catch_up: bool,
     /// True if the shard has background work.
     has_work: bool,
-    /// The commit index at the end of the shard's last iteration. The next field is true if that iteration raised it.
+    /// The commit index at the end of the shard's last iteration. `has_new_commit` is true if that iteration raised it.
     commit: ids::Index,
     has_new_commit: bool,
     /// The log's last index, and the time at which that index last changed.
@@ -48,12 +49,13 @@ impl Schedule {
         quiet: None,
     };
 
-    /// The time by which the shard must be visited.
+    /// The time by which the engine must next process the shard.
     fn due(&self) -> Time {
         self.quiet.as_ref().map_or(self.due, |quiet| self.due.min(quiet.deadline()))
     }
 
-    /// The time of the next visit, or of a suspended leader's next heartbeat if that is earlier.
+    /// The time at which the shard next needs processing, or the time of a suspended leader's next heartbeat if that is
+    /// earlier.
     fn wake_at(&self) -> Time {
         match &self.quiet {
             Some(Quiet::Leads(quiet)) => self.due().min(quiet.beat_at()),
@@ -61,7 +63,7 @@ impl Schedule {
         }
     }
 
-    /// Marks the shard as due, and resumes it if it is suspended.
+    /// Marks the shard as due for processing, and resumes it if it is suspended.
     #[inline]
     fn touch(&mut self, shard: &mut Shard) {
         if let Some(quiet) = self.quiet.take() {
@@ -74,14 +76,14 @@ impl Schedule {
 /// An engine's shards, addressed by their position in the list.
 pub(super) struct Shards {
     shards: Vec<Shard>,
-    /// The scheduling state of each shard, in the same order.
+    /// The scheduling state of each shard, in the same order as `shards`.
     schedules: Vec<Schedule>,
-    /// The position of each group's shard, by group id.
+    /// Maps each group id to the position of its shard in `shards`.
     at: Vec<Option<usize>>,
 }
 
 impl Shards {
-    /// Creates the list with every shard due.
+    /// Creates the list, with every shard scheduled for immediate processing.
     pub fn new(shards: Vec<Shard>) -> Shards {
         let schedules = shards.iter().map(|_| Schedule::NOW).collect();
         let mut shards = Shards { shards, schedules, at: Vec::new() };
@@ -106,7 +108,7 @@ impl Shards {
         self.shards.iter()
     }
 
-    /// Marks a shard as due, and returns it for modification.
+    /// Marks a shard as due for processing, and returns it for modification.
     #[inline]
     pub fn touch(&mut self, at: usize) -> &mut Shard {
         let shard = &mut self.shards[at];
@@ -120,17 +122,17 @@ impl Shards {
         &mut self.shards[at]
     }
 
-    /// Touches every shard.
+    /// Marks every shard as due for processing, resuming any that is suspended, and returns them.
     pub fn touch_all(&mut self) -> impl Iterator<Item = &mut Shard> {
         self.touch_where(|_| true)
     }
 
-    /// Touches the shards that are due.
+    /// Returns the shards that are due for processing at `now`, resuming any that is suspended.
     pub fn touch_due(&mut self, now: Time) -> impl Iterator<Item = &mut Shard> {
         self.touch_where(move |schedule| schedule.due() <= now)
     }
 
-    /// Touches the shards that may be waiting for a WAL sync.
+    /// Marks the shards that may be waiting for a WAL sync as due for processing, and returns them.
     pub fn touch_awaiting(&mut self) -> impl Iterator<Item = &mut Shard> {
         self.touch_where(|schedule| schedule.awaits_sync)
     }
@@ -150,7 +152,8 @@ impl Shards {
         self.schedules[at].due() <= now
     }
 
-    /// Schedules a shard's next visit at the end of its iteration, and suspends the shard if it is idle.
+    /// Called at the end of a shard's iteration. Schedules when the shard is next processed, and suspends the shard if
+    /// it is idle.
     pub fn reschedule(&mut self, at: usize, now: Time) {
         let (shard, schedule) = (&self.shards[at], &mut self.schedules[at]);
         assert!(schedule.quiet.is_none(), "a visited shard is not suspended");
@@ -173,7 +176,7 @@ impl Shards {
         self.schedules[at].has_new_commit
     }
 
-    /// The earliest time at which any shard needs a visit or a heartbeat.
+    /// The earliest time at which any shard needs processing or must send a heartbeat.
     pub fn wake_at(&self) -> Time {
         self.schedules.iter().map(Schedule::wake_at).min().unwrap_or(Time::MAX)
     }
@@ -203,7 +206,7 @@ impl Shards {
         }
     }
 
-    /// The end of a leader's read lease, even while it is suspended.
+    /// The time at which a leader's read lease ends. This also works while the shard is suspended.
     #[cfg(any(test, feature = "simulator"))]
     pub fn lease_until(&self, at: usize) -> Option<Time> {
         match &self.schedules[at].quiet {
@@ -228,7 +231,7 @@ impl Shards {
         each.collect()
     }
 
-    /// Sends the heartbeats of suspended leaders that are due.
+    /// Sends a heartbeat for each suspended shard that this engine leads and whose heartbeat is due.
     pub fn send_quiet_heartbeats(&mut self, now: Time, out: &mut PeerOutbox) {
         for schedule in &mut self.schedules {
             let Some(Quiet::Leads(quiet)) = &mut schedule.quiet else { continue };
@@ -243,7 +246,7 @@ impl Shards {
         }
     }
 
-    /// True if any shard leads a replica that is catching up.
+    /// True if any shard is a leader with a learner that is catching up.
     pub fn has_catch_up(&self) -> bool {
         self.schedules.iter().any(|schedule| schedule.has_catch_up)
     }
@@ -262,7 +265,7 @@ impl Shards {
         self.index_positions();
     }
 
-    /// Removes a shard. The positions of later shards fall by one.
+    /// Removes and returns the shard at position `at`. Later shards move down by one position.
     pub fn remove(&mut self, at: usize) -> Shard {
         let shard = self.shards.remove(at);
         self.schedules.remove(at);

@@ -1,5 +1,8 @@
-//! The engine's part in a split: it starts the feed when the meta shard calls for it, creates the child's replica, passes the feed's
-//! frames on, and reports the end. `shard/split` describes the protocol.
+//! The engine's part in splitting a shard (the parent) to create a new one (the child).
+//!
+//! On each node, the parent's replica copies its state and log entries to the child's replica. That stream is called
+//! the feed. When the meta shard orders a split, the engine starts the feed, creates the child's replica, routes the
+//! feed's frames, and reports completion. `shard/split` describes the protocol.
 
 use super::Engine;
 use crate::effects::Effects;
@@ -13,17 +16,19 @@ use wire::peer::{FeedAsk, FeedEntries, FeedOffer, FeedPiece, PageAsk, PageGive};
 use wire::peer::{SplitAsk, SplitDone, SplitLive, SplitReady};
 use wire::{Header, Kind, WireError};
 
-/// The interval at which an engine looks after the split that is in progress.
+/// The interval between calls of `drive_split` while a split is in progress.
 const SPLIT_EVERY: Duration = Duration::from_millis(25);
 
 impl Engine {
-    /// The position of a group's replica, unless there is none or it is a child that is still being fed.
+    /// The position of a group's replica in `shards`. `None` if there is no replica, or if it is a split's child that
+    /// is still copying from its parent.
     #[inline]
     pub(super) fn serving_position_of(&self, group: GroupId) -> Option<usize> {
         self.position_of(group).filter(|at| !self.shards[*at].is_forming())
     }
 
-    /// Has the parent's replica prepare the split that the meta shard names, and the child's leader report its end.
+    /// Advances the split that the meta shard has ordered: the parent's replica prepares it, and the child's leader
+    /// reports its completion.
     #[cold]
     pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
         self.split_at = Time::MAX;
@@ -40,10 +45,10 @@ impl Engine {
         }
     }
 
-    /// Takes a frame of the feed, from a replica on this node.
+    /// Handles a frame sent between two replicas on this node: that of a splitting shard, and that of its child shard.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] if the body is no such message.
+    /// [`WireError::Malformed`] if the body cannot be decoded.
     pub(super) fn on_feed(
         &mut self,
         now: Time,
@@ -59,7 +64,7 @@ impl Engine {
             return Ok(());
         };
         if header.kind == FeedEntries::KIND {
-            // The child asks again after its next sync.
+            // Entries that do not fit can be dropped, because the child requests them again after its next sync.
             let entries = FeedEntries::view(body)?.entries;
             if !self.has_room(entries) || self.has_page_backlog(at, entries) {
                 return Ok(());
@@ -78,10 +83,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes a peer's message of a split.
+    /// Handles a peer's message about a shard split.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] if the body is no such message.
+    /// [`WireError::Malformed`] if the body cannot be decoded.
     pub(super) fn on_split_message(
         &mut self,
         now: Time,
@@ -98,7 +103,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The child of a split reports its end to the leader of the meta shard.
+    /// Handles a child shard's report to the meta leader that its split is complete.
     pub(super) fn on_split_report(&mut self, now: Time, done: SplitDone, effects: &mut Effects) {
         let reported = Range { shard: done.shard, modulus: done.modulus };
         if self.nodes.splitting() == Some(reported) {
@@ -111,7 +116,8 @@ impl Engine {
         self.with_shard(now, child, effects, |it, _| it.replica.begin_forming(parent));
     }
 
-    /// An incarnation that no replica has had: the seed is new at each start, and a replica's removal takes a write.
+    /// Generates an incarnation that no replica has had, by hashing inputs that never repeat. The seed differs at each
+    /// start. Within one run the WAL position differs, because removing the group's previous replica appends a record.
     fn draw_incarnation(&self, now: Time, group: GroupId) -> Incarnation {
         let mut parts = Vec::new();
         parts.put_u32(group.0);
@@ -127,18 +133,19 @@ impl Engine {
     }
 }
 
-/// Whether frames of this kind pass between a parent's replica and its child's, if they come from this node.
+/// True for the frame kinds that copy a splitting shard's data to its child shard on the same node. Peers also send
+/// `PageAsk` and `PageGive`, so use this only for frames from this node.
 pub(super) fn is_feed(kind: Kind) -> bool {
     let feed = [FeedOffer::KIND, FeedAsk::KIND, FeedPiece::KIND, FeedEntries::KIND];
     feed.contains(&kind) || kind == PageAsk::KIND || kind == PageGive::KIND
 }
 
-/// Whether messages of this kind pass between the nodes of a split.
+/// Returns true if this kind of peer message belongs to the shard split protocol.
 pub(super) fn is_split_message(kind: Kind) -> bool {
     matches!(kind, SplitReady::KIND | SplitAsk::KIND | SplitLive::KIND | SplitDone::KIND)
 }
 
-/// The group whose split creates `child`. `None` for the meta shard and the initial shards.
+/// Returns the group that splits to create `child`, or `None` if `child` is the meta shard or an initial shard.
 pub(super) fn parent_of(child: GroupId, bootstrap_shards: u32) -> Option<GroupId> {
     let shard = child.shard()?;
     let modulus = bootstrap_shards << (shard / bootstrap_shards).checked_ilog2()?;

@@ -35,7 +35,7 @@ use wire::message::{
 use wire::peer::{Leads, Leave, Pulse, Snapshot};
 use wire::{Call, Code, Kind};
 
-/// A phi value higher than a busy host can explain.
+/// A suspicion level (phi) of the failure detector that is too high to be caused by a busy host.
 const SUSPECTED_SURELY: f64 = 50.0;
 const SEGMENT: u64 = 20 << 20;
 const SESSION: [u8; 16] = [5; 16];
@@ -53,7 +53,7 @@ struct Node {
 }
 
 impl Node {
-    /// A node that leads, with a connection and a session.
+    /// Creates a node that is the leader and has one client connection and one session.
     fn new() -> Node {
         Node::with(config())
     }
@@ -67,7 +67,7 @@ impl Node {
         node
     }
 
-    /// A node that leads.
+    /// Starts a node that leads its groups and has no client connection.
     fn without_clients(config: EngineConfig) -> Node {
         let blank = vec![0; usize::try_from(SEGMENT).unwrap()];
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
@@ -86,7 +86,7 @@ impl Node {
         node
     }
 
-    /// Opens a connection, and sends on that one from now on.
+    /// Opens a connection, and uses it for all later requests.
     fn open(&mut self, conn: ConnId) {
         self.conn = conn;
         let opened = Input::Opened { conn, request: 0, version: PROTOCOL_MAX };
@@ -128,12 +128,12 @@ impl Node {
         self.send_since(since, CachePut::KIND, deadline_ms, |b| put.encode(b));
     }
 
-    /// Runs loop iterations without advancing time, until one writes nothing.
+    /// Runs event loop iterations without advancing time, until an iteration writes nothing to the WAL.
     fn turn(&mut self) {
         while self.half_turn() {}
     }
 
-    /// Ends one iteration. If it writes to the WAL, reports the sync immediately and returns true.
+    /// Ends one event loop iteration. If the engine writes to the WAL, reports the sync immediately and returns true.
     fn half_turn(&mut self) -> bool {
         self.engine.end_turn(self.now, &mut self.effects);
         self.notes.append(&mut self.effects.notes);
@@ -168,7 +168,7 @@ impl Node {
     }
 }
 
-/// A put of a session that waits for no earlier answer.
+/// Builds a put that declares all earlier calls of its session as answered.
 fn put_of<'a>(session: [u8; 16], sequence: u64, key: &'a [u8], value: &'a [u8]) -> CachePut<'a> {
     let (answered_below, version, ttl_ms, expect) = (sequence, 0, 0, Expect::Any);
     CachePut {
@@ -249,7 +249,8 @@ fn bytes_past_the_credit_are_busy_and_heartbeats_are_still_answered() {
     node.send(Heartbeat::KIND, 0, |b| Heartbeat { session: SESSION }.encode(b));
     let answers = node.answers();
     let codes: Vec<_> = answers.iter().map(|answer| answer.code).collect();
-    // The fifth is refused at once, the heartbeat answered at once; the others once they are durable.
+    // The fifth put is refused and the heartbeat is answered immediately. The other puts are answered once they are
+    // durable.
     assert_eq!(codes, [Some(Code::Busy), None, None, None, None, None]);
     assert_eq!(answers[1].kind, Alive::KIND);
     node.put(node.now, 5, 0, &value);
@@ -393,7 +394,7 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.codes(), [None]);
     node.notes.clear();
 
-    // The only voter cannot be removed. Requests for another incarnation neither replace nor delete it.
+    // The only voter cannot be removed. Requests that name another incarnation leave its replica intact.
     let change = MemberChange::Remove { node: NodeId(1), incarnation: initial_member };
     node.engine.change_members(node.now, group, change, &mut node.effects);
     node.engine.create_replica(node.now, group, one, &mut node.effects);
@@ -403,7 +404,7 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.notes, [Note::ChangeAnswered { group, change, answer }]);
     node.notes.clear();
 
-    // A deleted replica is not found any more, and the initial incarnation cannot be created again.
+    // After deletion, the replica is not found, and it cannot be recreated with its initial incarnation.
     node.engine.remove_replica(group, initial_member, &mut node.effects);
     node.turn();
     let led_by_nobody = Note::Leader { group, term: Term(1), leader: None };
@@ -414,7 +415,7 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     node.turn();
     assert_eq!(node.engine.shards.len(), 1);
 
-    // A new replica is empty, is in no configuration, and waits for a leader.
+    // A new replica has no data, is not yet a member of the Raft group, and waits to hear from a leader.
     node.notes.clear();
     for _ in 0..2 {
         node.engine.create_replica(node.now, group, other, &mut node.effects);
@@ -445,7 +446,8 @@ fn a_replica_ignores_a_leave_from_an_older_term() {
     }
 }
 
-/// A snapshot with its rows sorted, as [`State::snapshot`](crate::shard::state::State::snapshot) gives them.
+/// Returns a snapshot with its rows sorted, in the order that [`State::snapshot`](crate::shard::state::State::snapshot)
+/// produces.
 fn sorted(bytes: &[u8]) -> Vec<u8> {
     let (members, state) = Configuration::split(bytes).unwrap();
     let config = open::machine_config(config().cluster, config().cache_bytes_max, config().secret);
@@ -484,7 +486,7 @@ fn a_snapshot_under_load_takes_one_turn_per_slice_and_has_the_state_at_its_start
         turns += 1;
         put_key(&mut node, 600 + turns);
     }
-    assert!((60..80).contains(&turns), "300 lines and a session, five at a time: {turns} turns");
+    assert!((60..80).contains(&turns), "300 keys and a session, five at a time: {turns} turns");
     assert!(parts.iter().all(|part| part.group == group && part.index == index));
     let (last, others) = parts.split_last().unwrap();
     assert!(last.last && others.iter().all(|part| !part.last));
@@ -505,7 +507,8 @@ fn a_snapshot_under_load_takes_one_turn_per_slice_and_has_the_state_at_its_start
 fn clock_drift_is_reported_and_disables_lease_reads_for_a_while() {
     let mut node = Node::new();
     let peer = NodeId(2);
-    // Leases tolerate a drift of one ninth.
+    // The peer's clock runs 7% fast, then 20% fast. Leases tolerate a drift of one ninth, so only the second disables
+    // lease reads.
     for (rate, reads) in [(107, ReadMode::Lease), (120, ReadMode::ReadIndex)] {
         node.notes.clear();
         node.engine.on(node.now, Input::PeerUp { peer }, &mut node.effects);
@@ -551,7 +554,7 @@ fn pieces_of_a_snapshot_of_more_than_8_gib_are_taken_and_forgotten_when_no_more_
         node.turn();
     }
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 2_000);
-    // Without a leader the replica campaigns, and then drops the received pieces.
+    // Without a leader, the replica starts an election and discards the partially received snapshot.
     node.pass(Duration::from_secs(1));
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 0);
 }

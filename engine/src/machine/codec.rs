@@ -10,44 +10,44 @@ use crate::ids::SessionId;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, Short, put_u32_at};
-use wire::namespaces::Policy;
+use wire::cache::namespaces::Policy;
 
-/// The format at feature level 1.
+/// The snapshot format version at feature level 1.
 pub(super) const VERSION_OLDEST: u32 = 2;
-/// Adds the feature level.
+/// The format version that adds the feature level.
 pub(super) const VERSION_LEVELS: u32 = 3;
-/// Stores ended sessions as rows.
+/// The format version that stores ended sessions as rows.
 pub(super) const VERSION_ENDED: u32 = 4;
-/// Adds cross-shard messages.
+/// The format version that adds cross-shard messages.
 pub(super) const VERSION_OUTBOX: u32 = 5;
-/// Adds each grant's transaction.
+/// The format version that adds each grant's transaction.
 pub(super) const VERSION_TRANSACTIONS: u32 = 6;
-/// Adds the notes, permits, values and minimum hold times of locks.
+/// The format version that adds the notes, permits, values and minimum hold times of locks.
 pub(super) const VERSION_LOCKS: u32 = 7;
-/// Adds the time until which near caches may hold entries.
+/// The format version that adds the time until which near caches may hold entries.
 pub(super) const VERSION_COPIES: u32 = 8;
-/// Adds namespace policies and owned cache entries.
+/// The format version that adds namespace policies and owned cache entries.
 pub(super) const VERSION_OWNED: u32 = 9;
-/// Adds topics and references to body pages.
+/// The format version that adds topics and references to body pages.
 pub(super) const VERSION_TOPICS: u32 = 10;
-/// Stores waiting messages in runs.
+/// The format version that stores waiting messages in runs of several per row.
 pub(super) const VERSION_RUNS: u32 = 11;
-/// Adds the sum of outages, topic incarnations and the no-eviction policy.
+/// The format version that adds the total outage time, topic incarnations and the no-eviction policy.
 pub(super) const VERSION_OUTAGES: u32 = 12;
-/// Adds leases, waits on behalf of an owner, and idempotency records.
+/// The format version that adds leases, waits on behalf of an owner, and idempotency records.
 pub(super) const VERSION_GATEWAYS: u32 = 13;
-/// Adds the principal of each session, lease and batch of idempotency records.
+/// The format version that adds the principal of each session, lease and batch of idempotency records.
 pub(super) const VERSION_PRINCIPALS: u32 = 14;
-/// Adds the shard's range, its settings and the phase of its split.
+/// The format version that adds the shard's range, its settings and the phase of its split.
 pub(super) const VERSION_SPLITS: u32 = 15;
-/// Adds the versions of removed cache entries.
+/// The format version that adds the versions of removed cache entries.
 pub(super) const VERSION_REMOVALS: u32 = 16;
-/// Adds provisional grants, and the setters of quotas and budgets.
+/// The format version that adds provisional grants, and the principals that set quotas and budgets.
 pub(super) const VERSION_CLAIMS: u32 = 17;
-/// The format at the newest feature level.
+/// The snapshot format version at the newest feature level.
 pub(super) const VERSION: u32 = VERSION_CLAIMS;
 
-/// The number of skipped slots that cost a slice as much as one row.
+/// The number of skipped slots that count as one row against a slice's work budget.
 const SLOTS_PER_ROW: usize = 16;
 /// The size of a row's length prefix.
 pub(super) const LENGTH_BYTES: usize = 4;
@@ -55,7 +55,7 @@ pub(super) const LENGTH_BYTES: usize = 4;
 /// The reason why a snapshot cannot be loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Corrupt {
-    /// The bytes end too early, or do not begin as a snapshot does.
+    /// The input is truncated, or does not start with a snapshot header.
     #[error("the bytes are no snapshot of a shard")]
     NoSnapshot,
     /// The checksum does not match.
@@ -67,27 +67,29 @@ pub enum Corrupt {
         /// The snapshot's format version.
         got: u32,
     },
-    /// Written in another cluster, or under another cache budget. Replicas that differ in that would diverge.
+    /// The snapshot was written in another cluster, or with a different cache budget. Loading it would make the
+    /// replicas diverge.
     #[error(
         "the snapshot is of another cluster, or made with another cache budget than is configured here"
     )]
     Config,
-    /// The shard had given names away when it was backed up, and the backup lacks the shard that took them.
+    /// The shard was split before it was backed up, and the backup lacks the new shard that took over some of its
+    /// names.
     #[error("the shard was split while the backup was taken, and half of its names are missing")]
     Split,
-    /// The checksum matches, but the content makes no sense.
+    /// The checksum matches, but the snapshot's content is malformed.
     #[error("the snapshot's content is malformed")]
     Malformed,
 }
 
-/// The progress after reading from a row.
+/// Indicates whether a snapshot row has been read completely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
     /// The row is complete.
     Last,
-    /// The row is complete, and counts for this many additional rows.
+    /// The row is complete, and contained several items. It is charged to the work budget as this many additional rows.
     LastWith(u32),
-    /// The row has more content, which may be read in a later slice.
+    /// The row is incomplete. Its remaining content may be read in a later slice of work.
     More,
 }
 
@@ -102,13 +104,13 @@ pub(super) fn end_row(out: &mut [u8], at: usize) {
     end_row_after(out, at, 0);
 }
 
-/// Like [`end_row`], for a row of which `more` bytes are still to be written.
+/// Like [`end_row`], but the length also counts `more` bytes of the row that have not been written yet.
 pub(super) fn end_row_after(out: &mut [u8], at: usize, more: usize) {
     let length = u32::try_from(out.len() + more - at).expect("a row is far below 4 GiB");
     put_u32_at(out, at - LENGTH_BYTES, length);
 }
 
-/// Encodes a row's content, to save it for the running snapshot before the row changes.
+/// Encodes a copy of a row that is about to change, so that the snapshot in progress can use the old content.
 #[cold]
 pub(super) fn saved_row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -116,7 +118,8 @@ pub(super) fn saved_row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     bytes
 }
 
-/// Writes a row that a walk yielded: from its saved bytes if it has changed, and otherwise with `write`.
+/// Writes a row to the snapshot in progress. If the row has changed since the snapshot began, its saved bytes are used;
+/// otherwise `write` encodes it.
 pub(super) fn put_owed(out: &mut Vec<u8>, owed: &Owed, write: impl FnOnce(&mut Vec<u8>)) {
     let at = begin_row(out);
     match &owed.saved {
@@ -135,7 +138,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put(bytes);
 }
 
-/// LEB128: seven bits in each byte, the lowest first.
+/// Appends `number` as LEB128: seven bits in each byte, the lowest first.
 pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
@@ -147,7 +150,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 /// A reader over the unread part of a row.
 pub(super) struct RowReader<'a> {
     from: Reader<'a>,
-    /// The snapshot's version.
+    /// The snapshot's format version.
     pub(super) version: u32,
 }
 
@@ -221,7 +224,7 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// Continues a table's snapshot walk for one slice. `put` appends each row.
+/// Writes the next slice of a table's rows to the snapshot in progress. `put` appends each row.
 pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
     table: &mut Table<R, S>,
     slice: &mut Slice,
@@ -244,7 +247,7 @@ pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
     }
 }
 
-/// The cost of skipping `slots` slots, in rows.
+/// Returns the work of skipping `slots` table slots, as an equivalent number of rows.
 pub(super) fn skipped(slots: usize) -> usize {
     slots.div_ceil(SLOTS_PER_ROW)
 }

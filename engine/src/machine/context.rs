@@ -4,41 +4,45 @@ use super::{Outcome, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 
-/// The entry being applied: its time, its step budget, and the waiters that it wakes.
+/// The context for applying one log entry: the entry's time, its budget of work steps, and the waiting calls that it
+/// wakes.
 pub(super) struct ApplyContext<'w> {
     pub(super) now: Elapsed,
-    /// The number of steps left.
+    /// The number of work steps left in the entry's budget.
     pub(super) steps: u32,
-    /// The number of steps taken.
+    /// The number of work steps that the entry has taken.
     pub(super) taken: u32,
     pub(super) wakes: &'w mut Vec<Wake>,
 }
 
 impl ApplyContext<'_> {
-    /// Counts a step. Work that cannot be interrupted takes one even when none is left.
+    /// Charges one step to the entry's budget. Work that cannot be interrupted may call this even when the budget is
+    /// used up.
     pub(super) fn step(&mut self) {
         self.steps = self.steps.saturating_sub(1);
         self.taken = self.taken.saturating_add(1);
     }
 
-    /// A context for the same entry with no steps left, in which a service updates its rows but serves no waiter.
+    /// Returns a context for the same entry with a work budget of zero steps. With it, a service updates its rows but
+    /// serves no waiter.
     pub(super) fn without_steps(&mut self) -> ApplyContext<'_> {
         ApplyContext { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
     }
 }
 
-/// Identifies a row in the log entry that drops it after a split.
+/// A row found by the scan that follows a split. The leader uses it to name the row in a `SPLIT_DROP` entry, if another
+/// shard now owns the row.
 pub(super) struct Found<'a> {
-    /// The name that selects its shard.
+    /// The name that determines which shard the row belongs to.
     pub(super) name: &'a [u8],
     /// Distinguishes the row from others with the same name in its table.
     pub(super) label: &'a [u8],
-    /// The number of its grants or messages, each of which takes a step to drop.
+    /// The number of grants or messages in the row. Dropping each one costs one step of the work budget.
     pub(super) parts: u64,
 }
 
 impl<'a> Found<'a> {
-    /// A row with neither a label nor parts.
+    /// Describes a row that its name alone identifies, and that has no grants or messages.
     pub(super) fn named(name: &'a [u8]) -> Found<'a> {
         Found { name, label: &[], parts: 0 }
     }
@@ -49,7 +53,7 @@ impl<'a> Found<'a> {
 pub(super) struct SessionCall {
     /// The session's slot.
     pub(super) session: u32,
-    /// The call's number.
+    /// The call's sequence number within the session.
     pub(super) sequence: u64,
 }
 
@@ -59,6 +63,6 @@ pub(super) enum Verdict {
     /// Nothing was done, because the operation's target is busy. The call is not remembered, so the client can retry
     /// it.
     NotYet,
-    /// The call waits, in the waiter slot with this number.
+    /// The call must wait. The value is its slot in the waiter table.
     Later(u32),
 }

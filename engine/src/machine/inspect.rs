@@ -13,7 +13,7 @@ use wire::bytes::Put;
 /// Appends all rows of a table, sorted by their bytes.
 type PutSorted = fn(&Machine, &mut Vec<u8>);
 
-/// One function for each of [`SECTIONS`], in the same order.
+/// The function that writes each snapshot section's sorted rows, in the order of [`SECTIONS`].
 const SORTED: [PutSorted; SECTIONS.len()] = [
     |m, out| m.registry.put_sorted(out),
     |m, out| m.locks.put_sorted(&m.registry, out),
@@ -31,10 +31,12 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
 ];
 
 impl Machine {
-    /// The first half of [`Machine::apply`]: due timers and deferred work. [`Machine::apply_rest`] must follow.
+    /// Runs the first half of [`Machine::apply`], which fires due timers and does deferred work.
+    /// [`Machine::apply_rest`] must follow.
     pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
         if self.is_paused() {
-            // Only the entry that ends the pause reads its time, and it has no payload.
+            // While the shard is paused for a split, only `SPLIT_RESUME` uses its timestamp. Apply that entry here,
+            // because `apply_rest` does not get the timestamp. The entry has no payload.
             if kind == crate::entry::kind::SPLIT_RESUME {
                 self.apply_paused(time, kind, &[]);
             }
@@ -44,7 +46,7 @@ impl Machine {
         self.begin_entry(kind, &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes });
     }
 
-    /// The second half of [`Machine::apply`]: the entry itself.
+    /// Runs the second half of [`Machine::apply`], which applies the entry's own command.
     pub fn apply_rest(&mut self, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) -> Applied {
         if self.is_paused() {
             return self.apply_paused(self.clock(), kind, payload);
@@ -56,12 +58,12 @@ impl Machine {
         )
     }
 
-    /// The bytes of rows and the bytes of bodies in all of a queue's sub-queues.
+    /// The space that a queue uses, summed over its sub-queues: (bytes of in-memory rows, bytes of message bodies).
     pub fn queue_bytes(&self, name: &[u8]) -> (u64, u64) {
         self.queues.has(name)
     }
 
-    /// The number of leases.
+    /// The number of leases: owners that gateways create for callers without a session.
     pub fn leases(&self) -> usize {
         self.registry.leases()
     }
@@ -80,7 +82,7 @@ impl Machine {
         self.verify_range();
     }
 
-    /// Serves a read at the time of the last entry.
+    /// Serves a read, using the timestamp of the last applied entry as the current time.
     pub fn ask(&self, kind: wire::Kind, body: &[u8]) -> View<'_> {
         self.read(None, ReadAsk { kind, body }, ReadAt { clock: self.clock(), tenure: 1 })
     }

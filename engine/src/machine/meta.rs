@@ -60,30 +60,30 @@ const VERSION_LEVELS: u32 = 3;
 const VERSION_POLICY: u32 = 4;
 /// The snapshot format that adds the settings and the placement.
 const VERSION: u32 = 5;
-/// The longest address, in bytes.
+/// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
 /// A node of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its data directory's incarnation.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
     /// The node's number of engines.
     pub engines: u32,
-    /// The node's eligibility for replicas.
+    /// The placement status, which determines whether replicas may be placed on this node.
     pub standing: Standing,
     /// The address for clients, as "host:port".
     pub address: String,
 }
 
-/// A node's eligibility for replicas.
+/// A node's placement status, which determines whether replicas may be placed on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
     /// Replicas may be placed on the node.
     In,
-    /// The node gets no replicas, and its existing ones are moved away.
+    /// No new replicas are placed on the node, and its existing replicas are moved to other nodes.
     Drained,
 }
 
@@ -107,7 +107,7 @@ impl Default for Meta {
 }
 
 impl Meta {
-    /// The state before bootstrap.
+    /// Creates the empty metadata of a cluster that is not bootstrapped yet.
     pub fn new() -> Meta {
         Meta {
             cluster: ClusterId::NONE,
@@ -131,7 +131,7 @@ impl Meta {
         self.shards
     }
 
-    /// The number of changes applied.
+    /// Returns the epoch: the number of changes applied to the cluster metadata so far.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -151,7 +151,7 @@ impl Meta {
         self.nodes.get(&node)
     }
 
-    /// Every node, by id.
+    /// Every node, in order of id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
     }
@@ -161,8 +161,8 @@ impl Meta {
         self.nodes().filter(|node| node.standing == Standing::In).map(|node| node.node)
     }
 
-    /// A provisional state with the initial members, for use before the log has them. Its epoch is 0, so any applied
-    /// state is newer.
+    /// Creates a provisional state that lists the initial members, for use until the log records them. Its epoch is 0,
+    /// so any applied state is newer.
     pub fn with_initial_members(
         cluster: ClusterId,
         shards: u32,
@@ -172,9 +172,11 @@ impl Meta {
         Meta { cluster, shards, nodes, ..Meta::new() }
     }
 
-    /// The state of a new cluster that is restored from this one. It has `node` as its only member, and keeps the
-    /// policy, limits and replication factor. The cache size comes from the new manifest. The result is bootstrapped
-    /// even if this state is not.
+    /// Builds the meta state of a new cluster that is restored from a backup of this state.
+    ///
+    /// The new cluster has `node` as its only member. It keeps the access policy, the limits and the replication
+    /// factor. The cache size is cleared, so that the size in the new node's manifest applies. The result counts as
+    /// bootstrapped even if this state does not.
     pub fn for_restore(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
         let nodes = BTreeMap::from([(node.node, node)]);
         let leader_zone = String::new();
@@ -237,7 +239,8 @@ impl Meta {
         Some(done.unwrap_or_else(Outcome::refused))
     }
 
-    /// Applies an [`AuthWrite`], and returns the new version. A retry finds its own document, and succeeds without a change.
+    /// Applies an [`AuthWrite`], and returns the new policy version. A retry whose policy is already stored succeeds
+    /// without a change.
     fn replace_policy(&mut self, payload: &[u8]) -> Result<u64, Code> {
         let new = AuthWrite::view(payload).and_then(|write| Policy::decode(write.policy));
         let new = new.map_err(|_| Code::BadMessage)?;
@@ -283,8 +286,8 @@ impl Meta {
         Ok(MetaChange::Made)
     }
 
-    /// True if the id collides with a member's. Below [`Level::NODE_IDS`], older replicas would admit the node, so only
-    /// the command-line tool refuses it.
+    /// True if the id must be refused because it collides with a member's. Always false below [`Level::NODE_IDS`],
+    /// because replicas on older builds would admit the node; at those levels only the command-line tool checks.
     fn has_colliding_id(&self, node: NodeId) -> bool {
         self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
@@ -298,7 +301,8 @@ impl Meta {
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
             Standing::In if is_last => Err(Code::LastNode),
-            // The other nodes have just been added, and are about to announce their profiles.
+            // No other node can take over the replicas yet, because none has announced its profile. Those nodes were
+            // only just added, so the caller should retry.
             Standing::In if !has_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;
@@ -310,7 +314,7 @@ impl Meta {
 
     fn forget(&mut self, node: NodeId) -> Result<MetaChange, Code> {
         match self.nodes.get(&node) {
-            // This may be a retry of the request that removed the node.
+            // Forgetting an unknown node succeeds, because this may be a retry of the request that removed it.
             None => Ok(MetaChange::None),
             Some(known) if known.standing == Standing::In => Err(Code::NodeInUse),
             Some(_) => {
@@ -377,7 +381,8 @@ impl Meta {
         out.put_u32(sum);
     }
 
-    /// The epoch that a snapshot of a known version states, without decoding or checking the rest.
+    /// Reads only the epoch from a snapshot, without decoding or checking the rest. Returns `None` for an unknown
+    /// format version.
     pub fn epoch_of(bytes: &[u8]) -> Option<u64> {
         let mut from = Reader::new(bytes.strip_prefix(&MAGIC)?);
         match from.u32().ok()? {
@@ -430,7 +435,7 @@ impl Meta {
     }
 }
 
-/// The effect of an entry on the state.
+/// The effect that applying a log entry had on the meta shard's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MetaChange {
     /// The state changed, so the epoch rises by one.

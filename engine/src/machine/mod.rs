@@ -2,12 +2,13 @@
 //!
 //! # How it works
 //!
-//! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires due timers in the order of
-//! (deadline, number), and then executes the entry. An immediate outcome is returned. The outcome of a call that waited is a
-//! [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and [`Machine::delivery`] read in place.
+//! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires due timers in the
+//! order of (deadline, number), and then executes the entry. An immediate outcome is returned. The outcome of a call
+//! that waited is a [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and [`Machine::delivery`]
+//! read in place.
 //!
-//! A call is applied exactly once, because its session remembers a window of outcomes. All fences, versions and ids come from
-//! one counter, which only rises.
+//! A call is applied exactly once, because its session remembers a window of outcomes. All fences, versions and ids
+//! come from one counter, which only rises.
 //!
 //! # Layout
 //!
@@ -22,29 +23,29 @@
 //! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
 //! | `meta` | the meta shard's own state machine |
 //!
-//! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an argument and sees no other
-//! service, which `harness/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
+//! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an argument and sees no
+//! other service, which `harness/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
 //!
 //! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
 //! behaviour must not change.
 //!
 //! # Invariants
 //!
-//! - The only clock is the time of the entry being applied. It never goes back. TTLs and delays also count the outages that
-//!   entries have recorded ([`crate::outage`]).
-//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, regardless of snapshots, restores and
-//!   the tables' hash secret.
+//! - The only clock is the time of the entry being applied. It never goes back. TTLs and delays also count the outages
+//!   that entries have recorded ([`crate::outage`]).
+//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, regardless of snapshots, restores
+//!   and the tables' hash secret.
 //! - Nothing here knows of leaders, connections or the network.
-//! - From [`Level::BOUNDED`] on, an entry takes a bounded number of steps (`apply/deferred.rs`). Overdue or deferred work is
-//!   never observable, because each operation first checks what it touches.
+//! - From `Level::BOUNDED_WORK` on, an entry takes a bounded number of steps (`apply/deferred.rs`). Overdue or deferred
+//!   work is never observable, because each operation first checks what it touches.
 //! - A malformed request is refused in the same way on every replica, and never panics.
 //!
 //! Full pages of message bodies are stored outside the state machine (`queues/bodies.rs`).
 //!
 //! # Sources
 //!
-//! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing: Kleppmann,
-//! How to do distributed locking, 2016.
+//! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing: Kleppmann, How to do
+//! distributed locking, 2016.
 
 mod apply;
 mod context;
@@ -142,7 +143,7 @@ pub enum Outcome {
     Delivered {
         /// The message's id.
         id: u64,
-        /// The number of this delivery of the message.
+        /// The delivery number, which increases each time the message is delivered.
         delivery: u32,
     },
     /// Zero or more messages were delivered, each identified by its id and delivery number.
@@ -153,8 +154,8 @@ pub enum Outcome {
     Refused {
         /// The error code.
         code: Code,
-        /// The state that caused the refusal, such as the current version. Only some refusals have it, from
-        /// [`Level::ERROR_DETAILS`] on.
+        /// The state that caused the refusal, such as the current version. Only some refusals include it, and only at
+        /// feature level [`Level::ERROR_DETAILS`] or higher.
         detail: Option<Box<Detail<'static>>>,
     },
 }
@@ -172,7 +173,7 @@ impl Outcome {
 pub enum Applied {
     /// The request's outcome.
     Done(Outcome),
-    /// The call waits. Its outcome comes as a [`Wake`], with this entry's wakes at the earliest.
+    /// The call waits. Its outcome is delivered as a [`Wake`], by this entry or a later one.
     Waiting,
     /// The entry was not a request, so it has no outcome.
     Nothing,
@@ -183,7 +184,7 @@ pub enum Applied {
 pub struct Wake {
     /// The session of the call.
     pub session: SessionId,
-    /// The number of the call.
+    /// The call's sequence number within its session.
     pub sequence: u64,
     /// The call's outcome.
     pub outcome: Outcome,
@@ -231,13 +232,13 @@ pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16
     Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
 }
 
-/// The time and the leader tenure of a read.
+/// The context in which a read is served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReadAt {
-    /// The group's clock.
+    /// The time of the read on the shard's clock.
     pub(crate) clock: Elapsed,
-    /// Identifies the period in which this replica has served reads without interruption. Rows keep their slots
-    /// throughout it.
+    /// Identifies the period in which this replica has served reads without interruption. Rows keep their slots during
+    /// that period, so a listing's cursor is valid only within it.
     pub(crate) tenure: u64,
 }
 
@@ -246,30 +247,32 @@ pub(crate) struct ReadAt {
 pub enum View<'a> {
     /// A cache entry, or the value of a lock.
     Entry {
-        /// Its version; 0 = there is no value.
+        /// The value's version; 0 = there is no value.
         version: u64,
-        /// Its value.
+        /// The value's bytes.
         value: &'a [u8],
     },
     /// Several cache entries at one moment.
     Entries {
-        /// The shard's counter at that moment. Later writes have higher versions.
+        /// The last version number that the shard had issued at the time of the read. Later writes have higher
+        /// versions.
         mark: u64,
         /// The version and value of each entry; version 0 = the key is absent.
         entries: Box<[(u64, &'a [u8])]>,
     },
     /// Several cache entries at one moment, with their TTLs. The values are borrowed, because the reply may have to wait.
     Fetched {
-        /// The shard's counter at that moment. Later writes have higher versions.
+        /// The last version number that the shard had issued at the time of the read. Later writes have higher
+        /// versions.
         mark: u64,
-        /// The entries.
+        /// The fetched entries, in the order of the requested keys.
         entries: Box<[wire::cache::Fetched<'a>]>,
     },
     /// An encoded reply.
     Answer {
         /// The message's kind.
         kind: Kind,
-        /// Its body.
+        /// The message's encoded body.
         body: Vec<u8>,
     },
     /// The read is refused.
@@ -278,7 +281,8 @@ pub enum View<'a> {
     RefusedFor(Code, Box<Detail<'static>>),
     /// A watch has nothing to report yet, so the caller may wait.
     Quiet,
-    /// Something that the read covers has expired, but no entry has removed it. Propose a tick and read again.
+    /// The read covers a cache entry, grant or other item that has expired, but that no log entry has removed yet. The
+    /// caller must propose a tick and read again.
     Due,
 }
 
@@ -297,7 +301,7 @@ pub struct Machine {
     /// The accepted cross-shard messages that the simulator has not checked yet.
     #[cfg(any(test, feature = "simulator"))]
     accepted: Vec<AcceptedMessage>,
-    /// The most steps that an entry took.
+    /// The highest number of work steps that any one entry has taken.
     #[cfg(test)]
     most_steps: u32,
     /// The progress of the running snapshot, if any.
@@ -324,12 +328,12 @@ impl Machine {
         }
     }
 
-    /// The sum of the outages that were counted: the lead of the expiry clock over [`Machine::clock`].
+    /// The total duration of the recorded outages. The expiry clock is ahead of [`Machine::clock`] by this much.
     pub fn downtime(&self) -> Duration {
         self.registry.downtime()
     }
 
-    /// Whether any cache entry has a TTL.
+    /// True if any cache entry has a TTL.
     pub fn has_expiring_keys(&self) -> bool {
         self.registry.has_expiring_keys()
     }
@@ -339,7 +343,7 @@ impl Machine {
         self.registry.next_deadline().filter(|_| !self.is_paused())
     }
 
-    /// The group's feature level.
+    /// The shard's feature level.
     pub fn level(&self) -> Level {
         self.registry.level()
     }
@@ -401,12 +405,12 @@ impl Machine {
         self.cache.view(&self.registry, probe, key, at.max(self.registry.clock()))
     }
 
-    /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
+    /// The fencing token of the shared grant that is waiting to upgrade to exclusive mode, if there is one.
     pub fn upgrading_fence(&self, name: &[u8]) -> Option<u64> {
         self.locks.upgrading_fence(&self.registry, name)
     }
 
-    /// The number of the last change to any cache entry; 0 = none is known.
+    /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub fn last_change(&self) -> u64 {
         self.cache.last_change()
     }
@@ -416,23 +420,24 @@ impl Machine {
         self.cache.deadline(key).map(|deadline| self.registry.group_time(deadline))
     }
 
-    /// True if the leader must choose cache entries to evict or to adopt.
+    /// True if the leader must choose cache entries to evict, or to move into their namespace's pool.
     #[inline]
     pub fn needs_eviction(&self) -> bool {
         self.cache.needs_eviction()
     }
 
-    /// Whether writes have outrun eviction, and should wait.
+    /// True if the cache is so far over its budget that writes should wait for eviction.
     pub fn is_overfull(&self) -> bool {
         self.cache.is_overfull()
     }
 
-    /// Resets the replacement state when this replica becomes leader, because any from an earlier term is stale.
+    /// Resets the cache's eviction tracking when this replica becomes leader, because tracking from an earlier term is
+    /// stale.
     pub fn begin_leading(&mut self) {
         self.cache.reset_replacement();
     }
 
-    /// Chooses the victims for an [`EVICT`](crate::entry::kind::EVICT) entry.
+    /// Chooses the cache entries that an [`EVICT`](crate::entry::kind::EVICT) log entry will evict.
     pub fn choose_victims(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,
@@ -441,13 +446,15 @@ impl Machine {
         self.cache.choose(is_copied, choice);
     }
 
-    /// Continues the search for cache entries that a namespace adopts. If an [`ADOPT`](crate::entry::kind::ADOPT) entry
-    /// is due, appends its payload except for the first field. Returns false if no namespace is adopting.
+    /// Continues the scan for cache entries that must move into their namespace's own pool (`cache/adoption.rs`). If
+    /// the scan finds some or reaches its end, appends an encoded `Adoption` to `payload`, for an
+    /// [`ADOPT`](crate::entry::kind::ADOPT) entry. Returns false if no namespace has entries left to move.
     pub fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         self.cache.choose_adopted(payload)
     }
 
-    /// The owner of a cache entry, if it must give the entry up although no other client wants it.
+    /// The near cache that owns `key`, if it must give up ownership because the entry expires soon or its namespace is
+    /// no longer in write-back mode.
     pub fn overstaying_owner(&self, key: &[u8]) -> Option<SessionId> {
         self.cache.overstaying(&self.registry, key)
     }
@@ -457,7 +464,8 @@ impl Machine {
         self.registry.near_cache_lease_until()
     }
 
-    /// The sorted ids of the near caches that may hold entries. An empty list means that any near cache may.
+    /// Returns the sorted ids of the near caches that may hold entries. An empty list means that any near cache may
+    /// hold entries.
     pub fn near_caches(&self) -> &[[u8; 16]] {
         self.registry.near_caches()
     }
@@ -482,17 +490,18 @@ impl Machine {
         self.cache.show(&self.registry, key, at)
     }
 
-    /// The last fence, version or id issued. Every change to a cache entry raises it.
+    /// The last fencing token, cache version or id issued. Every change to a cache entry raises it.
     pub fn mark(&self) -> u64 {
         self.registry.issued()
     }
 
-    /// Prefetches the cache entries of the first [`PREFETCH_MAX`] keys, and stores their probes for later reads.
+    /// Loads the entries of the first [`PREFETCH_MAX`] keys into the CPU cache. Stores each key's hash table probe in
+    /// `prefetched` for the reads that follow.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetched: &mut Prefetched) {
         self.cache.prefetch(keys, prefetched);
     }
 
-    /// Prefetches up to [`PREFETCH_MAX`] in-flight messages that are about to be acked or nacked.
+    /// Warms the CPU cache for messages that are about to be acked or nacked. Panics with more than `PREFETCH_MAX` ids.
     pub fn prefetch_deliveries(&self, ids: &[u64]) {
         self.queues.warm(ids);
     }

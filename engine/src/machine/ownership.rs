@@ -15,18 +15,21 @@ impl Machine {
         self.registry.principal_of(id)
     }
 
-    /// The principal to which a message is in flight.
+    /// The principal of the consumer that has this delivery in flight.
     pub fn principal_of_delivery(&self, id: u64, delivery: u32) -> Option<PrincipalId> {
         Some(self.registry.principal(self.queues.session_of_delivery(id, delivery)?))
     }
 
-    /// The locks and waits that count towards a principal's quota.
+    /// Returns the numbers of locks and waits that count towards a principal's quota.
     pub fn usage(&self, principal: PrincipalId) -> Usage {
         self.registry.usage(principal)
     }
 
-    /// Whether a request only finds a grant or a wait that exists: it is a retry, a poll of a kept wait, or a reentrant acquire.
-    /// A quota must not refuse it, or its caller would never learn of the grant that fills the quota.
+    /// True if a request would add no grant or wait, because it finds an existing one. That applies to a retry, a
+    /// re-entrant acquire, and a gateway's poll of a wait that is still in the waitlist.
+    ///
+    /// The quota check must let such a request through. Otherwise a caller whose grant has filled the quota could never
+    /// learn of that grant.
     pub fn adds_nothing(&self, request: &Request<'_>) -> bool {
         let Some(call) = request.call() else { return false };
         let caller = self.registry.find_session(SessionId(call.session));

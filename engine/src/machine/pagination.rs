@@ -1,7 +1,8 @@
 //! Cursors for lists that are read page by page.
 //!
-//! A list visits rows in slot order. A row keeps its slot for life, so a row that exists throughout is listed exactly once. Slots
-//! differ between replicas. A cursor therefore names the leader tenure that issued it, and the list restarts in any other.
+//! A list visits rows in slot order. A row never changes its slot, so a row that exists throughout the listing appears
+//! exactly once. Slots differ between replicas. A cursor therefore identifies the leader tenure that issued it, and the
+//! listing restarts after a leader change.
 
 use alloc::vec::Vec;
 
@@ -16,14 +17,14 @@ pub(super) struct PageLimits {
 pub(super) struct ListPage {
     /// The cursor of the next page; 0 = this page is the last.
     pub(super) cursor: u64,
-    /// 1 if the list restarted, because the cursor came from another tenure.
+    /// 1 if the list restarted from the beginning, because the cursor was issued in another leader tenure; otherwise 0.
     pub(super) restarted: u8,
     pub(super) rows: Vec<u8>,
 }
 
 impl ListPage {
-    /// Reads the page at `cursor` from a table with `slots` slots. `write` appends a slot's row, if that belongs in the
-    /// list.
+    /// Reads the page at `cursor` from a table with `slots` slots. `write` appends a slot's row if the row belongs in
+    /// the list.
     pub(super) fn read(
         cursor: u64,
         tenure: u64,
@@ -48,7 +49,8 @@ impl ListPage {
     }
 }
 
-/// The first slot of a page. Returns `None` for a cursor from another tenure, in which rows had other slots.
+/// Decodes a cursor into the slot at which its page starts. Returns `None` if the cursor was issued in another leader
+/// tenure, because that leader may have stored the rows in different slots.
 fn slot_of(cursor: u64, tenure: u64) -> Option<u32> {
     let slot = u32::try_from(cursor & 0xffff_ffff).expect("32 bits are a u32");
     let same = cursor >> 32 == tenure & 0xffff_ffff;

@@ -10,34 +10,35 @@ use wire::message::QueuePeek;
 use wire::queues::Schedule;
 
 impl Machine {
-    /// A message by its id and the number of a delivery. None if that delivery is no longer in flight.
+    /// Looks up a message by its id and delivery number. Returns `None` if that delivery is no longer in flight.
     #[inline(always)]
     pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<MessageView<'_>> {
         self.queues.view_delivery(id, delivery, &self.registry)
     }
 
-    /// A page of a queue's messages at time `at`, and the id at which the next page starts, or 0.
+    /// Lists one page of a queue's messages as of time `at`. Also returns the message id at which the next page starts,
+    /// or 0 if this page is the last.
     pub fn peek(&self, peek: &QueuePeek<'_>, at: Elapsed) -> (Vec<MessageView<'_>>, u64) {
         self.queues.peek(&self.registry, peek, at)
     }
 
-    /// The index of the message bodies in use.
+    /// Returns the structure that tracks which message bodies are in use.
     pub fn bodies(&self) -> &Bodies {
         self.queues.bodies()
     }
 
-    /// The sealed pages that are in use.
+    /// The numbers of the sealed body pages that messages still refer to.
     pub fn pages(&self) -> impl Iterator<Item = u64> {
         self.bodies().pages_from(0)
     }
 
-    /// The changes to body pages that the page store has yet to drain.
+    /// Returns the pending events about pages of message bodies. The page store drains this list.
     #[inline]
     pub fn page_updates(&mut self) -> &mut Vec<PageEvent> {
         self.queues.page_events()
     }
 
-    /// The bytes that the queues' rows use, and the queues' limits.
+    /// Returns the memory used by the queues' rows, in bytes, and the queues' current size limits.
     #[inline]
     pub fn queue_room(&self) -> (u64, QueueRoom) {
         self.queues.room()
@@ -67,17 +68,20 @@ impl Machine {
         self.queues.set_index(index);
     }
 
-    /// Continues the scan for the messages of a lost page, by one slice.
+    /// Scans a bounded number of messages from cursor `at`, and advances the cursor. Returns the messages found whose
+    /// bodies are in the lost page `page`, or `None` if this call found none.
     pub fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         self.queues.find_lost(page, at)
     }
 
-    /// The messages of sealed pages for whose bodies `has` is false, by queue.
+    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has` reports whether a
+    /// body is available.
     pub fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         self.queues.bodiless(has)
     }
 
-    /// The position up to which this state and another one of the same shard certainly have the same bodies.
+    /// The last body position up to which this state and `other`, a state of the same shard, are known to have
+    /// identical message bodies.
     pub fn last_shared_body(&self, other: &Machine) -> Option<BodyAt> {
         self.queues.last_shared_body(&other.queues)
     }

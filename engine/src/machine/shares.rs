@@ -1,4 +1,4 @@
-//! The queries with which a leader holds each tenant to its [share](crate::share) of the shard's tables. None changes the state.
+//! Read-only queries with which a leader limits each tenant to its [share](crate::share) of the shard's tables.
 
 use super::Machine;
 use super::tenancy::{Holder, SharedTable, Tally};
@@ -13,7 +13,7 @@ use wire::message::{
 };
 use wire::{Call, Kind, Request, batch};
 
-/// A callback that receives the amount which a request may add to a table.
+/// A callback that receives a shared table and the amount by which a request may grow it.
 type Add<'a> = &'a mut dyn FnMut(SharedTable, u64);
 
 impl Machine {
@@ -31,7 +31,7 @@ impl Machine {
         }
     }
 
-    /// Takes one more step in counting a tenant's part of a table.
+    /// Continues an incremental count of a tenant's usage of a table.
     pub fn count(&self, table: SharedTable, holder: Holder<'_>, tally: Tally) -> Tally {
         let (registry, Holder { principal, rights }) = (&self.registry, holder);
         match table {
@@ -48,7 +48,8 @@ impl Machine {
         }
     }
 
-    /// Reports what a principal's write would add to each table. The check of rights has bounded its nesting.
+    /// Calls `add` with the amount by which a principal's write would grow each table. Recursion into nested requests
+    /// is bounded, because the permission check has already limited their depth.
     pub fn growth(&self, principal: PrincipalId, request: &Request<'_>, add: Add<'_>) {
         if request.call().is_some_and(|call| {
             Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
@@ -80,7 +81,8 @@ impl Machine {
                 if let Some((namespace, bytes_max)) = budget_in(request) {
                     let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
                     add(CacheNamespaces, before.is_none().into());
-                    // A budget that could never fit gets the state machine's final error.
+                    // Do not count a budget that exceeds the whole capacity. The request then passes the share check,
+                    // and the state machine refuses it with an error that the client does not retry.
                     if bytes_max <= self.cache.budgets_fill().capacity {
                         add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
                     }
@@ -115,7 +117,8 @@ impl Machine {
         add(Grants, 1);
     }
 
-    /// Of the writes that can be enclosed, only pushes add to a shared table.
+    /// Like `growth`, for a write that is nested in another request. Among nested writes, only pushes grow a shared
+    /// table.
     fn enclosed_growth(&self, principal: PrincipalId, kind: Kind, body: &[u8], add: Add<'_>) {
         let may_push =
             [QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND, CacheBatch::KIND].contains(&kind);
@@ -132,7 +135,7 @@ impl Machine {
         self.registry.recorded(principal, key).is_none()
     }
 
-    /// Whether a write raises or removes a queue quota or a cache budget that somebody else than `tenant` has set.
+    /// True if a write raises or removes a queue quota or a cache budget that a principal other than `tenant` has set.
     pub fn raises_foreign_limit(&self, tenant: PrincipalId, request: &Request<'_>) -> bool {
         let setter = match request {
             Request::Queue(QueueRequest::QueueQuota(it)) => self.queues.setter_of_raised(it),
@@ -145,7 +148,7 @@ impl Machine {
     }
 }
 
-/// The cache namespace that a request configures, and its new budget.
+/// If the request configures a cache namespace, returns that namespace and its new budget in bytes.
 fn budget_in<'a>(request: &Request<'a>) -> Option<(&'a [u8], u64)> {
     match *request {
         Request::Cache(

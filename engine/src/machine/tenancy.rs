@@ -1,35 +1,36 @@
-//! The types with which the services describe what tenants share: the tables, a count of one tenant's rows, and who set a quota.
+//! Types for per-tenant accounting: the shared tables, a count of one tenant's usage, and the principal that set a
+//! quota.
 
 use crate::level::Level;
 use crate::limits::SHARE_SLOTS_MAX;
 use wire::auth::{PrincipalId, Rights};
 
-/// A limited table of a shard, which all tenants use.
+/// A shard resource of limited capacity, which all tenants share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SharedTable {
     /// Live sessions.
     Sessions,
-    /// Sessions, including the ended ones that are remembered.
+    /// Live sessions, plus ended sessions whose records are still kept.
     RecentSessions,
-    /// Leases.
+    /// Leases: the owners that gateways create for callers without a session.
     Leases,
     /// Idempotency records.
     Records,
-    /// Remembered calls that may wait.
+    /// The calls that sessions remember in their separate window for long waits.
     WaitingCalls,
-    /// Locks.
+    /// Locks that are held or have retained state.
     Locks,
     /// Grants and lock waiters.
     Grants,
-    /// Plain queues.
+    /// Queues that are not partitions of a topic.
     Queues,
     /// Partitions of topics.
     Partitions,
-    /// Changes of topics that are in progress.
+    /// Topic creations, growths and deletions that are in progress.
     TopicChanges,
-    /// Schedules.
+    /// Schedules, which push messages at recurring times.
     Schedules,
-    /// The memory of queues, in bytes.
+    /// The memory used by queues, in bytes.
     QueueMemory,
     /// The bodies of messages, in bytes.
     QueueDisk,
@@ -45,7 +46,7 @@ impl SharedTable {
     /// The number of tables.
     pub const COUNT: usize = SharedTable::CacheBudgets as usize + 1;
 
-    /// The name for error messages.
+    /// The table's name, as shown in error messages.
     pub fn name(self) -> &'static str {
         match self {
             SharedTable::Sessions => "sessions",
@@ -68,7 +69,8 @@ impl SharedTable {
     }
 }
 
-/// The tenant whose rows are counted. A row without an owner counts for everybody who may use its name.
+/// The tenant whose usage of a table is counted. Some rows, such as queues, belong to no principal. Such a row counts
+/// for every tenant whose rights cover its name.
 #[derive(Clone, Copy)]
 pub struct Holder<'a> {
     /// The tenant's id.
@@ -77,46 +79,49 @@ pub struct Holder<'a> {
     pub rights: &'a Rights,
 }
 
-/// A count of one tenant's part of a table. A large table is counted in several steps.
+/// A count of one tenant's usage of a shared table. A large table is counted in several steps.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tally {
-    /// The rows or bytes so far.
+    /// The tenant's usage counted so far, in rows or bytes.
     pub own: u64,
-    /// Whether the whole table was counted.
+    /// True once the whole table has been counted.
     pub is_complete: bool,
     next_slot: u32,
 }
 
 impl Tally {
-    /// The result for a table that is counted at once.
+    /// Creates the finished tally of a table that is counted in one step, without an incremental scan.
     pub(super) fn complete(own: u64) -> Tally {
         Tally { own, is_complete: true, next_slot: 0 }
     }
 
-    /// Counts the next slots of a table that has `slots`. `weigh` returns the tenant's amount in one.
+    /// Counts the next range of slots, in a table with `slots` slots in total. `weigh` returns the tenant's usage in
+    /// one slot.
     pub(super) fn step(self, slots: u32, weigh: impl Fn(u32) -> Option<u64>) -> Tally {
         let next = self.next_slot..slots.min(self.next_slot + SHARE_SLOTS_MAX);
         let own = self.own + next.clone().filter_map(weigh).sum::<u64>();
         Tally { own, is_complete: next.end == slots, next_slot: next.end }
     }
 
-    /// The number of steps so far that covered [`SHARE_SLOTS_MAX`] slots.
+    /// Returns the number of counting steps so far, ignoring a final step of fewer than [`SHARE_SLOTS_MAX`] slots.
     pub fn full_steps(self) -> u32 {
         self.next_slot / SHARE_SLOTS_MAX
     }
 }
 
-/// The only principal that has set a namespace's quota or budget, which may therefore raise it without being an administrator.
+/// The principal that set a namespace's quota or budget, provided that no other principal has set it too. That
+/// principal may raise the limit without being an administrator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Setter(pub(super) PrincipalId);
 
 impl Setter {
-    /// Several principals, a client without a credential, or anybody below [`Level::QUOTA_OWNERS`].
+    /// Marks a limit that was set by several principals, by a client without a credential, or while the shard's feature
+    /// level was below [`Level::QUOTA_OWNERS`].
     pub(super) const OTHERS: Setter = Setter(PrincipalId::ANONYMOUS);
-    /// There is no limit, or the shard has chosen a default.
+    /// Marks a limit that no principal has set: there is no limit, or the shard has chosen a default.
     pub(super) const NOBODY: Setter = Setter(PrincipalId(u32::MAX));
 
-    /// The setter after `next` has set the limit too.
+    /// The setter to record when `next` changes a limit that `self` had set.
     pub(super) fn followed_by(self, next: Setter, level: Level) -> Setter {
         if level >= Level::QUOTA_OWNERS && self.lets_raise(next.0) { next } else { Setter::OTHERS }
     }

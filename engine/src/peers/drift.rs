@@ -1,31 +1,35 @@
 //! Measures the rate of a peer's clock relative to this node's.
 //!
-//! A pulse that echoes one of ours has a reading of the peer's clock from some moment of the round trip. That gives the
-//! clock offset to within half the round trip. The most accurate sample of each [`WINDOW`] is kept, and two consecutive
-//! ones give the rate. Its error is a strict bound, so network delay is never reported as drift.
+//! A peer's pulse echoes our latest timestamp and carries a reading of the peer's clock. That reading was taken at some
+//! moment of the round trip, so it gives the offset between the clocks to within half the round trip.
 //!
-//! The peer measures with its own clock how long it held our timestamp. An eighth of that time is added to the error,
-//! which covers a drift of up to an eighth.
+//! The most accurate sample of each [`WINDOW`] is kept. The change in offset between two consecutive windows gives the
+//! rate. The rate has a strict error bound, so network delay is never reported as drift.
+//!
+//! The *hold time* is the time between the peer's receiving our timestamp and echoing it. It is subtracted from the
+//! round trip, but the peer measures it with the clock that may be drifting. So an eighth of the hold time is added to
+//! the error bound, which covers a drift of up to an eighth.
 
 use crate::time::{Duration, Time};
 
-/// The period from which the most accurate sample is kept.
+/// The length of a sampling window. Only the most accurate sample of each window is kept.
 const WINDOW: Duration = Duration::from_secs(2);
-/// The error of the peer's hold time is at most that time divided by this.
+/// The divisor for the part of a sample's error bound that covers the hold time: the delay before the peer echoes our
+/// timestamp. The peer measures that delay with its own clock, which may drift.
 const HELD_ERROR_DIVISOR: u64 = 8;
 
-/// The rate of one clock.
+/// Estimates the rate of one peer's clock relative to this node's.
 #[derive(Default)]
 pub(super) struct Drift {
     /// The start of the current window.
     began: Option<Time>,
-    /// The most accurate sample of the current window. `base` is that of the previous window.
+    /// The most accurate sample of the current window. `base` is the most accurate sample of the previous window.
     best: Option<Sample>,
     base: Option<Sample>,
     rate: Option<Rate>,
 }
 
-/// The offset of the peer's clock at a local time.
+/// A sample of the peer's clock offset, with the local time at which it was taken.
 #[derive(Clone, Copy)]
 struct Sample {
     at: Time,
@@ -34,7 +38,8 @@ struct Sample {
     error: u64,
 }
 
-/// A rate difference and its error bound, in parts per million of this node's clock rate.
+/// The difference between the peer's clock rate and this node's, with its error bound, in parts per million of this
+/// node's rate.
 #[derive(Clone, Copy)]
 struct Rate {
     ppm: i64,
@@ -62,13 +67,14 @@ impl Drift {
         (self.base, self.best, self.began) = (self.best, None, Some(now));
     }
 
-    /// The rate by which the peer's clock is faster, in parts per million, if its magnitude certainly exceeds `most`.
+    /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement error. Both are in
+    /// parts per million. The drift is positive if the peer's clock is faster.
     pub fn exceeds(&self, most: u64) -> Option<i64> {
         let rate = self.rate?;
         (rate.ppm.unsigned_abs() > most.saturating_add(rate.error)).then_some(rate.ppm)
     }
 
-    /// The estimated rate by which the peer's clock is faster, in parts per million.
+    /// Returns an estimate of how much faster the peer's clock runs than this node's, in parts per million.
     pub fn ppm(&self) -> Option<i64> {
         self.rate.map(|rate| rate.ppm)
     }
@@ -117,7 +123,7 @@ mod tests {
 
     #[test]
     fn drift_is_detected_in_both_directions_although_it_distorts_hold_times() {
-        // The round trip takes 0.1 ms, and timestamps are held for up to 100 ms.
+        // The network round trip takes 0.1 ms, and the peer waits up to 100 ms before it echoes a timestamp.
         for (percent, seen) in [(80, true), (120, true), (100, false), (107, false), (94, false)] {
             let mut drift = Drift::default();
             for pulse in 1..=60_u64 {

@@ -13,22 +13,23 @@ use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, Nodes, Pulse};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind};
 
-/// The kinds that concern an engine rather than a group. Every linked engine gets a copy, and ignores the rows of foreign groups.
+/// The frame kinds that concern a whole engine rather than one group. Every linked engine gets a copy, and ignores any
+/// rows about groups that it does not host.
 const ENGINE_WIDE: [Kind; 5] =
     [Pulse::KIND, ClientsFull::KIND, FeatureLevel::KIND, Leads::KIND, ExpiryClocks::KIND];
 
 /// One engine's links to one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pairing {
-    /// The peer's lowest linked engine.
+    /// The lowest-numbered remote engine that is linked to the local engine.
     first: u32,
-    /// The distance between its linked engines.
+    /// The stride between linked remote engines: their numbers are `first`, `first + step`, and so on.
     step: u32,
     peer_engines: u32,
 }
 
 impl Pairing {
-    /// The links of `engine`, on a node with `engines` engines, to a peer with `peer_engines`.
+    /// Computes the links from `engine`, on a node with `engines` engines, to a peer with `peer_engines` engines.
     pub fn new(engine: u32, engines: u32, peer_engines: u32) -> Pairing {
         assert!(engine < engines, "the engine exists");
         assert!(peer_engines > 0, "a node has at least one engine");
@@ -44,24 +45,26 @@ impl Pairing {
         self.peer_engines
     }
 
-    /// The peer's linked engines, in ascending order.
+    /// Returns the number of each remote engine that is linked to the local engine, in ascending order.
     pub fn linked(self) -> impl ExactSizeIterator<Item = u32> {
         (self.first..self.peer_engines).step_by(self.step as usize)
     }
 
-    /// Whether there is one link, which takes all frames without [`Pairing::route`].
+    /// True if this engine has only one link to the peer. All frames then take that link, so [`Pairing::route`] is not
+    /// needed.
     #[inline]
     pub fn is_single(self) -> bool {
         self.step == self.peer_engines
     }
 
-    /// The position of one of the peer's engines in [`Pairing::linked`], if it is linked.
+    /// Returns the index of `peer_engine` in [`Pairing::linked`], or `None` if there is no link to it.
     pub fn position(self, peer_engine: u32) -> Option<usize> {
         let is_linked = peer_engine < self.peer_engines && peer_engine % self.step == self.first;
         is_linked.then_some((peer_engine / self.step) as usize)
     }
 
-    /// Splits an engine's output for the peer into frames, and calls `each` for every engine of the peer that gets one.
+    /// Splits an engine's output for the peer into frames. For each frame, calls `each` once per peer engine that must
+    /// receive it.
     ///
     /// # Panics
     /// If `frames` is not a sequence of whole frames.
@@ -79,7 +82,11 @@ impl Pairing {
         assert!(frames.is_empty(), "an engine sends whole frames");
     }
 
-    /// The engine of the frame's group. Any engine can take the member list, because it informs the others of its node.
+    /// Returns the remote engine to send a frame to. This is normally the engine that hosts the frame's group. The
+    /// first linked engine is used instead in two cases:
+    ///
+    /// - There is no link to the hosting engine.
+    /// - The frame is the member list (`Nodes`). Its recipient informs the other engines of its node.
     fn recipient(self, header: &Header) -> u32 {
         let engine = engine_of_group(header.shard, self.peer_engines);
         let is_routed = header.kind != Nodes::KIND;

@@ -10,15 +10,17 @@
 
 use crate::time::{Duration, Time};
 
-/// The reciprocal of a new interval's weight in the moving averages.
+/// The smoothing factor of the moving averages: each new interval has a weight of `1 / MEMORY`.
 const MEMORY: f64 = 64.0;
-/// The minimum standard deviation of the intervals, in nanoseconds, so that a busy host is not taken for a dead one.
+/// The minimum standard deviation assumed for the intervals between a peer's pulses, in nanoseconds. It keeps a busy
+/// host from being mistaken for a dead one.
 const DEVIATION_MIN: f64 = 50e6;
-/// An interval is capped at this many standard deviations above the mean.
+/// To limit the effect of outliers, a measured pulse interval is capped at this many standard deviations above the
+/// mean.
 const OUTLIER_DEVIATIONS: f64 = 4.0;
-/// The interval that is assumed before the first pulse.
+/// The mean interval between pulses that is assumed until one has been measured.
 const INTERVAL_FIRST: Duration = Duration::from_millis(100);
-/// The upper limit of phi.
+/// The upper limit of phi, the failure detector's measure of how strongly it suspects that a peer is down.
 const PHI_MAX: f64 = 99.0;
 
 /// The failure detector of one peer.
@@ -37,12 +39,12 @@ impl Default for Suspicion {
 }
 
 impl Suspicion {
-    /// Restarts the silence at `now` without counting the preceding gap as an interval.
+    /// Marks the peer as heard at `now`, without adding the preceding gap to the interval statistics.
     pub fn begin(&mut self, now: Time) {
         self.heard_at = Some(now);
     }
 
-    /// Records the arrival of a pulse.
+    /// Records the arrival of a pulse, the peer's periodic liveness message.
     pub fn heard(&mut self, now: Time) {
         let Some(before) = self.heard_at.replace(now) else { return };
         // Cap outliers, so that an outage does not distort the estimate of the usual interval.
@@ -52,7 +54,8 @@ impl Suspicion {
         self.variance += (off * off - self.variance) / MEMORY;
     }
 
-    /// The degree of suspicion. It is near 0 just after a pulse.
+    /// The phi-accrual suspicion that the peer has failed. It is near 0 just after a pulse, and grows while the peer is
+    /// silent.
     pub fn phi(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else { return 0.0 };
         let y = (now.since(heard_at).as_nanos() as f64 - self.mean) / self.deviation();
@@ -105,7 +108,8 @@ mod tests {
 
     #[test]
     fn phi_is_the_tail_of_a_normal_distribution() {
-        // One deviation past the mean: 0.1587 of all intervals are longer.
+        // A silence of 150 ms is one standard deviation above the mean. The probability of a longer interval is 0.1587,
+        // so phi is -log10(0.1587) = 0.799.
         let (suspicion, now) = heard_every(100);
         let phi = suspicion.phi(now + Duration::from_millis(150));
         assert!((phi - 0.799).abs() < 0.01, "{phi}");

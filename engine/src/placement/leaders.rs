@@ -13,8 +13,9 @@ use crate::ids::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// Chooses a leader for each group, the meta group first. It is in the zone `home` if the group has a voter there, and is the one of
-/// `before` unless the balance needs another. Nodes are positions in `nodes`.
+/// Chooses a leader for each group, the meta group first. The leader is in the zone `home` if the group has a voter
+/// there. The previous leader, from `before`, is kept unless balancing needs another. Nodes are identified by their
+/// index in `nodes`.
 pub(super) fn choose(
     nodes: &[Candidate<'_>],
     voters: &[Vec<usize>],
@@ -32,7 +33,7 @@ pub(super) fn choose(
     };
     let mut leaders: Vec<_> = eligible.iter().zip(before).map(kept).collect();
 
-    // The meta group has almost nothing to do, so only the shards count.
+    // Balance only the data shards' leaders, because the meta group causes almost no load.
     let mut loads = Loads::new(nodes);
     let mut led = alloc::vec![BTreeSet::new(); loads.engines()];
     for (shard, leader) in leaders[1..].iter().enumerate() {
@@ -47,8 +48,8 @@ pub(super) fn choose(
     leaders
 }
 
-/// Carries out the shortest chain of transfers from `start` that is an improvement, if there is one. `led` lists the shards that each
-/// engine leads.
+/// Takes one leadership off the engine `start`, by the shortest chain of leadership transfers that improves the
+/// balance. Returns false if there is no such chain. `led` lists the shards that each engine leads.
 fn relieve(
     start: usize,
     eligible: &[Vec<usize>],
@@ -67,9 +68,11 @@ fn relieve(
     true
 }
 
-/// A breadth-first search over engines. Each transfer of the chain is a shard, its old engine and its new one.
+/// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves the balance. Each
+/// transfer is returned as (shard, old engine, new engine).
 ///
-/// `floors` has a lower bound for each engine: no chain from there ends at a lower cost. A search that fails raises the bounds.
+/// `floors[engine]` is a lower bound on the cost at the end of any chain through that engine. A failed search raises
+/// the bound of each engine that it visited, so that later searches can skip them.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],

@@ -8,13 +8,16 @@ use super::Candidate;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The fixed-point scale of a node's load per engine.
+/// The fixed-point multiplier that keeps precision when a node's load is divided by its number of engines.
 const SCALE: u64 = 1 << 32;
 
-/// The growth of both sums that one shard causes on an engine. A move from a higher cost to a lower one is an improvement.
+/// The cost of one shard on an engine. The first number ranks the shard's effect on the sum of squared engine loads.
+/// The second ranks its effect on the sum of squared node loads, and breaks ties. Moving a shard from a higher cost to
+/// a lower one improves the balance.
 pub(super) type Cost = (u64, u64);
 
-/// The loads. Nodes are positions in the list of candidates, and the engines of all nodes are numbered consecutively.
+/// The number of shards on each engine and node. Nodes are identified by their index in the list of candidates, and the
+/// engines of all nodes are numbered consecutively.
 pub(super) struct Loads {
     engines_of: Vec<Range<usize>>,
     node_of: Vec<usize>,
@@ -23,7 +26,7 @@ pub(super) struct Loads {
 }
 
 impl Loads {
-    /// Nodes without any load.
+    /// Starts with a load of zero on every engine of `nodes`.
     pub fn new(nodes: &[Candidate<'_>]) -> Loads {
         let (mut engines_of, mut node_of) = (Vec::new(), Vec::new());
         for (node, (_, profile)) in nodes.iter().enumerate() {
@@ -35,7 +38,7 @@ impl Loads {
         Loads { engines_of, node_of, of_engine, of_node }
     }
 
-    /// The number of engines of all nodes.
+    /// Returns the total number of engines across all nodes.
     pub fn engines(&self) -> usize {
         self.node_of.len()
     }
@@ -46,29 +49,29 @@ impl Loads {
         engines.start + shard % engines.len()
     }
 
-    /// An engine's node.
+    /// The index of the node that an engine belongs to.
     pub fn node(&self, engine: usize) -> usize {
         self.node_of[engine]
     }
 
-    /// Counts one shard more on an engine.
+    /// Increments an engine's shard count.
     pub fn add(&mut self, engine: usize) {
         self.of_engine[engine] += 1;
         self.of_node[self.node_of[engine]] += 1;
     }
 
-    /// Counts one shard less on an engine.
+    /// Decrements an engine's shard count.
     pub fn remove(&mut self, engine: usize) {
         self.of_engine[engine] -= 1;
         self.of_node[self.node_of[engine]] -= 1;
     }
 
-    /// The cost of one more shard on an engine.
+    /// Returns the cost of placing one more shard on an engine.
     pub fn next_cost(&self, engine: usize) -> Cost {
         self.cost(engine, 1)
     }
 
-    /// The cost of an engine's last shard.
+    /// The cost that is saved by removing one shard from an engine.
     pub fn last_cost(&self, engine: usize) -> Cost {
         self.cost(engine, 0)
     }
@@ -79,7 +82,8 @@ impl Loads {
         (self.of_engine[engine] + more, growth * SCALE / self.engines_of[node].len() as u64)
     }
 
-    /// Calls `relieve` for the most loaded engines first, until it fails for all of them. `relieve` makes one improvement.
+    /// Calls `relieve` for the most loaded engines first, until it returns false for all of them. `relieve` must move
+    /// one shard off the given engine if that improves the balance, and return whether it did.
     pub fn balance(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
         let mut has_moved = true;
         while core::mem::take(&mut has_moved) {
@@ -87,7 +91,8 @@ impl Loads {
             let mut donors: alloc::collections::BinaryHeap<_> =
                 loaded.map(|engine| (self.last_cost(engine), engine)).collect();
             while let Some((cost, engine)) = donors.pop() {
-                // A move from another engine of the node may have changed the cost.
+                // A move on another engine of the same node may have changed this engine's cost. If so, only requeue
+                // the engine with its current cost.
                 let is_stale = cost != self.last_cost(engine);
                 if is_stale || relieve(self, engine) {
                     has_moved |= !is_stale;

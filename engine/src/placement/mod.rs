@@ -37,14 +37,14 @@ pub struct Replicas {
     pub nodes: Vec<NodeId>,
     /// The nodes with a non-voting replica.
     pub observers: Vec<NodeId>,
-    /// The voter that leads when it can.
+    /// The preferred leader: the voter that should lead the group whenever it is available.
     pub preferred: NodeId,
 }
 
 /// A node that may get replicas.
 pub type Candidate<'a> = (NodeId, &'a Profile);
 
-/// The meta shard keeps this many voters when data shards have fewer.
+/// The minimum number of voters for the meta shard. It applies even when data shards are configured with fewer.
 const META_VOTERS_MIN: usize = 3;
 
 /// Derives the placement for these nodes and settings from the previous one, with few moves. `nodes` is sorted by id.
@@ -83,7 +83,8 @@ pub fn rebalance(
     after
 }
 
-/// Adds the groups that splits create until there are `shards` shards. Each starts on the nodes of its parent.
+/// Extends `placement` to `shards` shards, with the groups that splits create. Each new group starts on the nodes of
+/// the shard that it was split from.
 pub fn inherit(placement: &mut Vec<Replicas>, shards: u32) {
     while placement.len() <= shards as usize {
         placement.extend_from_within(1..);
@@ -98,13 +99,14 @@ pub fn zone_count(nodes: &[Candidate<'_>]) -> usize {
     voting.map(|node| (&node.1.zone, zone(node))).collect::<BTreeSet<_>>().len()
 }
 
-/// Whether a shard with this many voters keeps its majority after the loss of any one zone.
+/// True if a shard with `replicas` voters, placed on `nodes`, keeps its majority after the loss of any one zone.
 pub fn survives_a_zone(nodes: &[Candidate<'_>], replicas: usize) -> bool {
     let voting: Vec<_> = nodes.iter().copied().filter(|(_, profile)| profile.is_voting).collect();
     !voting.is_empty() && Rules::new(&voting, replicas, "").survives_a_zone()
 }
 
-/// The meta shard has more voters in a large cluster, unless that would put their majority into one zone.
+/// Returns the placement rules of the meta group. A larger cluster gives the group more voters. Fewer voters are used
+/// if that lets a majority survive the loss of any one zone.
 fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> Rules<'a> {
     let most = meta_voters(Level::SCALING, voting.len(), replicas.max(META_VOTERS_MIN));
     let mut counts = (META_VOTERS_MIN..=most).rev().step_by(2);
@@ -124,7 +126,7 @@ fn place_observers(before: &[Replicas], observing: &[Candidate<'_>], after: &mut
     }
 }
 
-/// The positions in `nodes` of those `ids` that are there.
+/// The index in `nodes` of each of `ids`. Ids that are not in `nodes` are skipped.
 fn indexes<'a>(nodes: &[Candidate<'_>], ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<usize> {
     ids.into_iter().filter_map(|id| nodes.binary_search_by_key(id, |it| it.0).ok()).collect()
 }

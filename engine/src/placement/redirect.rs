@@ -1,6 +1,7 @@
-//! The choice of another target for a move whose node is down.
+//! Chooses another target for a replica move whose target node is down.
 //!
-//! Only replicas that the node does not have yet are redirected. Its voters stay, so an outage alone moves nothing.
+//! Only replicas that the node does not have yet are redirected. Its existing voters stay, so an outage alone moves
+//! nothing.
 
 use super::{Candidate, META_VOTERS_MIN, Replicas};
 use crate::ids::{GroupId, NodeId};
@@ -8,21 +9,23 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::cluster::Settings;
 
-/// A group whose move waits for a node that is down.
+/// A Raft group whose replica move is blocked by a node that is down.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Blocked {
-    /// The group.
+    /// The id of the blocked Raft group.
     pub group: GroupId,
-    /// The nodes that have a voter of the group now.
+    /// The nodes that currently have a voting replica of the group.
     pub voters: Vec<NodeId>,
     /// The nodes of the cluster that are down.
     pub down: Vec<NodeId>,
 }
 
-/// Returns the group's placement with running nodes in place of the targets that are down, or `None` if nothing can change.
+/// Returns the group's placement with running nodes in place of the move targets that are down, or `None` if nothing
+/// can change.
 ///
-/// If no node is left to take over, the move keeps waiting. Only the meta group gives such a target up, and only if it keeps at least
-/// as many running voters as a small cluster would give it.
+/// A target for which there is no substitute stays in the placement, so the move keeps waiting. The exception is the
+/// meta group. It drops such a target if its running voters number at least `META_VOTERS_MIN` and at least
+/// `settings.replicas`.
 pub fn redirect(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -46,7 +49,7 @@ pub fn redirect(
     if before.nodes.iter().all(|node| chosen.contains(node)) {
         return None;
     }
-    // A tie goes to the last node, which is a substitute.
+    // Choose the preferred leader. On a tie, `max_by_key` picks the last node, which is one of the substitutes.
     let home = Some(settings.leader_zone.as_str());
     let rank = |it: &NodeId| (*it == before.preferred, is_up(it), zone_of(nodes, *it) == home);
     let preferred = chosen.iter().copied().max_by_key(rank)?;
@@ -54,7 +57,8 @@ pub fn redirect(
     Some(Replicas { nodes: chosen, observers: before.observers.clone(), preferred })
 }
 
-/// The best running node to join `chosen`: by the replicas in its zone, then by whether it needs a copy, and then by its load.
+/// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node that already has
+/// the data, then the lowest load.
 fn substitute(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -69,7 +73,8 @@ fn substitute(
     let free = nodes.iter().filter(|(id, profile)| {
         profile.is_voting && !chosen.contains(id) && !blocked.down.contains(id)
     });
-    // During a split, a node that has become voting is still placed as an observer.
+    // Exclude the group's observers. `is_voting` does not rule them out, because during a split a node that has become
+    // voting is still placed as an observer.
     let observers = &placement[blocked.group.0 as usize].observers;
     let best = free.filter(|(id, _)| !observers.contains(id)).min_by_key(|(id, profile)| {
         let in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();

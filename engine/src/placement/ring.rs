@@ -16,21 +16,21 @@ use crate::limits::VOTERS_MAX;
 use alloc::vec::Vec;
 use wire::bytes::put_u32_at;
 
-/// Points of the ring for each node.
+/// The number of points that each node has on the hash ring.
 const VIRTUAL_NODES: u32 = 150;
 
 /// Pairs of a minimum cluster size and the meta group's number of voters at that size.
 const META_VOTERS: [(usize, usize); 2] = [(9, 7), (5, 5)];
 const _: () = assert!(META_VOTERS[0].1 <= VOTERS_MAX && META_VOTERS[1].1 <= META_VOTERS[1].0);
 
-/// How many voters the meta group has where a shard has `replication`.
+/// The number of voters of the meta group in a cluster of `nodes` nodes whose data shards have `replication` voters.
 pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
     let more = META_VOTERS.iter().find(|(from, _)| level >= Level::META_VOTERS && nodes >= *from);
     more.map_or(replication, |(_, voters)| replication.max(*voters))
 }
 
-/// Places `groups` groups, the meta group first, on `nodes`, each on `replication` of them (or all, when there are
-/// fewer), in a cluster of this level.
+/// Assigns `groups` Raft groups to `nodes`, starting with the meta group. Each group gets `replication` nodes, or all
+/// nodes if there are fewer. `level` is the cluster's feature level.
 pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) -> Vec<Replicas> {
     assert!(!nodes.is_empty(), "a cluster has at least one node");
     assert!(replication > 0, "a group has at least one replica");
@@ -46,7 +46,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         let point = hash(b"group", group, 0);
         let start = ring.partition_point(|(at, _)| *at < point);
         let mut chosen: Vec<usize> = Vec::with_capacity(replication);
-        // Prefer nodes with room. If the bound leaves too few distinct nodes, take any.
+        // First take only nodes below the load limit. If there are too few of those, ignore the limit.
         for bounded in [load_max, usize::MAX] {
             for step in 0..ring.len() {
                 if chosen.len() == replication {
@@ -62,7 +62,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         chosen.iter().for_each(|node| load[*node] += 1);
         let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
         let preferred = preferred.expect("a group has at least one replica");
-        // The meta group has almost no load, so its leader is not counted.
+        // The meta group has almost no load, so it does not count when leaders are balanced across nodes.
         leads[preferred] += usize::from(group != GroupId::META.0);
         assert!(chosen.contains(&preferred), "the preferred leader has a replica");
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
@@ -79,7 +79,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
     placed
 }
 
-/// Adds the next nodes on the ring to the meta group until it has `voters`.
+/// Adds successive nodes of the hash ring to the meta group until the group has `voters` members.
 fn widen(meta: &mut Replicas, voters: usize, ring: &[(u64, usize)], nodes: &[NodeId]) {
     let start = ring.partition_point(|(at, _)| *at < hash(b"group", GroupId::META.0, 0));
     for step in 0..ring.len() {
@@ -104,7 +104,7 @@ fn ring(nodes: &[NodeId]) -> Vec<(u64, usize)> {
     ring
 }
 
-/// 1.1 times the mean, rounded up.
+/// The maximum number of replicas per node: 1.1 times the mean, rounded up.
 fn bound(replicas: usize, nodes: usize) -> usize {
     assert!(nodes > 0, "there is at least one node");
     (replicas * 11).div_ceil(nodes * 10)
@@ -191,7 +191,7 @@ mod tests {
             .zip(&after)
             .map(|(b, a)| b.nodes.iter().filter(|n| !a.nodes.contains(n)).count())
             .sum();
-        // A sixth of all replicas is the least; the bound on the load moves some more.
+        // At least a sixth of all replicas must move to the new node, and the load bound moves some more.
         assert!(moved * 5 < 96 * 3 * 2, "{moved} of {} moved", 96 * 3);
     }
 }

@@ -9,21 +9,22 @@ use super::loads::Loads;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The constraints on the replicas of one shard. Nodes are positions in the list of candidates.
+/// The constraints on the replicas of one shard. A node is identified by its index in `nodes`.
 pub(super) struct Rules<'a> {
     nodes: &'a [Candidate<'a>],
     /// The number of replicas.
     count: usize,
-    /// The zone of each node, named by its first node. A node without a zone is a zone of its own.
+    /// The zone of each node, identified by the index of the zone's first node. A node without a zone is a zone of its
+    /// own.
     zones: Vec<usize>,
-    /// The most replicas in one zone: the lowest limit under which all replicas find a node.
+    /// The maximum number of replicas in one zone. It is the lowest limit with which all replicas can be placed.
     per_zone: usize,
-    /// The zone that must have a replica, because it is to lead.
+    /// The configured leader zone, which must have a replica.
     home: Option<usize>,
 }
 
 impl<'a> Rules<'a> {
-    /// The rules for `count` replicas, or for one on each node if there are fewer nodes.
+    /// Creates the placement rules for `count` replicas, or for one replica per node if there are fewer nodes.
     pub fn new(nodes: &'a [Candidate<'a>], count: usize, home: &str) -> Rules<'a> {
         assert!(!nodes.is_empty() && count > 0, "a group has a replica");
         let (mut named, mut sizes) = (BTreeMap::new(), alloc::vec![0; nodes.len()]);
@@ -40,12 +41,13 @@ impl<'a> Rules<'a> {
         Rules { nodes, count, zones, per_zone, home: named.get(home).copied() }
     }
 
-    /// Whether a majority of the replicas is left after the loss of any zone.
+    /// Returns whether a majority of the replicas survives the loss of any single zone.
     pub fn survives_a_zone(&self) -> bool {
         2 * self.per_zone < self.count
     }
 
-    /// Changes the nodes of each shard so that they obey the rules and are balanced. A shard's first node is dropped last.
+    /// Reassigns each shard's replicas so that they obey the placement rules and the nodes' loads are balanced. The
+    /// first node in a shard's list is the last to lose its replica.
     pub fn spread(&self, shards: &mut [Vec<usize>]) {
         let mut loads = Loads::new(self.nodes);
         for (shard, nodes) in shards.iter().enumerate() {
@@ -67,7 +69,8 @@ impl<'a> Rules<'a> {
         loads.balance(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
     }
 
-    /// Drops replicas until the rest can be completed within the rules.
+    /// Removes from `nodes` the replicas of a shard that exceed the replica count or break a zone rule. It prefers to
+    /// keep the first node, and then the least loaded ones.
     fn trim(&self, shard: usize, nodes: &mut Vec<usize>, loads: &mut Loads) {
         let mut before = core::mem::take(nodes);
         if let Some(others) = before.get_mut(1..) {
@@ -82,7 +85,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Whether `node` may join the `others`.
+    /// True if the rules allow a replica on `node` in addition to those on `others`.
     fn admits(&self, others: &[usize], node: usize) -> bool {
         let in_zone = |zone| others.iter().filter(|other| self.zones[**other] == zone).count();
         let is_last = others.len() + 1 == self.count;
@@ -92,8 +95,10 @@ impl<'a> Rules<'a> {
             && !self.home.is_some_and(lacks_home)
     }
 
-    /// The least loaded node that may join the `others`, among those whose engine is `wanted`. Ties are broken by a hash, so that the
-    /// shards of one node have their other replicas on many nodes.
+    /// The least loaded node on which the rules allow a replica of `shard` in addition to those on `others`. A node is
+    /// considered only if `wanted` accepts the engine that would host the shard.
+    ///
+    /// Ties are broken by a hash, so that the shards of one node have their other replicas on many different nodes.
     fn cheapest(
         &self,
         shard: usize,
@@ -109,7 +114,8 @@ impl<'a> Rules<'a> {
             .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
     }
 
-    /// Moves one replica away from an engine, if that is an improvement. `hosted` lists the shards of each engine.
+    /// Moves one replica away from an engine, if the move improves the load balance. `hosted` lists the shards of each
+    /// engine.
     fn relieve(
         &self,
         engine: usize,
@@ -119,7 +125,8 @@ impl<'a> Rules<'a> {
     ) -> bool {
         let (from, saved) = (loads.node(engine), loads.last_cost(engine));
         for _ in 0..hosted[engine].len() {
-            // The queue rotates, so that the next search starts behind the shards that could not move.
+            // A shard that cannot move goes to the back of the queue, so that the next call tries the untried shards
+            // first.
             let Some(shard) = hosted[engine].pop_front() else { break };
             shards[shard].retain(|node| *node != from);
             let to = self.cheapest(shard, &shards[shard], loads, |it| loads.next_cost(it) < saved);

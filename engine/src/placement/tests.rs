@@ -4,7 +4,7 @@ use super::*;
 use alloc::collections::BTreeMap;
 use wire::random::Random;
 
-/// Nodes with their profiles, and their placement.
+/// A test cluster: its nodes' profiles, and the placement of replicas on those nodes.
 struct Fleet {
     nodes: BTreeMap<NodeId, Profile>,
     settings: Settings,
@@ -12,7 +12,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// A balanced cluster that began as one node. Each node is given by its engines and zone.
+    /// Creates a balanced cluster by growing it from one node. `nodes` gives each node's engine count and zone.
     fn new(shards: u32, nodes: &[(u32, &str)]) -> Fleet {
         let placement = place(1 + shards, &[NodeId(1)], 3, Level::NEWEST);
         let settings = Settings { replicas: 3, ..Settings::default() };
@@ -27,7 +27,7 @@ impl Fleet {
         self.nodes.entry(id).or_insert(Profile { zone: zone.into(), ..Profile::plain(engines) })
     }
 
-    /// Returns the number of data replicas that have to be copied.
+    /// Rebalances the placement. Returns the number of data shard replicas that have to be copied to a new node.
     fn rebalance(&mut self) -> usize {
         let nodes: Vec<_> = self.nodes.iter().map(|(id, profile)| (*id, profile)).collect();
         let after = rebalance(&self.placement, &nodes, &self.settings);
@@ -53,7 +53,7 @@ impl Fleet {
         self.count(|it, node| it.preferred == *node)
     }
 
-    /// The most voters that a group has in one zone.
+    /// Returns the largest number of the group's voters that share one zone.
     fn crowding(&self, group: &Replicas) -> usize {
         let zones: Vec<_> = group.nodes.iter().map(|node| &self.nodes[node].zone).collect();
         zones.iter().map(|zone| zones.iter().filter(|it| *it == zone).count()).max().unwrap()

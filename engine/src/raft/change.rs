@@ -44,23 +44,23 @@ use wire::peer;
 pub enum MemberChange {
     /// Adds a learner, which receives the log but is not part of any quorum.
     AddLearner {
-        /// Its node.
+        /// The replica's node.
         node: NodeId,
-        /// Its incarnation.
+        /// The replica's incarnation.
         incarnation: Incarnation,
     },
-    /// Promotes a learner that has caught up to voter.
+    /// Promotes a learner to voter. The learner must have caught up.
     Promote {
-        /// Its node.
+        /// The replica's node.
         node: NodeId,
-        /// Its incarnation.
+        /// The replica's incarnation.
         incarnation: Incarnation,
     },
     /// Removes a replica from the group.
     Remove {
-        /// Its node.
+        /// The replica's node.
         node: NodeId,
-        /// Its incarnation.
+        /// The replica's incarnation.
         incarnation: Incarnation,
     },
 }
@@ -74,25 +74,25 @@ pub enum ChangeError {
     /// The limit on uncommitted bytes is reached, or a leadership transfer is in progress.
     #[error("the shard cannot accept more entries right now; try again")]
     Busy,
-    /// The leader has not committed an entry of its own term.
+    /// The leader has not yet committed an entry in its current term.
     #[error("the leader has not yet committed an entry in its term; try again")]
     Unopened,
     /// An earlier change is not committed.
     #[error("the membership change at index {index} is not committed yet; try again")]
     InFlight {
-        /// The log index of that change.
+        /// The log index of the uncommitted change.
         index: Index,
     },
     /// The node to add is already a member, possibly under another incarnation, or the node to promote is already a voter.
     #[error("node {node} already has that role, or is a member under another incarnation")]
     Known {
-        /// The node.
+        /// The node that was to be added or promoted.
         node: NodeId,
     },
     /// There is no such member.
     #[error("node {node} is not a member of the shard under this incarnation")]
     Unknown {
-        /// The node.
+        /// The node that the change named.
         node: NodeId,
     },
     /// The learner is too far behind, or has not replied recently.
@@ -100,7 +100,7 @@ pub enum ChangeError {
         "node {node} has not caught up: its log ends at index {matched}, the leader's at {last}; try again"
     )]
     Behind {
-        /// The node.
+        /// The learner's node.
         node: NodeId,
         /// The learner's match index.
         matched: Index,
@@ -110,7 +110,7 @@ pub enum ChangeError {
     /// The group already has the maximum number of members or voters.
     #[error("a shard has at most {VOTERS_MAX} voters and {MEMBERS_MAX} members")]
     TooMany,
-    /// Too few voters of the new configuration have replied recently for it to commit anything.
+    /// The new configuration could not commit entries, because too few of its voters have replied recently.
     #[error(
         "too few voters would be reachable after the change; restart or remove the unreachable ones first"
     )]
@@ -118,7 +118,7 @@ pub enum ChangeError {
     /// The change would remove the last voter.
     #[error("node {node} is the shard's last voter")]
     LastVoter {
-        /// The node.
+        /// The node that is the last voter.
         node: NodeId,
     },
 }
@@ -154,21 +154,24 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && was_sole_voter
         {
-            // The leader was a majority by itself until now, so the quorum timeout starts here.
+            // As the only voter, the leader needed no replies until now, so restart its quorum timeout.
             leader.since = self.now;
         }
         Ok(index)
     }
 
-    /// Whether the replicated stickiness period differs from this leader's minimum election timeout, and the leader may update it now.
+    /// True if this leader should call `propose_stickiness`: its configuration is committed, but the stickiness period
+    /// in it differs from the leader's minimum election timeout.
     pub fn needs_stickiness_update(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let agreed = self.configuration().stickiness() == self.election_timeout_min;
         !agreed && self.is_configuration_committed(leader)
     }
 
-    /// Appends a configuration with the same members and this leader's stickiness period. A follower's echoes count towards a lease of the
-    /// new length only once the follower has that entry.
+    /// Appends a configuration with the same members, and with this leader's minimum election timeout as the stickiness
+    /// period (the time for which a follower refuses votes after a leader's message).
+    ///
+    /// A follower's replies count towards a read lease of the new length only once the follower has that entry.
     ///
     /// # Errors
     /// [`Refused`] if the entry cannot be proposed now. The caller should retry.
@@ -279,9 +282,11 @@ impl Raft {
         }
     }
 
-    /// Handles a leaderless replica's question whether it is still a member. If the committed configuration excludes it, the leader sends
-    /// `Leave`. A replica with a higher term would ignore that message, so the leader adopts that term instead, and the leader of a later
-    /// term dismisses the replica.
+    /// Handles a query from a replica that has no leader and asks whether it is still a member. If the committed
+    /// configuration excludes the replica, the leader sends it `Leave`.
+    ///
+    /// An excluded replica with a higher term would ignore `Leave`. In that case this leader adopts the higher term
+    /// instead, so that a later leader can dismiss the replica.
     pub fn on_membership_query(
         &mut self,
         now: Time,
@@ -306,7 +311,8 @@ impl Raft {
         }
     }
 
-    /// Whether this replica is the leader, and its configuration is committed and excludes the given replica.
+    /// True if this replica is the leader and knows that the replica (`node`, `incarnation`) is not a member: the
+    /// current configuration is committed and excludes that replica.
     fn is_outside(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.is_configuration_committed(leader)

@@ -22,7 +22,7 @@ use wire::bytes::{Put, Reader};
 const COUNT_BYTES: usize = 4;
 const MEMBER_BYTES: usize = 24;
 const STICKINESS_BYTES: usize = 8;
-/// The bit of the member count that is set if the stickiness period follows the members.
+/// A flag bit in the encoded member count. If it is set, the stickiness period is encoded after the members.
 const STICKINESS_FOLLOWS: u32 = 1 << 31;
 /// The maximum payload of a configuration entry, in bytes.
 pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + STICKINESS_BYTES;
@@ -30,7 +30,7 @@ pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + 
 /// A replica of the group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
-    /// The node.
+    /// The id of the node that hosts this member.
     pub node: NodeId,
     /// The incarnation with which the replica joined. A replica that loses its disk returns with a different one.
     pub incarnation: Incarnation,
@@ -53,7 +53,7 @@ pub struct Configuration {
     all: Vec<Member>,
     /// The number of voters, precomputed because every read needs it.
     voters: usize,
-    /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
+    /// The stickiness period: the time for which a replica refuses to vote after hearing from a leader. Zero if unset.
     stickiness: Duration,
 }
 
@@ -94,7 +94,8 @@ impl Configuration {
         Configuration { stickiness, ..self }
     }
 
-    /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
+    /// Returns the stickiness period: the time for which a replica refuses to vote after hearing from a leader. Zero if
+    /// unset.
     pub fn stickiness(&self) -> Duration {
         self.stickiness
     }
@@ -119,7 +120,8 @@ impl Configuration {
         }
     }
 
-    /// Decodes the configuration at the start of `bytes`, which may be [`Configuration::UNKNOWN`]. Returns it with the remaining bytes.
+    /// Decodes the configuration at the start of `bytes`, and returns it with the remaining bytes. The result may be
+    /// [`Configuration::UNKNOWN`].
     pub fn split(bytes: &[u8]) -> Option<(Configuration, &[u8])> {
         let mut bytes = Reader::new(bytes);
         let prefix = bytes.u32().ok()?;
@@ -133,7 +135,7 @@ impl Configuration {
         (count == 0 || read.is_valid()).then_some((read, bytes.rest()))
     }
 
-    /// Reads the payload of an entry.
+    /// Decodes a configuration from a log entry's payload.
     pub fn decode(payload: &[u8]) -> Option<Configuration> {
         let (read, rest) = Configuration::split(payload)?;
         (rest.is_empty() && !read.all.is_empty()).then_some(read)
@@ -176,7 +178,7 @@ impl Configuration {
         self.voters / 2 + 1
     }
 
-    /// The highest value that a majority of voters reaches. `values` holds one for each voter.
+    /// Returns the highest value that a majority of voters has reached. `values` has one value for each voter.
     pub(super) fn majority_reaches<T: Copy + Ord>(&self, values: impl Iterator<Item = T>) -> T {
         let mut sorted: [Option<T>; MEMBERS_MAX] = [None; MEMBERS_MAX];
         let mut count = 0;
@@ -214,14 +216,15 @@ fn read_member(bytes: &[u8]) -> Option<Member> {
     Some(Member { node, suffrage, incarnation: Incarnation(bytes.array().ok()?) })
 }
 
-/// The configurations of a log.
+/// The membership configurations in a Raft log, each with its log index.
 ///
-/// Invariant: indexes ascend, and none is above the log's last.
+/// Invariant: the indexes ascend, and none is above the log's last index.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations {
-    /// The configuration in effect at the log's base, with an upper bound on its entry's index.
+    /// The configuration in effect just before the first entry in memory. The index is that of the entry that set it,
+    /// or of a snapshot that includes that entry.
     base: (Index, Configuration),
-    /// The configurations of the entries in memory.
+    /// The configurations set by log entries that are still in memory, each with its entry's index.
     later: Vec<(Index, Configuration)>,
 }
 
@@ -255,7 +258,8 @@ impl Configurations {
         self.later.retain(|(at, _)| *at < from);
     }
 
-    /// Moves the base to the last configuration at or before `upto`, when those entries are dropped from memory.
+    /// Makes the last configuration at or before `upto` the new `base`, and discards earlier ones. Called when the log
+    /// entries up to `upto` are dropped from memory.
     pub fn drop_to(&mut self, upto: Index) {
         let gone = self.later.partition_point(|(at, _)| *at <= upto);
         if let Some(last) = self.later.drain(..gone).next_back() {
@@ -274,7 +278,7 @@ impl Configurations {
         if self.base.1 == Configuration::UNKNOWN {
             self.base = (index, configuration);
         }
-        // A base that is already known equals `configuration`.
+        // If the base is already known, it equals `configuration`, so there is nothing to update.
     }
 }
 

@@ -16,7 +16,8 @@ use alloc::collections::VecDeque;
 pub(super) struct Durability {
     /// The last index emitted for the caller to append to the WAL.
     emitted: Index,
-    /// The last emitted index, while its WAL position is not yet known.
+    /// The last log index handed to the caller for appending. It is cleared when the caller reports the append's WAL
+    /// position.
     waiting: Option<Index>,
     /// The WAL position and last index of each unsynced append, in order of position.
     marks: VecDeque<(Position, Index)>,
@@ -79,7 +80,8 @@ impl Durability {
         self.emitted = self.emitted.min(last);
         self.durable = self.durable.min(last);
         self.waiting = self.waiting.map(|w| w.min(last));
-        // A late sync must not count for entries that were truncated and rewritten.
+        // Lower the index of each pending sync, so that its completion does not mark the replacement entries as
+        // durable.
         for (_, index) in &mut self.marks {
             *index = (*index).min(last);
         }

@@ -8,10 +8,10 @@ use crate::time::Duration;
 use wire::peer;
 use wire::random::Random;
 
-/// Whether a campaign was asked for by the leader.
+/// The initiator of an election: the leader, in a leadership transfer, or the candidate itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// An ordinary campaign, started because no leader is heard.
+    /// An ordinary election, started because the node has not heard from a leader.
     No,
     /// A leadership transfer, for which the leader has given up its lease.
     ByLeader,
@@ -25,8 +25,8 @@ impl Raft {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
-            // At bootstrap, one end of a connection comes up before the other, so the request may be dropped. Retry before another node's
-            // election timeout expires.
+            // Retry after one heartbeat interval, before another node's election timeout expires. The request may be
+            // dropped at bootstrap, because one end of a connection comes up before the other.
             self.campaign_at = self.now + self.heartbeat;
         }
         self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
@@ -37,7 +37,7 @@ impl Raft {
         self.ask_for_votes(self.term.next(), 1, Asked::No, out);
     }
 
-    /// Campaigns without a pre-vote, because the leader has given its lease up.
+    /// Starts an election without a pre-vote, because the leader gave up its lease to transfer leadership to this node.
     pub(super) fn campaign_as_transferee(&mut self, out: &mut Output) {
         self.campaign(Asked::ByLeader, out);
     }
@@ -45,7 +45,7 @@ impl Raft {
     fn campaign(&mut self, asked: Asked, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
-        // The candidate's own vote, like any other, counts only once it is durable.
+        // Start with no votes. The candidate's own vote, like any other, counts only once it is durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
         out.events.push(Event::Campaign { term: self.term });
         self.ask_for_votes(self.term, 0, asked, out);
@@ -67,17 +67,20 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // An unknown node or incarnation may get a vote: it may have been added while this replica lagged, and may be the only survivor
-        // with the full log. The candidate decides which votes count; a vote only promises that no other is granted in the term.
+        // A candidate that this replica's configuration does not list may still get a vote. It may have been added
+        // while this replica lagged, and may be the only survivor with the full log. That is safe because the candidate
+        // decides which votes count. A vote only promises that no other is granted in the term.
         //
-        // The stored vote names only the node, so it is not repeated for an incarnation that differs from the known one. Safety does not
-        // depend on detecting this: an incarnation campaigns only after the entry that added it is committed, so its predecessor's log is
-        // out of date.
+        // The stored vote names a node but no incarnation. So once this replica has voted in a term, it refuses a
+        // candidate whose incarnation differs from the configured one. Safety does not depend on this check: a new
+        // incarnation campaigns only after the entry that added it is committed, so the old incarnation's log is out of
+        // date.
         let known = self.configuration().member(from);
         let other_incarnation =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
         let term = Term(m.term);
-        // The refusal carries the term. Without it a candidate that is one term behind would ask for this term for ever.
+        // Reply with a refusal, which tells the candidate the current term. Otherwise a candidate that is one term
+        // behind would ask for this term for ever.
         if term < self.term || other_incarnation && term == self.term && self.vote.is_some() {
             self.refuse_vote(from, m.pre, out);
             return;
@@ -121,15 +124,19 @@ impl Raft {
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
     }
 
-    /// A vote goes only to a log that is at least as new as this one (section 5.4.1 of the paper).
+    /// True if the candidate's log is at least as new as this replica's, which is required for a vote (section 5.4.1 of
+    /// the Raft paper).
     fn is_up_to_date(&self, m: &peer::Vote) -> bool {
         let theirs = (Term(m.last_term), m.last_index);
         let ours = (self.log.last_term(), self.log.last_index().0);
         theirs >= ours
     }
 
-    /// Whether this replica is a learner that has to campaign, after it refused a pre-vote to the older log of `m`.
-    /// Only voters are asked for votes, so the candidate has a promotion that this replica lacks:
+    /// True if this replica is a learner that must campaign, after it has refused the pre-vote `m` because the
+    /// candidate's log is older.
+    ///
+    /// Only voters are asked for votes. So the candidate's log has an entry that promotes this learner, and the learner
+    /// lacks that entry. In that situation, the learner may be the only replica that can be elected:
     ///
     /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody else gets it.
     /// 2. Node 3 leads term 2. Only node 4 gets its first entry. Then node 3 is lost for good.
@@ -143,11 +150,15 @@ impl Raft {
         idle && self.is_learner() && self.is_admission_committed(m)
     }
 
-    /// Whether the entry that added this learner is committed. Before that, an earlier incarnation on this node may have
-    /// won the next term, and a vote names only the node: both could be elected in one term.
+    /// True if the entry that added this learner is known to be committed. Until then, the learner must not campaign.
+    /// An earlier incarnation on this node may have won the next term, and since a vote names only the node, both could
+    /// be elected in that term.
     ///
-    /// A configuration is appended only after the one before it is committed. So a later one in this log is proof, and
-    /// so is the promotion in the log of `m`, if that log goes past this replica's admission.
+    /// A configuration is appended only after the previous one is committed. So any of these is proof:
+    /// - The newest configuration is committed.
+    /// - The previous configuration already lists this replica.
+    /// - The log of the candidate that sent `m`, which has this learner's promotion, goes past the entry that added the
+    ///   learner.
     fn is_admission_committed(&self, m: &peer::Vote) -> bool {
         let at = self.log.configuration_index();
         let is_passed = |term| (Term(m.last_term), m.last_index) > (term, at.0);
@@ -160,12 +171,13 @@ impl Raft {
         self.configuration().has_replica(self.node, self.incarnation) && !self.is_voter()
     }
 
-    /// Whether `candidate` has this replica's single vote of the current term.
+    /// True if this replica has voted for `candidate` in the current term.
     fn has_vote(&self, candidate: NodeId) -> bool {
         self.vote == Some(candidate)
     }
 
-    /// Whether the stickiness period is running, so that a leader's lease may depend on this node not voting.
+    /// Returns true while this node must ignore vote requests (leader stickiness), because a leader's lease may depend
+    /// on it not voting.
     fn is_sticky(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => self.heard_majority_at(leader) + self.stickiness() > self.now,
@@ -192,7 +204,7 @@ impl Raft {
     }
 
     pub(super) fn on_vote_reply(&mut self, from: NodeId, m: &peer::VoteReply, out: &mut Output) {
-        // Only the configured incarnation counts, because the node may already have voted under another one.
+        // Count only the incarnation in the configuration. Otherwise one node could vote once per incarnation.
         let incarnation = Incarnation(m.incarnation);
         let Some(slot) = self.configuration().slot_of(from, incarnation) else { return };
         let (term, majority) = (Term(m.term), self.configuration().majority());
@@ -255,7 +267,7 @@ impl Raft {
         self.set_vote(term, None, out);
     }
 
-    /// Becomes a follower in `term`, which the caller persists if it is a new one.
+    /// Becomes a follower in `term`. If the term is new, the caller must persist it.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "terms never fall");
         if let Role::Leader(_) = self.role {

@@ -62,7 +62,7 @@ impl Raft {
         index == last && term <= Term(m.term)
     }
 
-    /// Follows the sender of a message from a leader of the current term or a higher one.
+    /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a higher one.
     pub(super) fn follow_leader(&mut self, from: NodeId, term: Term, stamp: u64, out: &mut Output) {
         assert!(term >= self.term, "a deposed leader is not followed");
         if term > self.term {
@@ -90,7 +90,8 @@ impl Raft {
         self.campaign_at = self.now + self.campaign_delay();
     }
 
-    /// The index and term that the leader should probe next, if the log does not match at `prev`.
+    /// Returns the index and term that the leader should probe next, or `None` if this log matches the leader's at
+    /// `prev`.
     fn conflict_hint(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
         if self.matches_at(prev, prev_term) {
             return None;
@@ -102,13 +103,17 @@ impl Raft {
         Some((probe, term))
     }
 
-    /// Raft's consistency check: whether the entry at `prev` matches the leader's. Committed entries always do.
+    /// Raft's consistency check: returns true if the entry at `prev` matches the leader's entry. Committed entries
+    /// always match.
     fn matches_at(&self, prev: Index, prev_term: Term) -> bool {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 
-    /// Appends the new entries of `run`, truncating any that conflict. `run` must have passed validation and the consistency check. Returns
-    /// true if anything was appended. Entries beyond the end of a delayed message are kept.
+    /// Appends the entries of `run` that the log lacks, and returns true if there were any. `run` must have passed
+    /// validation and the consistency check.
+    ///
+    /// The log is truncated only at a conflicting entry, so a delayed message does not remove the entries that follow
+    /// its own.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
@@ -159,7 +164,8 @@ impl Raft {
 
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
         let durable = self.durability.durable();
-        // A reply must not reveal a term that this node could lose in a crash.
+        // Hold replies back until the current term is durable, so that they never reveal a term that this node could
+        // lose in a crash.
         let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };

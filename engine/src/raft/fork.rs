@@ -19,7 +19,7 @@ use crate::time::{Elapsed, Time};
 use wire::peer::{FeedPiece, Snapshot};
 
 impl Raft {
-    /// Whether the newest configuration names this replica.
+    /// Whether this replica is a member of the newest configuration.
     pub fn is_member(&self) -> bool {
         self.configuration().has_replica(self.node, self.incarnation)
     }
@@ -29,7 +29,8 @@ impl Raft {
         self.installing.is_some()
     }
 
-    /// The bytes received so far of the snapshot that [`Raft::receiving`] names, while it is incomplete.
+    /// Returns the number of bytes received of the incomplete incoming snapshot ([`Raft::receiving`]), or 0 if there is
+    /// none.
     pub fn received(&self) -> u64 {
         match &self.role {
             Role::Follower(follower) => follower.receiving.map_or(0, |it| it.received),
@@ -37,17 +38,22 @@ impl Raft {
         }
     }
 
-    /// Keeps the entries after an index in memory, up to [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX).
+    /// Keeps the entries after the index `after` in memory, as long as the in-memory log fits in
+    /// [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX). `None` removes the pin.
     pub fn pin_log(&mut self, after: Option<Index>) {
         self.pinned = after;
     }
 
-    /// Pins the last `bytes` of the log, and all that follows them.
+    /// Like `pin_log`, but keeps the last `bytes` bytes of the log and all later entries.
     pub fn pin_log_tail(&mut self, bytes: usize) {
         self.pinned = Some(self.log.kept_from(bytes));
     }
 
-    /// Accepts the next piece of the parent's snapshot. It is refused while a leader may send its own.
+    /// Accepts the next piece of the parent shard's snapshot, and returns the request to store it. Returns `None` if:
+    /// - this replica is already a member, is not a follower, or is installing a snapshot;
+    /// - this group has a known leader, which may be sending a snapshot of its own;
+    /// - the log already reaches the snapshot's index;
+    /// - the piece is malformed or not the next in order.
     pub fn adopt_piece(
         &mut self,
         now: Time,
@@ -68,7 +74,7 @@ impl Raft {
         Some(install)
     }
 
-    /// Appends those of the parent's committed entries that continue the log, and commits them.
+    /// Appends the parent shard's committed entries that follow this log's last entry, and commits them.
     pub fn adopt_entries(&mut self, now: Time, mut run: &[u8], out: &mut Output) {
         self.advance(now);
         if !self.may_adopt() {
@@ -87,7 +93,7 @@ impl Raft {
         }
     }
 
-    /// Appends the entry that follows the cut, which is the last entry of the log. It names the child's members.
+    /// Appends the entry that lists the child's members. The log must end with the parent's `SPLIT` entry.
     pub fn adopt_members(&mut self, now: Time, time: Elapsed, members: &[u8], out: &mut Output) {
         self.advance(now);
         assert!(self.may_adopt(), "a child that waits for its members follows");
@@ -99,14 +105,15 @@ impl Raft {
         self.commit_adopted(out);
     }
 
-    /// Campaigns with the next tick instead of after a timeout, unless a leader is known.
+    /// Starts an election at the next tick instead of waiting for the election timeout, unless a leader is known.
     pub fn campaign_soon(&mut self) {
         if self.leader().is_none() {
             self.campaign_at = self.now;
         }
     }
 
-    /// Steps down and immediately campaigns for the next term. That ends the lease, so voters may ignore leader stickiness.
+    /// Steps down and immediately campaigns for the next term. Stepping down ends the leader's lease, so voters may
+    /// vote at once even if they have recently heard from this leader.
     pub fn renew_term(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         assert!(self.is_leader(), "only a leader can give its lease up");
@@ -136,7 +143,8 @@ impl Raft {
         self.reach_term(self.log.last_term(), out);
         self.emit_entries(out);
         self.commit = self.log.last_index();
-        // Every leader has these entries, so one that is about to send a snapshot learns that it need not.
+        // Mark the adopted entries as matching the leader's log, because every leader of the child shard has them. A
+        // leader that was about to send a snapshot then learns that none is needed.
         self.follower().agreed = self.commit;
         self.check();
     }

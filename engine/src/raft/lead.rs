@@ -10,7 +10,7 @@ use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
 
-/// The log in memory is trimmed once it exceeds its limit by this fraction of the limit.
+/// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
 const LOG_SLACK_DIVISOR: usize = 16;
 
 impl Raft {
@@ -55,8 +55,11 @@ impl Raft {
         self.check_room(0, self.limits.uncommitted + self.limits.uncommitted_own)
     }
 
-    /// Checks that an entry of size `bytes` may be proposed. It may exceed `limit` only if no other entry is uncommitted. Otherwise it
-    /// would use the space reserved for internal entries.
+    /// Checks that an entry of size `bytes` may be proposed: this replica leads, no leadership transfer is in progress,
+    /// and the uncommitted bytes stay within `limit`.
+    ///
+    /// The new entry's own size counts, so that a large client entry cannot use the space reserved for internal
+    /// entries. If nothing is uncommitted, an entry of any size is accepted.
     fn check_room(&self, bytes: usize, limit: usize) -> Result<(), Refused> {
         let Role::Leader(leader) = &self.role else { return Err(Refused::NotLeader) };
         let held = self.log.bytes_after(self.commit);
@@ -207,15 +210,17 @@ impl Raft {
         }
     }
 
-    /// The highest index that a majority has durably.
+    /// Returns the highest log index that is durable on a majority of voters.
     fn majority_matched(&self, leader: &Leader) -> Index {
         let others = leader.followers.iter().filter(|f| f.counts());
-        // A leader that has removed itself does not count. As for a follower, only durable entries do.
+        // As with followers, only the leader's durable entries count towards the majority. A leader that is not a
+        // voter, for example after removing itself, is left out.
         let own = self.is_voter().then(|| self.durability.durable());
         self.configuration().majority_reaches(others.map(|f| f.matched).chain(own))
     }
 
-    /// Only an entry of the leader's own term is committed by counting (figure 8 of the paper).
+    /// True if the entry at `index` was appended in the leader's current term. Only such an entry is committed by
+    /// counting replicas (figure 8 of the Raft paper).
     fn is_of_own_term(&self, leader: &Leader, index: Index) -> bool {
         let own = index >= leader.opened;
         assert_eq!(
@@ -231,7 +236,8 @@ impl Raft {
         self.commit >= leader.opened
     }
 
-    /// Reports that the entries up to `index` are applied. They may be dropped from memory, except for a tail kept for lagging followers.
+    /// Tells Raft that the entries up to `index` are applied. Raft may then drop them from memory, but keeps the newest
+    /// for lagging followers.
     pub fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only what is committed is applied");
         if index <= self.applied {
@@ -239,7 +245,7 @@ impl Raft {
         }
         self.applied = index;
         let held = self.log.bytes_after(self.log.first_index().prev());
-        // Trimming searches cold memory, so it waits until a worthwhile amount can go.
+        // Trimming causes CPU cache misses, so wait until it frees a worthwhile amount.
         if held <= (self.limits.log_kept + self.limits.log_kept / LOG_SLACK_DIVISOR) as u64 {
             return;
         }
@@ -254,7 +260,7 @@ impl Raft {
         self.log.drop_to(upto);
     }
 
-    /// The index after which responsive followers still need entries to catch up.
+    /// Returns the index after which the log must stay in memory, so that responsive followers can catch up.
     fn pinned_from(&self) -> Index {
         let Role::Leader(leader) = &self.role else { return self.applied };
         let timeout = self.election_timeout_max;
@@ -310,7 +316,8 @@ impl Progress {
     fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
-            // A reply to a message sent before this probe does not answer it.
+            // End probing only on a reply to the probe itself. A reply whose echoed send time is below `floor` answers
+            // an earlier message.
             ProgressState::Probe(_) if echo >= self.floor => self.replicate(),
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);
@@ -319,8 +326,8 @@ impl Progress {
         }
     }
 
-    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has all of it but has not reported installing
-    /// it, resends the last byte to prompt a reply.
+    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has the whole snapshot but
+    /// has not reported installing it, resends the last byte to prompt a reply.
     fn retry_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
         if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
             &mut self.state

@@ -39,8 +39,8 @@ pub struct Log {
     places: VecDeque<Location>,
     base: Mark,
     last: Mark,
-    /// The cumulative size of all entries up to the base, in bytes. `last_end` is the same up to the last entry, so the size of a range is
-    /// a subtraction.
+    /// The cumulative size of all entries up to the base, in bytes. `last_end` is the cumulative size up to the last
+    /// entry, so their difference is the size of the entries in memory.
     base_end: u64,
     last_end: u64,
     spare: Vec<Vec<u8>>,
@@ -82,7 +82,7 @@ impl Default for Log {
 }
 
 impl Log {
-    /// An empty log in chunks of this size.
+    /// Creates an empty log that stores its entries in chunks of `chunk_bytes` bytes.
     pub(super) fn new(chunk_bytes: usize) -> Log {
         Log {
             chunk_bytes,
@@ -98,12 +98,12 @@ impl Log {
         }
     }
 
-    /// The first index in memory; one past the last when there is none.
+    /// The index of the first entry in memory. If no entry is in memory, this is the log's last index plus one.
     pub fn first_index(&self) -> Index {
         self.base.index.next()
     }
 
-    /// The last index.
+    /// The index of the last entry.
     pub fn last_index(&self) -> Index {
         self.last.index
     }
@@ -128,7 +128,8 @@ impl Log {
         self.configurations.newest().0
     }
 
-    /// The configuration in effect at `index`, which must be in memory or be the base.
+    /// Returns the configuration in effect at `index`. The entry at `index` must be in memory, or directly precede the
+    /// first entry in memory.
     pub fn configuration_at(&self, index: Index) -> &Configuration {
         &self.configurations.at(index).1
     }
@@ -138,7 +139,8 @@ impl Log {
         self.configurations.before_newest()
     }
 
-    /// Sets the configuration at the log's base, if it is unknown.
+    /// Sets the configuration in effect before the log's first entry. Does nothing if that configuration is already
+    /// known.
     pub(super) fn init_configuration(&mut self, configuration: Configuration) {
         self.configurations.init_base(self.base.index, configuration);
     }
@@ -151,7 +153,8 @@ impl Log {
         Some(entry::read_unchecked(bytes).expect("the log holds whole entries"))
     }
 
-    /// The term at `index`: of an entry in memory, or of the one just before the first.
+    /// Returns the term of the entry at `index`. It is known only for the entries in memory and the entry just before
+    /// them.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -162,8 +165,8 @@ impl Log {
         self.entry(index).map(|e| e.header.term)
     }
 
-    /// The bytes of the entries from `first` to `last`, which must be one run
-    /// ([`Log::run_end`]), as every range in an [`Output`](super::Output) is.
+    /// The bytes of the entries from `first` to `last`. They must lie in one chunk (see [`Log::run_end`]). Every range
+    /// in an [`Output`](super::Output) does.
     pub fn bytes(&self, first: Index, last: Index) -> &[u8] {
         let (Some(a), Some(b)) = (self.place(first), self.place(last)) else {
             panic!("entries {first} to {last} are not in memory");
@@ -175,8 +178,8 @@ impl Log {
         &self.chunk(a.chunk).bytes[start..start + length]
     }
 
-    /// The last index of the longest run that starts at `first`, ends at or before `last`, and fits in `bytes_max`. A run always has at
-    /// least one entry.
+    /// Returns the last index of the longest range of entries that starts at `first`, ends at or before `last`, and
+    /// fits in `bytes_max`. The range always has at least one entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a run begins in memory");
         assert!(first <= last && last <= self.last.index, "a run ends in memory");
@@ -187,7 +190,7 @@ impl Log {
         if fits(last) {
             return last;
         }
-        // `low` belongs to the run, `high` does not.
+        // Binary search: the range that ends at `low` fits, and the range that ends at `high` does not.
         let (mut low, mut high) = (first.0, last.0);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -209,11 +212,12 @@ impl Log {
         self.bytes_after(after).saturating_sub(self.bytes_after(upto))
     }
 
-    /// The highest index that can be dropped while keeping at least `bytes`. Returns the base if the log is smaller than that.
+    /// Returns the highest index up to which entries can be dropped while at least `bytes` bytes stay in memory. If the
+    /// log is smaller than `bytes`, returns the index before its first entry.
     pub(super) fn kept_from(&self, bytes: usize) -> Index {
         let keep = self.last_end.saturating_sub(bytes as u64);
         let count = self.places.partition_point(|p| p.begin <= keep);
-        // Entry number `count` is the last that begins at or before `keep`: what is before it can go.
+        // Entry number `count` is the last that begins at or before `keep`, so all earlier entries can be dropped.
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
     }
 
@@ -229,7 +233,8 @@ impl Log {
         self.drop_to(upto);
     }
 
-    /// The last index up to `index` whose term is at most `term`, unless it is before the base.
+    /// The last index up to `index` whose term is at most `term`. Returns `None` if that index would lie before the
+    /// log's base, where terms are no longer known.
     pub(super) fn last_with_term_at_most(&self, index: Index, term: Term) -> Option<Index> {
         let index = index.min(self.last.index);
         if index < self.base.index || self.base.term > term {
@@ -259,7 +264,7 @@ impl Log {
         self.index_entry(number, offset, header, payload, length);
     }
 
-    /// Appends a run of entries, which were verified and follow the last.
+    /// Appends encoded entries. They must already be verified, and must directly follow the log's last entry.
     pub(super) fn extend(&mut self, mut run: &[u8]) {
         while !run.is_empty() {
             let mut next = entry::read_unchecked(run).expect("the run was verified");

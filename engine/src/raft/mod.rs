@@ -108,11 +108,12 @@ use wire::random::Random;
 /// A replica's startup settings.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
-    /// The group.
+    /// The id of the Raft group.
     pub group: GroupId,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// This replica's incarnation: that of the data directory, or a new one if the replica was created to join an existing group.
+    /// This replica's incarnation. It normally equals the data directory's incarnation, but a replica created to join
+    /// an existing group gets a new one.
     pub incarnation: Incarnation,
     /// The group's initial members, or [`Configuration::UNKNOWN`] for a replica that joins later.
     pub initial_members: Configuration,
@@ -122,7 +123,7 @@ pub struct RaftConfig {
     pub election_timeout_max: Duration,
     /// The heartbeat interval. It is at most half of the minimum election timeout.
     pub heartbeat: Duration,
-    /// How reads are made linearizable.
+    /// The mechanism that makes reads linearizable.
     pub reads: ReadMode,
     /// Whether this node is the group's preferred first leader.
     pub preference: Preference,
@@ -136,12 +137,12 @@ pub struct RaftConfig {
     pub seed: u64,
 }
 
-/// Whether a node is the preferred leader of a group that has never had one.
+/// Whether this node is preferred as the first leader of a new Raft group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Preference {
-    /// It campaigns as soon as a majority is connected.
+    /// The node campaigns as soon as a majority is connected.
     Preferred,
-    /// It waits for its election timeout.
+    /// The node waits for its election timeout.
     Ordinary,
 }
 
@@ -169,11 +170,11 @@ pub enum Message<'a> {
 pub enum RoleName {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Runs a pre-vote.
+    /// The replica is running a pre-vote, to learn whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// The replica is requesting votes in an election.
     Candidate,
-    /// Leads.
+    /// Leads the group.
     Leader,
 }
 
@@ -200,7 +201,7 @@ pub enum Refused {
     Busy,
 }
 
-/// One replica of one group.
+/// The Raft state of one replica of one group.
 #[cfg_attr(test, derive(Clone))]
 pub struct Raft {
     group: GroupId,
@@ -230,23 +231,25 @@ pub struct Raft {
     campaign_at: Time,
     /// The index and term of a fully received snapshot that is being saved and restored.
     installing: Option<(Index, Term)>,
-    /// The entries after this index stay in memory, for a split.
+    /// The entries after this index stay in memory, because a shard split still needs them.
     pinned: Option<Index>,
     /// The connected peers.
     links: Vec<NodeId>,
     /// The term and leader last reported in an `Event::Leader`.
     reported: (Term, Option<NodeId>),
-    /// The newest `now`.
+    /// The latest time that the caller has passed in.
     now: Time,
     limits: Limits,
 }
 
-/// The stickiness period: the one in the configuration, but at least the replica's own minimum election timeout.
+/// Returns how long a replica refuses votes after a leader's message: the longer of the configuration's stickiness
+/// period and `own`, the replica's minimum election timeout.
 fn stickiness(own: Duration, agreed: &Configuration) -> Duration {
     own.max(agreed.stickiness())
 }
 
-/// Returns the restored log with its configurations. A log that starts at index 1 gets the initial members as its base.
+/// Returns the restored log. If the log starts at index 1, `initial_members` becomes the configuration before its first
+/// entry.
 fn restored_log(restored: PersistentState, initial_members: Configuration) -> Log {
     let mut log = restored.log;
     if log.first_index() == Index::ZERO.next() {
@@ -255,7 +258,8 @@ fn restored_log(restored: PersistentState, initial_members: Configuration) -> Lo
     log
 }
 
-/// A restarted node may vote immediately only if its group has never had a leader. Otherwise a lease may still depend on it.
+/// Returns true if a restarted node may vote immediately, which is safe only if its group has never had a leader. A
+/// leader's lease may still rely on this node not voting.
 fn may_vote_at_once(term: Term, last: Index) -> bool {
     term == Term::ZERO && last == Index::ZERO
 }
@@ -263,7 +267,8 @@ fn may_vote_at_once(term: Term, last: Index) -> bool {
 /// The per-group limits from [`crate::limits`], in bytes except for `learner_lag`, which counts entries. Tests use smaller values.
 #[derive(Clone, Copy)]
 struct Limits {
-    /// The limit on uncommitted client entries. The leader's internal entries may use `uncommitted_own` in addition.
+    /// The maximum bytes of uncommitted client entries. The leader's internal entries may use `uncommitted_own` bytes
+    /// more.
     uncommitted: usize,
     uncommitted_own: usize,
     log_kept: usize,
@@ -275,7 +280,7 @@ struct Limits {
     learner_lag: u64,
 }
 
-/// The reserve for the leader's internal entries is at most the total limit on uncommitted bytes divided by this.
+/// At most `1 / OWN_SHARE_DIVISOR` of the limit on uncommitted bytes is reserved for the leader's internal entries.
 const OWN_SHARE_DIVISOR: usize = 8;
 
 const LIMITS: Limits = Limits {
@@ -334,7 +339,7 @@ impl Raft {
         let last = log.last_index();
         let clock = Clock::new(log.last_time(), now);
         let term = restored_term.max(log.last_term());
-        // The stored vote does not apply to a later term that is known only from an entry.
+        // If a log entry has a later term than the stored one, the stored vote does not apply to that term.
         let vote = restored_vote.filter(|_| term == restored_term);
         let stickiness = stickiness(config.election_timeout_min, configuration);
         let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
@@ -361,7 +366,8 @@ impl Raft {
             role: Role::Follower(Follower::new(None, commit)),
             sticky_until: now + silence,
             timeout,
-            // Even a sole voter waits: a leader that removed itself may have led until just now.
+            // Even a sole voter waits for the stickiness period. The previous leader may have just removed itself, and
+            // may still have a lease.
             campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
             installing: None,
             pinned: None,
@@ -387,7 +393,8 @@ impl Raft {
                 self.campaign_at = now + self.timeout;
                 match &mut self.role {
                     Role::Follower(follower) => follower.leader = None,
-                    // A learner's campaign failed. It tries again when it is next asked for a vote.
+                    // A learner campaigns only in the case that `must_campaign_as_learner` describes. That campaign has
+                    // timed out, so become a follower again.
                     _ => self.become_follower(self.term, None),
                 }
             }
@@ -450,8 +457,8 @@ impl Raft {
         self.reprobe(peer);
     }
 
-    /// The stickiness period, for which this replica grants no vote after a leader's message. It comes from the configuration, but is at
-    /// least this replica's minimum election timeout.
+    /// Returns the stickiness period: how long this replica refuses votes after a leader's message. It is the longer of
+    /// the period in the group's configuration and this replica's minimum election timeout.
     fn stickiness(&self) -> Duration {
         stickiness(self.election_timeout_min, self.configuration())
     }
@@ -543,7 +550,7 @@ impl Raft {
         self.commit
     }
 
-    /// The term.
+    /// Returns this replica's current term.
     pub fn term(&self) -> Term {
         self.term
     }
@@ -553,7 +560,7 @@ impl Raft {
         self.level_max
     }
 
-    /// The group.
+    /// Returns the id of this replica's Raft group.
     pub fn group(&self) -> GroupId {
         self.group
     }
@@ -568,12 +575,12 @@ impl Raft {
         self.log.configuration()
     }
 
-    /// The index of the newest configuration, unless it is known to be committed.
+    /// Returns the log index of the newest configuration entry, or `None` once that entry is known to be committed.
     pub fn change_in_flight(&self) -> Option<Index> {
         Some(self.log.configuration_index()).filter(|index| *index > self.commit)
     }
 
-    /// The role.
+    /// Returns this replica's current Raft role.
     pub fn role(&self) -> RoleName {
         match self.role {
             Role::Follower(_) => RoleName::Follower,
@@ -602,7 +609,7 @@ impl Raft {
         &self.log
     }
 
-    /// The first index in memory.
+    /// The index of the oldest log entry that is still in memory.
     pub fn first_index(&self) -> Index {
         self.log.first_index()
     }
@@ -612,12 +619,12 @@ impl Raft {
         self.log.last_index()
     }
 
-    /// The highest index that is durable here.
+    /// The highest log index that is durable on this replica.
     pub fn durable(&self) -> Index {
         self.durability.durable()
     }
 
-    /// The highest index that is applied here.
+    /// The highest log index that this replica has applied.
     pub fn applied(&self) -> Index {
         self.applied
     }

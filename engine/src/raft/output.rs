@@ -36,7 +36,7 @@ impl Output {
             && self.events.is_empty()
     }
 
-    /// Empties it, keeping its memory.
+    /// Removes all effects, keeping the allocated capacity.
     #[cfg(test)]
     pub fn clear(&mut self) {
         self.persist.clear();
@@ -56,17 +56,17 @@ impl Output {
 pub enum Event {
     /// The leader changed, as far as this replica knows.
     Leader {
-        /// The term of that leader.
+        /// The term in which the leader changed.
         term: Term,
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// This replica begins to campaign.
     Campaign {
-        /// The term that it campaigns for.
+        /// The term for which the replica campaigns.
         term: Term,
     },
-    /// A follower lags so far that it gets a snapshot.
+    /// The leader sends a snapshot, because a follower is too far behind to catch up from the log.
     SnapshotSent {
         /// The follower.
         to: NodeId,
@@ -90,18 +90,18 @@ pub enum Persist {
         /// The first index to remove.
         from: Index,
     },
-    /// The current term and this node's vote in it.
+    /// The current term, and the candidate that this node voted for in that term.
     Vote {
         /// The term.
         term: Term,
         /// The candidate voted for, if any.
         vote: Option<NodeId>,
     },
-    /// An installed snapshot, whose file is durable, replaces the log up to `index`.
+    /// Records that an installed snapshot replaces the log up to `index`. The snapshot's file is already durable.
     Snapshot {
         /// The last index included in the snapshot.
         index: Index,
-        /// The term of the entry at that index.
+        /// The term of the snapshot's last entry.
         term: Term,
     },
 }
@@ -109,9 +109,10 @@ pub enum Persist {
 /// The condition for sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
-    /// At once.
+    /// Send the message immediately.
     Now,
-    /// After all WAL records emitted so far, including those of this call, are synced.
+    /// Send the message only after all WAL records emitted so far are synced, including those from the current call
+    /// into Raft.
     AfterSync,
 }
 
@@ -120,9 +121,9 @@ pub enum Hold {
 pub struct Outgoing {
     /// The recipient.
     pub to: NodeId,
-    /// The condition for sending it.
+    /// The condition that must hold before the message is sent.
     pub hold: Hold,
-    /// The content.
+    /// The message to send.
     pub body: Body,
 }
 
@@ -147,16 +148,17 @@ pub enum Body {
     Leave(peer::Leave),
 }
 
-/// An `Append` that refers to its entries in the log: one contiguous run, after `prev_index` and up to `last`.
+/// An `Append` message that refers to its entries by log index instead of containing them. The entries are one
+/// contiguous run, from `prev_index + 1` through `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AppendRange {
     /// The leader's term.
     pub term: Term,
     /// The index before the first entry.
     pub prev_index: Index,
-    /// The term at that index.
+    /// The term of the entry at `prev_index`.
     pub prev_term: Term,
-    /// The last entry; `prev_index` when there is none.
+    /// The index of the last entry, or `prev_index` if there are no entries.
     pub last: Index,
     /// The leader's commit index.
     pub commit: Index,
@@ -182,20 +184,20 @@ impl AppendRange {
     }
 }
 
-/// A piece of the snapshot that the caller offered last.
+/// A piece of the snapshot most recently passed to `Raft::on_snapshot_ready`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotPiece {
     /// The leader's term.
     pub term: Term,
     /// The last index included in the snapshot.
     pub index: Index,
-    /// The term of the entry at that index.
+    /// The term of the snapshot's last entry.
     pub index_term: Term,
     /// The leader's timestamp, which the reply echoes.
     pub sent_at: u64,
-    /// Where the piece begins, in bytes.
+    /// The piece's offset in the snapshot, in bytes.
     pub offset: u64,
-    /// How long the piece is, in bytes.
+    /// The piece's length, in bytes.
     pub length: usize,
     /// The size of the whole snapshot, in bytes.
     pub total: u64,
@@ -231,7 +233,7 @@ impl SnapshotPiece {
 pub struct Install {
     /// The last index included in the snapshot.
     pub index: Index,
-    /// The term of the entry at that index.
+    /// The term of the snapshot's last entry.
     pub term: Term,
     /// The piece's offset, in bytes. All earlier bytes are already stored.
     pub offset: u64,

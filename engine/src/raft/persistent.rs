@@ -33,36 +33,36 @@ pub enum RestoreError {
     /// Entries are missing before this one.
     #[error("entry {index} follows entry {last}: the entries between them are missing")]
     Gap {
-        /// The entry.
+        /// The index of the entry after the gap.
         index: Index,
-        /// The one before it in the WAL.
+        /// The index of the last entry before the gap.
         last: Index,
     },
     /// A different entry already has this index, and was not truncated.
     #[error("entry {index} is in the WAL twice, with different contents")]
     Conflict {
-        /// The entry.
+        /// The entry's index.
         index: Index,
     },
-    /// The entry's term is below the one before it.
+    /// An entry has a lower term than the preceding entry.
     #[error("entry {index} has a lower term than the entry before it")]
     TermFell {
-        /// The entry.
+        /// The entry's index.
         index: Index,
     },
     /// A configuration entry cannot be decoded.
     #[error("entry {index} holds a membership that this version cannot read")]
     Members {
-        /// The entry.
+        /// The entry's index.
         index: Index,
     },
     /// The WAL has records for a group that has no replica on this node.
     #[error("the WAL has records for this shard, but lists no replica of it on this node")]
     NoReplica,
-    /// The term went back, or the vote changed within a term.
+    /// The term decreased, or the vote changed within a term.
     #[error("the vote in term {term} contradicts an earlier record")]
     Vote {
-        /// The term.
+        /// The term of the contradictory vote record.
         term: Term,
     },
     /// The log ends before the commit index.
@@ -76,11 +76,13 @@ pub enum RestoreError {
 }
 
 impl PersistentState {
-    /// Replays an entry. A duplicate, which was copied into a newer segment, is ignored.
+    /// Replays a log entry. An identical duplicate, which was copied into a newer WAL segment, is ignored.
     ///
     /// # Errors
-    /// [`RestoreError::Gap`], [`RestoreError::Conflict`], [`RestoreError::TermFell`] or
-    /// [`RestoreError::Members`].
+    /// - [`RestoreError::Gap`] if earlier entries are missing.
+    /// - [`RestoreError::Conflict`] if a different entry has the same index.
+    /// - [`RestoreError::TermFell`] if the term is lower than the previous entry's.
+    /// - [`RestoreError::Members`] if the entry contains a membership that cannot be decoded.
     pub fn on_entry(&mut self, entry: Entry<'_>) -> Result<(), RestoreError> {
         let (index, last) = (entry.header.index, self.log.last_index());
         if index < self.log.first_index() {
@@ -104,10 +106,10 @@ impl PersistentState {
         Ok(())
     }
 
-    /// Replays a term and the vote in it.
+    /// Replays a record of a term and of the vote that this replica cast in that term.
     ///
     /// # Errors
-    /// [`RestoreError::Vote`].
+    /// [`RestoreError::Vote`] if the term decreases, or the vote changes within a term.
     pub fn on_vote(&mut self, term: Term, vote: Option<NodeId>) -> Result<(), RestoreError> {
         let changed = term == self.term && self.vote.is_some() && self.vote != vote;
         if term < self.term || changed {
@@ -132,7 +134,7 @@ impl PersistentState {
         }
     }
 
-    /// Sets the configuration stored in the newest snapshot.
+    /// Initializes the group's membership from the configuration in the newest snapshot.
     pub fn on_configuration(&mut self, configuration: Configuration) {
         self.log.init_configuration(configuration);
     }
@@ -148,10 +150,10 @@ impl PersistentState {
         self.snapshot
     }
 
-    /// Validates the state after the last record is replayed.
+    /// Validates the state after the last WAL record is replayed.
     ///
     /// # Errors
-    /// [`RestoreError::Short`].
+    /// [`RestoreError::Short`] if the log ends before the commit index.
     pub fn check(&self) -> Result<(), RestoreError> {
         let last = self.log.last_index();
         if self.commit > last {

@@ -36,7 +36,7 @@ pub struct Progress {
     pub next: Index,
     /// The replication state.
     pub state: ProgressState,
-    /// In `Replicate`, the entries in flight start after this index or `matched`, whichever is higher.
+    /// In the `Replicate` state, the entries in flight are those after index `max(sent_after, matched)`.
     pub(super) sent_after: Index,
     /// The newest leader timestamp that the follower has echoed.
     pub echoed: Option<Time>,
@@ -59,12 +59,12 @@ pub enum ProgressState {
     Snapshot(Sending),
 }
 
-/// Whether a message is due at the next flush.
+/// The point at which the next message to a follower must be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Due {
-    /// At the next flush.
+    /// The message is sent at the next flush.
     Now,
-    /// With the next heartbeat.
+    /// The message is sent with the next heartbeat.
     Later,
 }
 
@@ -73,15 +73,15 @@ pub enum Due {
 pub enum Sending {
     /// The follower is waiting for a snapshot to be created.
     Wanted,
-    /// It is being sent.
+    /// The snapshot is being sent in pieces.
     Pieces {
         /// The last index included in the snapshot.
         index: Index,
-        /// Bytes that the follower has.
+        /// The number of bytes that the follower has acknowledged.
         received: u64,
-        /// Bytes that were sent.
+        /// The number of bytes sent so far.
         sent: u64,
-        /// The time of the last progress or retry.
+        /// The time at which the snapshot transfer last advanced or was retried.
         moved_at: Time,
     },
 }
@@ -103,8 +103,8 @@ impl Progress {
         }
     }
 
-    /// The progress of a newly added member, which is probed first. Replies that echo a timestamp up to `stamp` concern an earlier replica
-    /// on its node.
+    /// The progress of a newly added member, which starts in `Probe`. `stamp` is the leader's newest timestamp. Replies
+    /// that echo it or an older one are stale, because they concern an earlier replica on the same node.
     pub(super) fn joining(member: &Member, next: Index, stamp: Time) -> Progress {
         let floor = stamp + Duration::from_nanos(1);
         Progress { state: ProgressState::Probe(Due::Now), floor, ..Progress::new(member, next) }
@@ -117,7 +117,8 @@ impl Progress {
         }
     }
 
-    /// Whether the node has repeatedly replied that the replica does not exist. Its earlier replies are then no longer valid.
+    /// True if the follower's node has replied "no such replica" `ABSENT_AFTER` times in a row. The follower then no
+    /// longer counts as reachable, however recently it acknowledged entries.
     pub fn is_absent(&self) -> bool {
         self.absences >= ABSENT_AFTER
     }
@@ -137,7 +138,8 @@ impl Progress {
         self.suffrage == Suffrage::Voter
     }
 
-    /// The time since the follower's last reply. If it has never replied, the time since `floor`, which is set when it is added.
+    /// Returns the time since the follower's last reply. If it has never replied, returns the time since `floor`, which
+    /// is set when the follower is added.
     pub fn silence(&self, now: Time) -> Duration {
         now.since(self.heard_at.unwrap_or(self.floor))
     }
@@ -160,7 +162,8 @@ impl Progress {
         self.state = ProgressState::Replicate;
     }
 
-    /// Records a reply. Its echoed timestamp is ignored if it is later than `stamp_last`, the last one issued.
+    /// Records a follower's reply. Its echoed timestamp is ignored if it is later than `stamp_last`, the latest
+    /// timestamp that the leader has issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
         // A reply confirms leadership as of the time when the request was sent, not when the reply arrived.
@@ -171,7 +174,7 @@ impl Progress {
         self.heard_at = Some(now);
     }
 
-    /// The follower has everything up to `index` durably.
+    /// Records that the follower's log is durable and matches the leader's up to `index`.
     pub(super) fn on_matched(&mut self, index: Index) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());

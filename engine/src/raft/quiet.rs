@@ -1,9 +1,12 @@
 //! A fast path for idle replicas, which exchange only heartbeats.
 //!
-//! Visiting 1,000 idle groups 20 times per second each is expensive. A [`Quiet`] contains the little state needed to send heartbeats,
-//! answer them and count the replies, and is stored next to those of the other groups. The replica itself is suspended. Before it gets any
-//! other input, [`Raft::wake`] passes it the last heartbeat or the newest echoes. To the replica, that is as if the earlier messages had
-//! been lost.
+//! Visiting 1,000 idle groups 20 times per second each is expensive. So an idle replica is *suspended*, and a small
+//! [`Quiet`] value sends heartbeats, answers them and counts the replies in its place. The values of all groups are
+//! stored next to each other.
+//!
+//! Before the replica gets any other input, [`Raft::wake`] brings it up to date. A follower learns of the last
+//! heartbeat, and a leader of each follower's last reply. To the replica, that is as if the earlier messages had been
+//! lost.
 //!
 //! # Invariants
 //!
@@ -28,10 +31,10 @@ pub enum Quiet {
     Leads(QuietLeader),
 }
 
-/// Answers heartbeats.
+/// The state with which a suspended follower answers heartbeats.
 pub struct QuietFollower {
     leader: NodeId,
-    /// The end of the log, which is the same on the leader.
+    /// The end of this follower's log. The leader's log ends at the same entry.
     log: End,
     incarnation: Incarnation,
     /// The newest timestamp received from the leader.
@@ -41,24 +44,24 @@ pub struct QuietFollower {
     campaign_at: Time,
 }
 
-/// Sends heartbeats, and counts the answers.
+/// The state with which a suspended leader sends heartbeats and counts the replies.
 pub struct QuietLeader {
     log: End,
-    /// The newest timestamp issued.
+    /// The newest timestamp that the leader has put on a message to its followers.
     stamp: Time,
     beat_at: Time,
     heartbeat: Duration,
     followers: Vec<Echo>,
     /// The number of followers that form a majority together with the leader.
     needed: usize,
-    /// The time without replies from a majority after which the leader steps down.
+    /// The leader steps down if a majority has not replied for this long.
     quorum_timeout: Duration,
     lost_at: Time,
-    /// The newest timestamp that a majority has echoed during the suspension.
+    /// The send time of the newest heartbeat that a majority has acknowledged while the replica was suspended.
     pub(super) confirmed: Time,
 }
 
-/// Where a group's log ends, and the leader's term.
+/// The index and term of a group's last entry, and the leader's term.
 #[derive(Clone, Copy)]
 struct End {
     group: GroupId,
@@ -70,7 +73,7 @@ struct End {
 struct Echo {
     node: NodeId,
     incarnation: Incarnation,
-    /// False for a learner, whose echo confirms nothing.
+    /// True for a voter. A learner's replies do not count towards the quorum.
     counts: bool,
     echoed: u64,
     heard_at: Option<Time>,
@@ -112,7 +115,7 @@ impl QuietFollower {
 }
 
 impl QuietLeader {
-    /// The group.
+    /// Returns the id of the Raft group.
     pub fn group(&self) -> GroupId {
         self.log.group
     }
@@ -122,7 +125,7 @@ impl QuietLeader {
         self.followers.iter().find(|it| it.node == node)?.heard_at
     }
 
-    /// When the next heartbeats are due.
+    /// The time at which the next heartbeats are due.
     pub fn beat_at(&self) -> Time {
         self.beat_at
     }
@@ -173,7 +176,8 @@ impl QuietLeader {
     }
 }
 
-/// The time at which a leader steps down, if a majority last confirmed it at `confirmed`.
+/// Returns the time at which a leader must step down, given that a majority last confirmed its leadership at
+/// `confirmed`.
 pub(super) fn quorum_lost_at(confirmed: Time, quorum_timeout: Duration) -> Time {
     confirmed + quorum_timeout + Duration::from_nanos(1)
 }
@@ -243,7 +247,7 @@ impl Raft {
         }
     }
 
-    /// [`Raft::lease_until`] for a suspended leader.
+    /// Like [`Raft::lease_until`], but for a leader that is suspended because its group is idle.
     #[cfg(any(test, feature = "simulator"))]
     pub fn quiet_lease_until(&self, quiet: &QuietLeader) -> Option<Time> {
         self.lease_from(self.leased_at().map(|at| at.max(quiet.confirmed)))

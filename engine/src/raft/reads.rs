@@ -21,19 +21,19 @@ use super::quiet::{QuietLeader, quorum_lost_at};
 use super::role::{Leader, Role};
 use crate::time::{Duration, Time};
 
-/// The lease's margin for clock drift is the stickiness period divided by this.
+/// The leader stickiness period is divided by this number to get the read lease's margin for clock drift.
 const LEASE_DRIFT_DIVISOR: u32 = 10;
 
-/// How reads are made linearizable.
+/// The mechanism that makes reads linearizable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
     /// The leader answers at once while its lease is valid.
     Lease,
-    /// The leader asks a majority first (Raft thesis, section 6.4).
+    /// The leader confirms its leadership with a majority before it answers (Raft thesis, section 6.4).
     ReadIndex,
 }
 
-/// The condition under which a read is linearizable.
+/// Raft's decision on a linearizable read: serve it now, wait, or refuse it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
     /// Serve the read now, from state that is applied at least up to [`Raft::commit`].
@@ -62,7 +62,7 @@ impl Raft {
         Some(if self.is_sole_voter() { Duration::ZERO } else { now.since(at) })
     }
 
-    /// The time without replies from a majority after which a leader steps down.
+    /// Returns how long a leader may go without replies from a majority before it steps down.
     pub fn quorum_timeout(&self) -> Duration {
         self.election_timeout_max
     }
@@ -72,7 +72,8 @@ impl Raft {
         self.lease_from(self.leased_at())
     }
 
-    /// Whether this leader has committed an entry of its term, and a majority has confirmed it within the minimum election timeout.
+    /// True if this leader has committed an entry of its term, and a majority has confirmed its leadership within the
+    /// minimum election timeout.
     pub fn is_confirmed(&self, now: Time) -> bool {
         let recent = |at: Time| self.is_sole_voter() || now < at + self.election_timeout_min;
         self.confirmed_at().is_some_and(recent)
@@ -96,7 +97,8 @@ impl Raft {
         confirmed.map(|at| at + lasts)
     }
 
-    /// The lease duration: the stickiness period less the drift margin. There is no lease if the log sets no period.
+    /// Returns the read lease's duration: the leader stickiness period minus a margin for clock drift. Returns `None`
+    /// if the log sets no stickiness period.
     fn lease_duration(&self) -> Option<Duration> {
         let stickiness = self.configuration().stickiness();
         let margin = stickiness / LEASE_DRIFT_DIVISOR;
@@ -115,17 +117,18 @@ impl Raft {
         let is_sole_voter = self.is_sole_voter();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
         leader.beat |= !is_sole_voter;
-        // A sole voter confirms itself. Any other leader needs replies to a message sent after the read arrived.
+        // A sole voter needs no confirmation. Other leaders need replies to a message sent after the read arrived.
         Read::After(if is_sole_voter { now } else { leader.next_stamp(now) })
     }
 
-    /// Without a lease, only a sole voter that has committed an entry of its term may read without a round of heartbeats.
+    /// True if reads need neither a lease nor a heartbeat round. This applies only to a sole voter that has committed
+    /// an entry of its term.
     fn reads_without_quorum(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.is_sole_voter() && self.has_committed_in_term(leader)
     }
 
-    /// The last time at which a majority is known to have followed this leader, or the time of its election if that is later.
+    /// Returns the later of two times: when a majority last confirmed this leader, and when the leader was elected.
     pub(super) fn heard_majority_at(&self, leader: &Leader) -> Time {
         if self.is_sole_voter() {
             self.now
@@ -137,7 +140,8 @@ impl Raft {
     /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the lease.
     pub(super) fn confirm(&mut self) {
         if self.is_sole_voter() {
-            // A sole voter needs no echo. Storing its own `Time::MAX` would keep it confirmed after another voter is added.
+            // A sole voter needs no replies, so store nothing. The code below would store `Time::MAX`, and the leader
+            // would then stay confirmed even after another voter is added.
             return;
         }
         let own = self.is_voter().then_some(Some(Time::MAX));

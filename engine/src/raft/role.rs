@@ -11,18 +11,18 @@ pub(super) enum Role {
     Follower(Follower),
     /// Runs a pre-vote, without incrementing the term.
     PreCandidate(Tally),
-    /// Asks for votes in its term.
+    /// The replica is requesting votes to become leader of its current term.
     Candidate(Candidate),
     Leader(Leader),
 }
 
-/// Follows a leader, or waits for one.
+/// The state of a replica that follows a leader, or waits for one.
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
     /// The last index known to match the leader's log. It is at least the commit index, because every leader has the committed entries.
     pub agreed: Index,
-    /// The newest timestamp heard from this leader.
+    /// The newest timestamp received from this leader, which the follower echoes in its replies.
     pub echo: u64,
     /// The last index that was acknowledged to this leader.
     pub acknowledged: Index,
@@ -46,7 +46,7 @@ impl Answer {
     }
 }
 
-/// A snapshot that is coming in, piece by piece.
+/// The progress of a snapshot that is being received in pieces.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Receiving {
     pub index: Index,
@@ -94,14 +94,16 @@ pub(super) struct Candidate {
 pub(super) struct Leader {
     /// The other members, in the order of their ids.
     pub followers: Vec<Progress>,
-    /// The entry that opened the term: once it is committed, so is everything before it.
+    /// The index of the term's first entry. Once that entry is committed, so are all earlier ones.
     pub opened: Index,
     pub since: Time,
-    /// The newest timestamp that a majority echoed.
+    /// The newest leader timestamp that a majority has echoed in its replies.
     pub confirmed: Option<Time>,
-    /// A follower whose match index reaches this one knows the stickiness period, and counts towards the lease.
+    /// A log index at or after the entry that set the stickiness period. A follower's replies count towards the lease
+    /// only once its match index has reached this index.
     pub agreed: Index,
-    /// Like `confirmed`, but counting only followers that have reached `agreed`.
+    /// Like `confirmed`, but counts only the followers whose match index has reached `agreed`. The leader lease is
+    /// based on this time.
     pub leased: Option<Time>,
     /// The newest timestamp issued. Timestamps come from this node's clock, and strictly increase.
     pub stamp: Time,
@@ -113,7 +115,7 @@ pub(super) struct Leader {
     pub lease_given_up: bool,
     pub transfer: Option<Transfer>,
     pub offer: Option<Offer>,
-    /// The time of the outstanding request to the caller for a snapshot.
+    /// The time at which Raft asked its caller to create a snapshot. `None` if no such request is outstanding.
     pub asked_at: Option<Time>,
     /// The index of the snapshot being created. Its recipients will need the entries after that index.
     pub making: Option<Index>,
@@ -127,13 +129,13 @@ pub(super) struct Transfer {
     pub asked: bool,
 }
 
-/// A snapshot that can be sent.
+/// A snapshot that the leader has available to send to followers.
 #[derive(Clone, Copy)]
 pub(super) struct Offer {
     pub index: Index,
     pub term: Term,
     pub total: u64,
-    /// When a follower last needed it.
+    /// The last time at which a follower needed this snapshot.
     pub needed_at: Time,
 }
 

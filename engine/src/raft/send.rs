@@ -9,7 +9,7 @@ use crate::ids::{Index, Term};
 use crate::time::Time;
 use wire::peer;
 
-/// The state shared by all messages of one flush.
+/// The values that a leader uses for all followers while it builds the outgoing messages of one flush.
 struct Round<'a> {
     log: &'a Log,
     term: Term,
@@ -57,7 +57,7 @@ impl Raft {
         self.send_timeout_now(out);
     }
 
-    /// Sends `TimeoutNow` to the target of a leadership transfer, once it has the whole log.
+    /// Sends `TimeoutNow` to the target of a leadership transfer, once the target has the whole log.
     fn send_timeout_now(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -65,7 +65,7 @@ impl Raft {
         let ready = leader.followers.iter().any(|f| f.node == transfer.to && f.matched == last);
         if ready && !transfer.asked {
             transfer.asked = true;
-            // Give up the lease first, and for the whole term: the target may get the message and win at any later time.
+            // Give up the read lease for the rest of the term: `TimeoutNow` may elect the target at any later time.
             leader.lease_given_up = true;
             let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
             out.send(transfer.to, Hold::Now, body);
@@ -73,7 +73,7 @@ impl Raft {
     }
 }
 
-/// Whether sending a snapshot began just now.
+/// Indicates whether a snapshot transfer has just started or was already in progress.
 #[derive(PartialEq, Eq)]
 enum Begun {
     Now,
@@ -109,7 +109,7 @@ impl Round<'_> {
         }
     }
 
-    /// Sends what the follower does not have, as far as the window allows.
+    /// Sends the entries that the follower lacks, up to the limit on bytes in flight.
     fn entries(&self, follower: &mut Progress, out: &mut Output) {
         let last = self.log.last_index();
         while follower.next <= last {
@@ -124,7 +124,7 @@ impl Round<'_> {
         }
     }
 
-    /// Sends the entries from `next` to `last`, perhaps none.
+    /// Sends one append with the entries from `follower.next` to `last`. The range may be empty.
     fn append(&self, follower: &Progress, last: Index, out: &mut Output) {
         let prev_index = follower.next.prev();
         assert!(prev_index <= last, "what is sent begins before it ends");
@@ -132,7 +132,7 @@ impl Round<'_> {
         self.range(follower, prev_index, prev_term, last, out);
     }
 
-    /// Sends a heartbeat at index zero, which matches any log.
+    /// Sends a heartbeat: an empty append whose previous index is zero, so that it matches any follower's log.
     fn heartbeat(&self, follower: &Progress, out: &mut Output) {
         self.range(follower, Index::ZERO, Term::ZERO, Index::ZERO, out);
     }
@@ -156,12 +156,13 @@ impl Round<'_> {
         out.send(to.node, Hold::Now, Body::Append(range));
     }
 
-    /// Whether all entries after a snapshot at `index` are still in memory.
+    /// True if all log entries after `index` are still in memory, so that replication can continue from a snapshot at
+    /// that index.
     fn continues(&self, index: Index) -> bool {
         index >= self.log.first_index().prev()
     }
 
-    /// Sends the pieces of the snapshot that the window allows.
+    /// Sends the next pieces of the snapshot, up to the limit on bytes in flight.
     fn pieces(&self, follower: &mut Progress, now: Time, out: &mut Output) -> Begun {
         let Some(offer) = self.offer else { return Begun::Before };
         let mut begun = Begun::Before;

@@ -22,8 +22,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the requested snapshot is ready, at `index` and with `total` bytes. The caller must keep it while [`Raft::offered`]
-    /// names it, to supply the bytes of each piece.
+    /// Reports that the requested snapshot is ready, at `index` and with `total` bytes. The caller must keep the
+    /// snapshot for as long as [`Raft::offered`] returns its index, in order to supply the bytes of each piece.
     pub fn on_snapshot_ready(&mut self, now: Time, index: Index, term: Term, total: u64) {
         self.advance(now);
         assert!(index <= self.applied, "a snapshot holds what was applied");
@@ -60,7 +60,8 @@ impl Raft {
         self.installing.or(receiving)
     }
 
-    /// Drops the offered snapshot once no responsive follower has needed it for `IDLE_MAX`. A new one is requested if it is needed later.
+    /// Drops the snapshot that this leader offers to followers, once no responsive follower has needed it for
+    /// `IDLE_MAX`. The leader requests a new snapshot if a follower needs one later.
     pub(super) fn expire_offer(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout_max);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -104,8 +105,8 @@ impl Raft {
         }
         let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
-        // This reply has no incarnation, so its echo does not confirm leadership. Heartbeats continue during the transfer, and their
-        // replies do confirm it.
+        // Do not count this reply as a confirmation of leadership, because it does not name the sender's incarnation.
+        // Heartbeats continue during the transfer, and their replies provide the confirmation.
         let floor = follower.floor;
         let total = leader.offer.map_or(0, |o| o.total);
         if let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
@@ -171,7 +172,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the fully received snapshot is durable and restored. The log continues after it, with the snapshot's configuration.
+    /// Reports that the fully received snapshot is durable and restored. The log continues after the snapshot's index,
+    /// and the replica adopts the snapshot's membership.
     pub fn on_snapshot_installed(
         &mut self,
         now: Time,
@@ -201,7 +203,7 @@ impl Raft {
     }
 }
 
-/// The offered snapshot is kept while a responsive follower needs it.
+/// True if a follower that has replied within `timeout` is waiting for a snapshot or receiving one.
 fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool {
     let needs =
         |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, timeout);
@@ -209,7 +211,7 @@ fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool
 }
 
 impl Follower {
-    /// Accepts a piece if it is the next in order, and schedules the reply.
+    /// Accepts a snapshot piece if it is the next in order, and schedules the reply.
     pub(super) fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
         let (index, term) = (Index(m.index), Term(m.index_term));
         let length = m.bytes.len() as u64;
@@ -217,7 +219,7 @@ impl Follower {
             return None;
         }
         let mut receiving = match self.receiving {
-            // A late piece of an older snapshot.
+            // Ignore a delayed piece of an older snapshot.
             Some(r) if r.index > index => return None,
             Some(r) if (r.index, r.term, r.total) == (index, term, m.total) => r,
             _ => Receiving { index, term, total: m.total, received: 0, at: now },

@@ -19,54 +19,59 @@ use crate::raft::Configuration;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// One survivor's state of a group.
+/// A group's state as recovered from one surviving node.
 #[derive(Clone, Copy, Debug)]
 pub struct SurvivorState<'a> {
-    /// The group whose files have the state's pages: the merged one, or an ancestor.
+    /// The group to which this state's page files belong: the shard being rebuilt, or a shard from which it was split.
     pub group: GroupId,
-    /// The term and the index of its last entry.
+    /// The term and the index of the state's last entry.
     pub last: (Term, Index),
-    /// The members, then the state.
+    /// The encoded snapshot: the Raft configuration, followed by the state machine.
     pub snapshot: &'a [u8],
 }
 
 /// The result of [`merge`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Merged {
-    /// The position of the survivor whose state is taken.
+    /// The index in `survivors` of the survivor whose state was chosen.
     pub newest: usize,
-    /// The feature level of that state.
+    /// The feature level of the chosen state.
     pub level: Level,
-    /// How many bodies came from other survivors.
+    /// The number of message bodies that came from other survivors.
     pub borrowed: u64,
-    /// The pages with a body that nobody has.
+    /// The numbers of the pages with a message body that no survivor has.
     pub incomplete: Vec<u64>,
-    /// The messages that are lost because of those missing bodies.
+    /// The messages that are lost because no survivor has their bodies.
     pub lost: Vec<LostMessages>,
 }
 
-/// Reads a survivor's file of a page, by the survivor's position and the page's number. None: it has none that can be read.
+/// Reads a page file, given the survivor's index and the page number. Returns `None` if the file is missing or
+/// unreadable.
 pub type LoadPage<'a> = dyn FnMut(usize, u64) -> Option<Vec<u8>> + 'a;
 
-/// A survivor with an older state.
+/// A survivor with an older state, which may supply message bodies that the newest survivor lacks.
 struct Donor {
     position: usize,
     machine: Machine,
-    /// Whether its last entry has the term of the newest survivor's. Then its log is a prefix of that one's.
+    /// True if this donor's last entry has the same term as the newest survivor's, so that its log is a prefix of the
+    /// newest log.
     is_prefix: bool,
     shared: Option<BodyAt>,
 }
 
 impl Donor {
-    /// Whether its body at a place is the one that the newest state has there. An open page is emptied and filled again when its
-    /// last message ends, so even the open page of a prefix can have other bodies.
+    /// True if this donor's message body in slot `place` of `page` is certain to equal the newest survivor's. That
+    /// holds in two cases:
+    /// - The donor's log is a prefix of the newest log, and the donor has sealed the page. An open page does not
+    ///   qualify, because it is emptied and refilled when its last message is removed.
+    /// - The slot is at or before `shared`, the last body that both states have in common.
     fn agrees(&self, page: u64, place: usize) -> bool {
         (self.is_prefix && page < self.machine.bodies().open_page())
             || self.shared.is_some_and(|at| (page, place) <= (at.page(), at.place()))
     }
 }
 
-/// Chooses the newest of a group's states, the first of equal ones, and hands the files of its pages to `each`, one at a time.
+/// Chooses the newest of a group's states (the first, on a tie), and passes its page files to `each`, one at a time.
 ///
 /// # Errors
 /// [`Corrupt`] when a snapshot can't be read.
@@ -80,7 +85,9 @@ pub fn merge(
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
-    // A frozen parent's log grows past the cut, so a state that has taken its half is newer, whatever its last entry.
+    // Rank the survivors by the number of splits first, and only then by their last entry. A frozen parent's log keeps
+    // growing after the `SPLIT` entry. So a state that has taken its half of the range is newer, even if its log is
+    // shorter.
     let halvings = |it: &SurvivorState<'_>| match group {
         GroupId::META => Ok(0),
         _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),
@@ -138,7 +145,7 @@ pub fn merge(
     Ok(merged)
 }
 
-/// The other survivors. Their states are read only once a body is missing.
+/// Loads the states of all survivors except the newest. Called only once a message body is found to be missing.
 fn open_donors(
     config: MachineConfig,
     survivors: &[SurvivorState<'_>],

@@ -21,39 +21,40 @@ use wire::layout::{Layout, Range, SHARDS_MAX};
 /// The parameters for restoring a backup as a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restoration {
-    /// The cluster that was backed up.
+    /// The id of the cluster that was backed up.
     pub from: ClusterId,
-    /// The new cluster.
+    /// The id of the new cluster.
     pub to: ClusterId,
-    /// The old cluster's shards.
+    /// The old cluster's shard layout and cache budgets.
     pub source: Source,
     /// The new cluster's number of shards. It must pass [`Source::can_become`].
     pub shards: u32,
     /// The cache budget of each new shard, in bytes.
     pub cache_bytes_max: u64,
-    /// When the backup was taken and when it is used.
+    /// The times at which the backup was taken and is restored.
     pub times: Times,
     /// The new cluster's only node.
     pub node: Node,
-    /// This process's key for hash tables.
+    /// The secret key with which this process seeds its hash tables.
     pub secret: Secret,
 }
 
-/// The shards of a cluster that was backed up.
+/// The shard layout and cache budgets of a cluster that was backed up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Source {
     /// The number of shards at the cluster's bootstrap.
     pub bootstrap_shards: u32,
     /// The cache budget of each shard at bootstrap, in bytes.
     pub bootstrap_cache_bytes: u64,
-    /// The layout of the backup. A shard's state may still have names that this gives to another.
+    /// The shard layout of the backup. A shard's state may still contain names that this layout assigns to another
+    /// shard.
     pub layout: Layout,
     /// The cache budget of all shards together, in bytes.
     pub cache_total_bytes: u64,
 }
 
 impl Source {
-    /// Reads the shards of a backup from its head and the snapshot of its meta group.
+    /// Reads a backup's shard layout and cache budgets from its header and its meta group's snapshot.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -78,12 +79,14 @@ impl Source {
         })
     }
 
-    /// The fewest shards of a restored cluster. A doubling that was in progress is completed.
+    /// Returns the minimum number of shards in a restored cluster. If the shard count was being doubled when the backup
+    /// was taken, this is the doubled count.
     pub fn shards_min(&self) -> u32 {
         self.layout.range(0).modulus
     }
 
-    /// True if a restore can create `shards` shards, each from a single old shard.
+    /// True if the backup can be restored into `shards` shards. Each new shard must take all its data from a single old
+    /// shard.
     pub fn can_become(&self, shards: u32) -> bool {
         (1..=SHARDS_MAX).contains(&shards) && shards.is_multiple_of(self.shards_min())
     }
@@ -92,11 +95,11 @@ impl Source {
 /// A group of the new cluster.
 #[derive(Default)]
 pub struct RestoredGroup {
-    /// Its members, then its state.
+    /// The encoded snapshot: the Raft configuration, followed by the state machine.
     pub snapshot: Vec<u8>,
     /// The feature level of a shard's state.
     pub level: Level,
-    /// The sealed pages that it uses.
+    /// The sealed pages of message bodies that the group uses, by page number.
     pub pages: BTreeMap<u64, PageUse>,
     /// The messages whose bodies are missing from the backup. Only a backup written by `tercetd recover` can have any.
     pub lost: Vec<LostMessages>,
@@ -121,21 +124,23 @@ impl BackupPages {
         Ok(Some((page, file.len())))
     }
 
-    /// The numbers of the pages that were taken.
+    /// The numbers of the pages that `take` has recorded.
     pub fn pages(&self) -> Vec<u64> {
         self.0.keys().copied().collect()
     }
 }
 
 impl Restoration {
-    /// The new groups that are made from a group of the backup. The last one has the same id as `source`.
+    /// Returns the new groups into which the backup's group `source` is restored. The last one has the same id as
+    /// `source`.
     pub fn successors(&self, source: GroupId) -> Vec<GroupId> {
         let Some(shard) = source.shard() else { return alloc::vec![source] };
         let range = self.source.layout.range(shard);
         (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
     }
 
-    /// Makes a new group from the snapshot of the group whose [successor](Restoration::successors) it is.
+    /// Builds the new `group` from `bytes`, the snapshot of an old group. `group` must be one of that old group's
+    /// [successors](Restoration::successors).
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -177,8 +182,8 @@ impl Restoration {
         machine_config(self.to, self.cache_bytes_max, self.secret)
     }
 
-    /// The state machine's part of a snapshot, after the Raft configuration. For the meta group, it has the member
-    /// list.
+    /// Returns the state machine's bytes, which follow the Raft configuration in a snapshot. For the meta group, they
+    /// include the cluster's member list. Returns `None` if the configuration cannot be decoded.
     pub fn state(snapshot: &[u8]) -> Option<&[u8]> {
         Configuration::split(snapshot).map(|(_, state)| state)
     }

@@ -10,12 +10,13 @@ use wire::{Header, Kind};
 #[derive(Default)]
 pub struct Envelopes {
     frames: Vec<u8>,
-    /// The frames for a group's replica on this node, whatever its role. Their senders limit them.
+    /// Frames addressed to a group's replica on this node, whatever its role. No budget applies here, so senders must
+    /// limit how many they queue.
     local: Vec<(GroupId, Vec<u8>)>,
 }
 
 impl Envelopes {
-    /// Queues a frame for a shard's leader. False if this iteration's budget has no room for it.
+    /// Queues a frame for a shard's leader. Returns false if the frame would exceed this loop iteration's byte limit.
     pub fn put(&mut self, to: GroupId, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
         let before = self.frames.len();
         let header = Header { shard: to.0, ..Header::new(kind, 0) };
@@ -40,7 +41,7 @@ impl Envelopes {
         core::mem::take(&mut self.local)
     }
 
-    /// Takes the frames for leaders.
+    /// Removes and returns the frames queued for shard leaders.
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.frames)
     }

@@ -6,14 +6,14 @@ use crate::ids::{NodeId, Position};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Peer frames that wait for their sync, in the order of their positions.
+/// Outgoing peer frames that wait for a WAL sync, ordered by WAL position.
 #[derive(Default)]
 pub struct Held {
     frames: VecDeque<(Position, NodeId, Vec<u8>)>,
 }
 
 impl Held {
-    /// Holds a frame for `to` until `after` is synced.
+    /// Holds back a frame for node `to` until the WAL is synced up to position `after`.
     pub fn hold(&mut self, after: Position, to: NodeId, frame: Vec<u8>) {
         if let Some((last, _, _)) = self.frames.back() {
             assert!(*last <= after, "WAL positions only grow");
@@ -21,7 +21,7 @@ impl Held {
         self.frames.push_back((after, to, frame));
     }
 
-    /// Sends the frames that waited for WAL positions up to `synced`.
+    /// Sends the frames that were held back until a WAL sync, now that the WAL is durable up to `synced`.
     pub fn release(&mut self, synced: Position, peers: &mut PeerOutbox) {
         while let Some((after, to, frame)) = self.frames.pop_front() {
             if after > synced {

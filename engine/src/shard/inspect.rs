@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use wire::bytes::Put;
 
 impl Shard {
-    /// The state, for a test to damage.
+    /// Returns the replicated state mutably, so that a test can corrupt it.
     #[cfg(test)]
     pub(crate) fn state_mut(&mut self) -> &mut super::state::State {
         &mut self.replica.state
@@ -24,22 +24,23 @@ impl Shard {
         self.replica.raft.clock(now)
     }
 
-    /// Whether the members are those that the placement wants.
+    /// True if the shard's Raft membership matches its target placement.
     pub fn is_placed(&self) -> bool {
         self.replica.moves.is_done(&self.replica.raft)
     }
 
-    /// The bytes of snapshots in memory, excluding a backup's.
+    /// Returns the size of the snapshots kept in memory, in bytes, excluding the snapshot for a backup.
     pub fn snapshot_bytes(&self) -> u64 {
         self.replica.snapshots.kept_bytes()
     }
 
-    /// The index of the last durable snapshot. The WAL's entries up to it are not needed.
+    /// Returns the log index of the last durable snapshot. WAL entries up to that index are no longer needed.
     pub fn snapshot_index(&self) -> Index {
         self.replica.snapshots.durable()
     }
 
-    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave.
+    /// Returns the staged calls, which the leader has not proposed yet. They are grouped by the condition that they
+    /// wait for, in the order in which they will be released.
     pub fn staged(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.leader.iter().flat_map(|leader| leader.base.stage.calls())
     }
@@ -49,7 +50,7 @@ impl Shard {
         self.leader.iter().flat_map(|leader| leader.watches.bodies())
     }
 
-    /// The callers of all watches.
+    /// Returns the caller of each pending watch request.
     pub fn watchers(&self) -> impl Iterator<Item = Caller> {
         self.leader.iter().flat_map(|leader| leader.watches.callers())
     }
@@ -77,7 +78,7 @@ impl Shard {
         self.leading().is_some_and(|mut cx| cx.probe(step, to, bytes))
     }
 
-    /// Takes the cross-shard messages that the state has accepted since the last call.
+    /// Takes the cross-shard messages that the state machine has accepted since the last call.
     pub fn drain_accepted(&mut self) -> Vec<AcceptedMessage> {
         self.replica.state.drain_accepted()
     }

@@ -56,24 +56,25 @@ use wire::{Code, Request};
 
 /// One shard on this node.
 pub struct Shard {
-    /// The role-independent part. Inputs that step Raft go through the shard instead, which tracks the role.
+    /// The state that exists in every Raft role. Inputs that step Raft must go through `Shard`, which tracks role
+    /// changes.
     pub(crate) replica: Replica,
     leader: Option<Box<Leader>>,
-    /// The term that Raft led after its last step.
+    /// The current term, if this replica was the Raft leader after the last Raft step.
     led: Option<Term>,
-    /// The leader's part in a split, while there is one.
+    /// The state with which the leader drives a shard split, while one is in progress.
     driver: Option<Box<split::Driver>>,
-    /// The state's [`State::split_stage`] after the last loop iteration.
+    /// The value of [`State::split_stage`] at the end of the last loop iteration.
     stage: (Option<Range>, Phase),
-    /// The counters at the end of the last term that this replica led.
+    /// The leader's service counters, as they were when this replica last stopped leading.
     counters: Counters,
-    /// Probes of no known kind. Only tests send them.
+    /// Received cross-shard probes that no service recognized, each with its sender. Only tests send such probes.
     #[cfg(any(test, feature = "simulator"))]
     probes: Vec<(GroupId, Box<[u8]>)>,
 }
 
 impl Shard {
-    /// A shard that continues from its stored state. `applied` is the last entry that `state` includes.
+    /// Creates a shard from its stored state. `applied` is the last entry that `state` includes.
     pub fn new(
         node: NodeId,
         raft: Raft,
@@ -106,7 +107,7 @@ impl Shard {
         &self.replica.raft
     }
 
-    /// The applied state.
+    /// Returns the state machine, as of the last applied log entry.
     pub fn state(&self) -> &State {
         &self.replica.state
     }
@@ -130,7 +131,7 @@ impl Shard {
         }
     }
 
-    /// The replica with its leader state, if it leads.
+    /// Returns a context with the replica and its leader state, or `None` if there is no leader state.
     #[inline]
     fn leading(&mut self) -> Option<Context<'_>> {
         Some(self.leader.as_mut()?.base.with(&mut self.replica))
@@ -154,7 +155,8 @@ impl Shard {
         }
     }
 
-    /// Handles a read, which is linearizable unless it asks for less. `request` is the decoded body of `query`.
+    /// Handles a read, which is linearizable unless it asks for weaker consistency. `request` is the decoded body of
+    /// `query`.
     pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, request: &Request<'_>) {
         if let Request::Cache(CacheRequest::CacheRead(read)) = request
             && self.replica.is_at(query.level)
@@ -183,31 +185,31 @@ impl Shard {
         Ok(())
     }
 
-    /// True if replies are deferred until their clients have read.
+    /// True if any reply is deferred until its client reads its pending output.
     pub fn has_deferred(&self) -> bool {
         self.leader.as_ref().is_some_and(|leader| !leader.base.deferred.is_empty())
     }
 
-    /// True if deferred replies or watches refer to connections.
+    /// True if this replica leads the shard and has a deferred reply or a watch for any client.
     pub fn has_clients(&self) -> bool {
         self.has_deferred() || self.leader.as_ref().is_some_and(|it| !it.watches.is_empty())
     }
 
-    /// A client has read what was sent to it.
+    /// Resumes the deferred replies of a client that has read its pending output.
     pub fn on_drained(&mut self, conn: ConnId) {
         if let Some(leader) = &mut self.leader {
             leader.base.deferred.mark_ready(conn);
         }
     }
 
-    /// The unsent output of all connections together has fallen below its limit.
+    /// Resumes deferred replies, because the total unsent output of all connections has fallen below its limit.
     pub fn on_congestion_eased(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = &mut self.leader {
             leader.base.deferred.mark_all_ready(&mut step.shared.conns);
         }
     }
 
-    /// A connection has closed.
+    /// Drops the deferred replies and watches of a closed connection.
     pub fn on_closed(&mut self, conn: ConnId) {
         if let Some(leader) = &mut self.leader {
             leader.base.deferred.forget(conn);
@@ -223,13 +225,13 @@ impl Shard {
         self.process_output(step);
     }
 
-    /// A removed replica asks whether it is still a member.
+    /// Answers a replica that has lost contact with the leader and asks whether it is still a member.
     pub fn on_orphan(&mut self, step: &mut Step<'_>, from: NodeId, orphan: &Stray) {
         self.replica.raft.on_membership_query(step.now, from, orphan, &mut step.shared.out);
         self.process_output(step);
     }
 
-    /// The link to a peer is up.
+    /// Handles a new connection to a peer.
     pub fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.replica.raft.on_peer_up(step.now, peer, &mut step.shared.out);
         self.process_output(step);
@@ -238,32 +240,33 @@ impl Shard {
         }
     }
 
-    /// The link to a peer is down.
+    /// Handles the loss of the connection to a peer.
     pub fn on_peer_down(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.replica.raft.on_peer_down(step.now, peer);
         self.process_output(step);
     }
 
-    /// The WAL is durable up to `position`.
+    /// Handles the completion of a sync that made the WAL durable up to `position`.
     pub fn on_synced(&mut self, step: &mut Step<'_>, position: Position) {
         self.replica.raft.on_synced(step.now, position, &mut step.shared.out);
         self.process_output(step);
         self.replica.on_recorded(step, position);
     }
 
-    /// Time has passed.
+    /// Fires Raft's timers if they are due.
     pub fn on_tick(&mut self, step: &mut Step<'_>) {
         if step.now >= self.replica.raft.deadline() {
             self.replica.raft.on_tick(step.now, &mut step.shared.out);
             self.process_output(step);
-            // A transfer may have timed out. The writes that waited for it go before new ones.
+            // A leadership transfer may just have timed out. Propose the writes that waited for it now, so that new
+            // writes do not overtake them.
             if let Some(leader) = &mut self.leader {
                 leader.maintain_stage(&mut self.replica, step);
             }
         }
     }
 
-    /// Carries out the output of Raft's last step, and follows a change of its role.
+    /// Carries out the output of Raft's last step, and creates or drops the leader state if Raft's role has changed.
     #[inline]
     fn process_output(&mut self, step: &mut Step<'_>) {
         self.replica.process_output(step);
@@ -298,7 +301,8 @@ impl Shard {
         assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
     }
 
-    /// Removes the replica from this node. Returns the snapshot and the pages whose files are left to delete.
+    /// Removes the replica from this node. Returns its snapshot's index and its page numbers, so that the caller can
+    /// delete their files.
     pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         self.depose(step);
         self.replica.end(step)
@@ -306,14 +310,16 @@ impl Shard {
 
     // ---- Inputs that only a leader acts on ----
 
-    /// Proposes a higher feature level, unless that is in progress. If it is refused, the caller tries again.
+    /// Proposes to raise the shard's feature level to `level`, unless a raise is already in progress. A failure is not
+    /// reported, so the caller must retry until the level is applied.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
         if let Some(mut cx) = self.leading() {
             cx.raise_level(step, level);
         }
     }
 
-    /// Proposes an entry with the shard's range or the cluster's settings, unless one is in progress. The caller tries again.
+    /// Proposes an entry with the shard's hash range or the cluster's settings, unless such an entry is still
+    /// unapplied. The caller must retry until the value is applied.
     pub(crate) fn propose_setting(
         &mut self,
         step: &mut Step<'_>,
@@ -327,31 +333,33 @@ impl Shard {
         }
     }
 
-    /// Proposes an entry for a report to the meta shard. If it is refused, the sender repeats the report.
+    /// Proposes a log entry for a report that the meta shard has received. A refused proposal is ignored, because the
+    /// sender repeats its report.
     pub(crate) fn propose_report(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
         self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
     }
 
-    /// Whether the voters are those of the placement, and no other replica is about to become one.
+    /// True if the shard's voters match its placement, and no learner is waiting for promotion.
     pub fn has_its_voters(&self) -> bool {
         self.replica.moves.has_voters(&self.replica.raft)
     }
 
-    /// The term and the expiry clock, if this replica leads a data shard and has counted every outage.
+    /// Returns the leader's term and the reading of the expiry clock, which measures TTLs. Returns `None` unless this
+    /// replica leads a data shard and has added every outage so far to that clock.
     pub(crate) fn expiry_report(&self, now: Time) -> Option<(Term, Elapsed)> {
         let Base { term, outage, .. } = &self.leader.as_ref()?.base;
         let reports = matches!(outage, Outage::Counted) && self.group().shard().is_some();
         reports.then(|| (*term, self.replica.expiry_clock(now)))
     }
 
-    /// A voter reports the outage that it measured.
+    /// Records a voter's measurement of an outage.
     pub fn on_outage_reply(&mut self, now: Time, from: NodeId, reply: &OutageReply) {
         if let Some(mut cx) = self.leading() {
             cx.on_outage_reply(now, from, reply);
         }
     }
 
-    /// Another member cannot read a page.
+    /// Records another member's report that it cannot read a page.
     pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
         if let Some(leader) = &mut self.leader {
             leader.services.on_page_missing(from, reply);
@@ -365,7 +373,7 @@ impl Shard {
         }
     }
 
-    /// Another shard acknowledges messages from this shard's outbox.
+    /// Handles another shard's acknowledgement of messages from this shard's outbox.
     pub fn on_outbox_ack(&mut self, step: &mut Step<'_>, taken: &MailTaken) {
         if let Some(leader) = &mut self.leader {
             leader.outbox.on_outbox_ack(&mut leader.base.with(&mut self.replica), step, taken);
@@ -384,7 +392,7 @@ impl Shard {
 
     // ---- The end of a loop iteration ----
 
-    /// Flushes the iteration's proposals as one batch, applies the committed entries, and answers.
+    /// Flushes the loop iteration's proposals as one batch, applies the committed entries, and replies to clients.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
         assert!(self.led.is_some() == self.raft().is_leader(), "the role was followed");
         if let Some(leader) = &mut self.leader {
@@ -445,7 +453,8 @@ impl Shard {
         }
     }
 
-    /// Raft's quiescent state, if the engine may leave this shard alone and send its heartbeats for it.
+    /// Returns Raft's quiescent state if the shard is idle, or `None` if it has work. The engine skips a quiescent
+    /// shard in its loop iterations, and exchanges heartbeats on its behalf.
     pub fn quiet(&self) -> Option<Quiet> {
         let is_busy = self.leader.as_ref().is_some_and(|leader| leader.is_busy(&self.replica));
         if is_busy
@@ -458,17 +467,17 @@ impl Shard {
         self.raft().quiet()
     }
 
-    /// Ends quiescence, with what the engine has heard for the shard meanwhile.
+    /// Ends quiescence. `quiet` includes the results of the heartbeats that the engine exchanged on the shard's behalf.
     pub fn wake(&mut self, quiet: Quiet) {
         self.replica.raft.wake(quiet);
     }
 
-    /// The latest time at which the shard needs a tick.
+    /// The time by which the shard needs its next tick.
     pub fn wake_at(&self) -> Time {
         self.quiet_until().min(self.raft().deadline())
     }
 
-    /// As [`Shard::wake_at`], but without Raft's timers, for a quiescent shard.
+    /// Returns the time at which a quiescent shard next has work. Unlike [`Shard::wake_at`], it ignores Raft's timers.
     #[inline]
     pub fn quiet_until(&self) -> Time {
         let replica = &self.replica;

@@ -38,7 +38,8 @@ pub struct Shared {
     pub engine: u32,
     /// The number of shards at the cluster's bootstrap or restore.
     pub bootstrap_shards: u32,
-    /// The latest layout that the meta shard or a replica here has applied. Only [`Shared::raise_layout`] changes it.
+    /// The latest shard layout that the meta shard or a local replica has applied. Only [`Shared::raise_layout`]
+    /// changes it.
     pub layout: Layout,
     /// The entry kinds that this build supports.
     pub kinds: Kinds,
@@ -48,27 +49,28 @@ pub struct Shared {
     pub wal: Wal,
     /// The clients' connections.
     pub conns: Conns,
-    /// The same engine on the other nodes.
+    /// The state of this engine's peers: the engines with the same index on the other nodes.
     pub(crate) peers: Peers,
-    /// Its groups' expiry clocks, as their leaders last reported them.
+    /// The expiry clock of each of this engine's shards, as its leader last reported it.
     pub(crate) readings: Readings,
-    /// Messages that wait for a sync.
+    /// Peer messages that may be sent only after a WAL sync.
     pub held: Held,
-    /// This iteration's messages to other shards.
+    /// The messages to other shards that were produced in this event loop iteration.
     pub envelopes: Envelopes,
     /// Raft's output; empty between steps.
     pub out: Output,
     /// Scratch space for the waiting calls that an entry completes; empty between steps.
     pub wakes: Vec<Wake>,
-    /// Space for payloads and keys.
+    /// A reusable buffer for payloads and keys.
     pub scratch: Vec<u8>,
-    /// The bytes of entries proposed in this loop iteration, which go to the WAL at its end.
+    /// The total size of the log entries proposed in this event loop iteration, in bytes. They are appended to the WAL
+    /// when the iteration ends.
     pub proposed: usize,
-    /// True if a learner may be added in this loop iteration. Only one catches up at a time.
+    /// True if a shard may add a learner in this loop iteration. Only one learner catches up at a time.
     pub may_add: bool,
-    /// Each shard's budget for its queues.
+    /// The memory and disk space that each shard may use for its queues.
     pub queue_share: QueueBudget,
-    /// The time between two state checks of a shard.
+    /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
     /// The last wall clock reading: when it was taken, and its value in milliseconds since the Unix epoch.
     pub wall_clock: Option<(Time, u64)>,
@@ -77,24 +79,24 @@ pub struct Shared {
 /// The memory and disk budget of queues, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueBudget {
-    /// Memory for message handles and other rows. Beyond it, pushes are refused.
+    /// The memory limit for message handles and other rows. Above this limit, pushes are refused.
     pub rows_bytes: u64,
-    /// Memory for pages of bodies. Beyond it, pages are evicted to files.
+    /// The memory limit for pages of message bodies. Above this limit, pages are evicted to files.
     pub pages_bytes: u64,
-    /// Disk space for bodies. Beyond it, pushes are refused.
+    /// The disk space limit for message bodies. Above this limit, pushes are refused.
     pub disk_bytes: u64,
 }
 
 impl QueueBudget {
-    /// More than any test needs.
+    /// A budget that is larger than any test needs.
     pub const AMPLE: QueueBudget = QueueBudget::of(1 << 40, 1 << 50);
 
-    /// A budget with `bytes` of memory in total, a quarter of it for pages.
+    /// Creates a budget with `bytes` of memory in total, of which a quarter is for pages of message bodies.
     pub const fn of(bytes: u64, disk_bytes: u64) -> QueueBudget {
         QueueBudget { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4, disk_bytes }
     }
 
-    /// One of `count` equal shares of this budget.
+    /// Divides this budget into `count` equal shares, and returns one share.
     #[must_use]
     pub fn among(self, count: usize) -> QueueBudget {
         let count = count.max(1) as u64;
@@ -107,7 +109,7 @@ impl QueueBudget {
 }
 
 impl Shared {
-    /// The initial state, for a cluster of one shard.
+    /// Creates the initial state, for a cluster of one shard.
     pub fn new(engine: u32, kinds: Kinds, reads: ReadMode, wal: Wal) -> Shared {
         Shared {
             engine,
@@ -141,12 +143,13 @@ impl Shared {
         }
     }
 
-    /// The wall clock in milliseconds since the Unix epoch, once the engine has had a reading.
+    /// Returns the wall clock time in milliseconds since the Unix epoch, or `None` before the engine's first wall clock
+    /// reading.
     pub(crate) fn unix_ms(&self, now: Time) -> Option<u64> {
         self.wall_clock.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
 
-    /// The responder, to answer clients.
+    /// Returns a `Responder` that writes replies to clients.
     pub fn responder<'a>(&'a mut self, effects: &'a mut Effects) -> Responder<'a> {
         Responder::new(&mut self.conns, &mut effects.clients)
     }
@@ -184,7 +187,7 @@ impl Step<'_> {
             .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }
 
-    /// The responder, to answer clients.
+    /// Returns a `Responder` that writes replies to clients.
     pub(super) fn responder(&mut self) -> Responder<'_> {
         self.shared.responder(self.effects)
     }

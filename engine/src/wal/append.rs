@@ -23,7 +23,7 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
     assert!(batch_bytes <= most, "the caller has checked for room");
     if let Err(what) = wal.groups.apply(at, &header, PENDING) {
-        panic!("a record of group {} contradicts the journal: {what}", header.group);
+        panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
     match header.kind {
         RecordKind::Entries | RecordKind::Carry => {
@@ -133,7 +133,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
 }
 
-/// Makes the pending batch the one in flight, and starts the next.
+/// Marks the pending batch as in flight, and starts a new, empty pending batch.
 fn start_flight(wal: &mut Wal, segment: u64) {
     for at in wal.touched.drain(..) {
         wal.groups.spans[at].rename(PENDING, segment);
@@ -149,12 +149,13 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     wal.next = Position(wal.next.0 + 1);
 }
 
-/// Starts an empty pending batch, and saves the current state in case that batch needs a checkpoint.
+/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If the batch ends up opening a
+/// segment, its checkpoint is written from that saved state.
 pub(super) fn begin(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);
     wal.base.clear();
-    // The commit index may be ahead of the entries appended so far.
+    // Cap each commit index at the group's last index, because it may be ahead of the entries appended so far.
     let rows = wal.groups.rows.iter();
     wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
     wal.base_first_live = wal.first_live;
@@ -184,14 +185,15 @@ fn is_needed(wal: &Wal, segment: u64) -> bool {
     wal.groups.spans.iter().any(lives)
 }
 
-/// Opens the next segment, with a checkpoint at the front of the pending batch.
+/// Opens the next segment, and inserts a checkpoint at the front of the pending batch. Returns false if no segment can
+/// be opened.
 fn open(wal: &mut Wal) -> bool {
     let mut rng = wal.rng.clone();
     if !wal.segments.open(rng.draw()) {
         return false;
     }
     wal.rng = rng;
-    // The previous segment may contain only votes, in which case the checkpoint lets it be freed.
+    // Look for segments to free at the next seal: this checkpoint supersedes a segment that has only votes.
     wal.freeing = true;
     let groups = wal.base.len();
     let bytes = record::checkpoint_bytes(groups);

@@ -56,7 +56,7 @@ const _: () = assert!(BATCH_HEADER_BYTES < PAGE_BYTES);
 pub struct BatchHeader {
     /// The length of the header and the records, in bytes.
     pub length: u32,
-    /// The WAL that the batch belongs to.
+    /// The id of the WAL that the batch belongs to.
     pub wal: u64,
     /// The segment's random seed, which changes each time its file is reused.
     pub seed: u64,
@@ -66,18 +66,18 @@ pub struct BatchHeader {
     pub number: Position,
     /// All batches with a number below this were known to be synced when this batch was written.
     pub durable_below: Position,
-    /// Where in the segment the batch begins, in pages.
+    /// The batch's offset in its segment, in pages.
     pub page: u32,
-    /// How many records the batch holds.
+    /// The number of records in the batch.
     pub records: u32,
 }
 
-/// A batch, read in place, its checksum verified.
+/// A batch that borrows its segment's bytes, and whose checksum has been verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Batch<'a> {
     /// The header.
     pub header: BatchHeader,
-    /// Where in the segment the batch begins, in bytes.
+    /// The batch's offset in its segment, in bytes.
     pub offset: usize,
     /// The records.
     pub body: &'a [u8],
@@ -94,7 +94,7 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Where in the segment the batch's last page ends, in bytes.
+    /// The offset in the segment of the end of the batch's last page, in bytes.
     pub fn end(&self) -> usize {
         self.offset + pages(self.header.length as usize) * PAGE_BYTES
     }
@@ -104,18 +104,19 @@ impl<'a> Batch<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BatchError {
     /// No batch begins here.
-    #[error("no unit begins here")]
+    #[error("no batch begins here")]
     Absent,
-    /// A batch begins here, but not all of it is there.
-    #[error("the unit is torn")]
+    /// A batch begins at this offset, but it is incomplete.
+    #[error("the batch is torn")]
     Torn,
-    /// The checksum matches, but the header names another page or has a number that is out of range.
-    #[error("the unit belongs to another place")]
+    /// The checksum matches, but the header's page number differs from the batch's location, or another number in the
+    /// header is out of range.
+    #[error("the batch belongs to another place")]
     Misplaced,
     /// The batch is intact, but has a newer format version.
-    #[error("the unit has format version {got}")]
+    #[error("the batch has format version {got}")]
     Newer {
-        /// The version that it names.
+        /// The format version in the batch's header.
         got: u32,
     },
 }
@@ -125,7 +126,7 @@ pub const fn pages(bytes: usize) -> usize {
     bytes.div_ceil(PAGE_BYTES)
 }
 
-/// Fills in the header of a batch that is padded to whole pages, and its checksum.
+/// Writes the header and the checksum into `batch`, which must already be padded to whole pages.
 pub fn seal(batch: &mut [u8], header: &BatchHeader) {
     assert!(batch.len() == pages(header.length as usize) * PAGE_BYTES, "a batch is whole pages");
     assert!(header.length as usize >= BATCH_HEADER_BYTES, "a batch has a header");
@@ -163,7 +164,8 @@ pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
 /// Reads the batch that begins at `offset` of a segment.
 ///
 /// # Errors
-/// [`BatchError`] unless an intact batch of this version starts there, and its header names that page.
+/// [`BatchError`] if the batch is absent, torn or of another format version, or if its header does not match its
+/// location.
 pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
     let header = claim(segment, offset).ok_or(BatchError::Absent)?;

@@ -12,22 +12,22 @@ use alloc::vec::Vec;
 pub struct GroupRow {
     /// The incarnation of the local replica, if there is one.
     pub replica: Option<Incarnation>,
-    /// The term.
+    /// The group's current Raft term.
     pub term: Term,
-    /// This node's vote in that term.
+    /// The node that this node voted for in `term`, if any.
     pub vote: Option<NodeId>,
     /// The highest index that was known to be committed.
     pub commit: Index,
     /// The last index included in the durable snapshot. The log begins after it.
     pub snapshot_index: Index,
-    /// The term of the entry at that index.
+    /// The term of the entry at `snapshot_index`.
     pub snapshot_term: Term,
     /// The last index of the log.
     pub last: Index,
 }
 
 impl GroupRow {
-    /// The state of a group without records.
+    /// The state of a Raft group that has no records in the WAL.
     pub const NEW: GroupRow = GroupRow {
         replica: None,
         term: Term::ZERO,
@@ -44,7 +44,7 @@ impl GroupRow {
     }
 }
 
-/// Every group's row, and where its entries are.
+/// The WAL's state for every group: its `GroupRow`, and the locations of its entries (spans).
 ///
 /// Invariant: the spans of a group cover exactly `row.first()..=row.last`.
 #[derive(Clone, Debug)]
@@ -70,7 +70,8 @@ impl<T: Copy + PartialEq> Groups<T> {
         self.ids.binary_search(&group).ok()
     }
 
-    /// Like [`Groups::find`], but adds a group that is new. The groups after it move up by one.
+    /// Like [`Groups::find`], but inserts the group if it is unknown. An insertion increases the index of each later
+    /// group by one.
     pub fn admit(&mut self, group: GroupId) -> usize {
         self.ids.binary_search(&group).unwrap_or_else(|at| {
             self.ids.insert(at, group);

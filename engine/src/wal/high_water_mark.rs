@@ -20,7 +20,7 @@ use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 pub const HIGH_WATER_MARK_BYTES: usize = 32;
 /// The number of copies of the high-water mark.
 pub const HIGH_WATER_MARK_COPIES: usize = 2;
-/// The version of its format.
+/// The version of the high-water mark's format.
 const VERSION: u32 = 1;
 const MAGIC: u32 = u32::from_le_bytes(*b"TCWT");
 
@@ -32,12 +32,12 @@ const AT_WAL: usize = AT_ZERO + 4;
 const AT_POSITION: usize = AT_WAL + 8;
 const _: () = assert!(AT_POSITION + 8 == HIGH_WATER_MARK_BYTES);
 
-/// The high-water mark: a position that recovery must reach.
+/// The high-water mark: a WAL position that recovery must reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HighWaterMark {
     /// The WAL's id.
     pub wal: u64,
-    /// A batch that was synced, or [`Position::ZERO`] if there is none yet.
+    /// The number of a batch that is known to be synced, or [`Position::ZERO`] if there is none yet.
     pub position: Position,
 }
 
@@ -45,7 +45,7 @@ pub struct HighWaterMark {
 pub type Copies<'a> = [Option<&'a [u8]>; HIGH_WATER_MARK_COPIES];
 
 impl HighWaterMark {
-    /// The bytes of each copy.
+    /// Encodes the high-water mark as it is stored in each of its files.
     pub fn to_bytes(self) -> [u8; HIGH_WATER_MARK_BYTES] {
         let mut bytes = [0; HIGH_WATER_MARK_BYTES];
         put_u32_at(&mut bytes, AT_MAGIC, MAGIC);
@@ -74,11 +74,12 @@ impl HighWaterMark {
     }
 }
 
-/// Returns the newest intact copy. The copies are written one after the other, so one may be torn or stale. Returns `None` if neither file
-/// exists, as in a directory from a build without a high-water mark.
+/// Returns the newest intact copy of the high-water mark. The copies are written one after the other, so one may be
+/// torn or stale. Returns `None` if neither file exists, as in a directory from a build without a high-water mark.
 ///
 /// # Errors
-/// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged, or [`WalError::NewerFormat`].
+/// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged. [`WalError::NewerFormat`] if a copy has an
+/// unknown format version.
 pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
     let mut newest: Option<HighWaterMark> = None;
     for bytes in copies.iter().flatten() {

@@ -1,17 +1,18 @@
-//! Describes a segment's pages for diagnosis, whichever WAL wrote them.
+//! Lists the batches in a WAL segment for diagnosis, including those left by earlier uses of the file.
 
 use super::batch::{self, Batch, BatchError, PAGE_BYTES};
 
 /// A batch found in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found<'a> {
-    /// An intact batch. Its seed shows whether it is from the current use of the file or an earlier one.
+    /// An intact batch. Segment files are reused, and the batch's seed shows whether it was written during the file's
+    /// current use or an earlier one.
     Batch(Batch<'a>),
     /// The start of an unreadable batch.
     Bad {
         /// The offset in the segment, in bytes.
         offset: usize,
-        /// The reason why it is unreadable.
+        /// The reason why the batch is unreadable.
         error: BatchError,
     },
 }

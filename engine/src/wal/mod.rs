@@ -164,7 +164,7 @@ pub struct WalConfig {
 /// A record to append to the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record<'a> {
-    /// Entries that follow the group's last one.
+    /// Log entries to append after the group's last entry.
     Entries {
         /// The group.
         group: GroupId,
@@ -186,13 +186,13 @@ pub enum Record<'a> {
         /// The first index to remove.
         from: Index,
     },
-    /// The group's term and this node's vote in it.
+    /// The group's current term, and the candidate that this node voted for in that term.
     Vote {
         /// The group.
         group: GroupId,
         /// The term.
         term: Term,
-        /// The candidate, if any.
+        /// The candidate that this node voted for, if any.
         vote: Option<NodeId>,
     },
     /// A durable snapshot replaces the group's log up to its index. Later entries are kept, so any that conflict with an installed snapshot
@@ -202,7 +202,7 @@ pub enum Record<'a> {
         group: GroupId,
         /// The last index included in the snapshot.
         index: Index,
-        /// The term of the entry at that index.
+        /// The term of the snapshot's last entry.
         term: Term,
     },
     /// Creates or removes the group's replica, which invalidates all earlier records of the group.
@@ -235,16 +235,16 @@ pub enum Replay<'a> {
     Replica {
         /// The group.
         group: GroupId,
-        /// Its incarnation.
+        /// The replica's incarnation.
         replica: Incarnation,
     },
-    /// The group's term and this node's vote in it.
+    /// The group's current term, and the candidate that this node voted for in that term.
     Vote {
         /// The group.
         group: GroupId,
         /// The term.
         term: Term,
-        /// The candidate, if any.
+        /// The candidate that this node voted for, if any.
         vote: Option<NodeId>,
     },
     /// The group's durable snapshot.
@@ -253,14 +253,14 @@ pub enum Replay<'a> {
         group: GroupId,
         /// The last index included in the snapshot.
         index: Index,
-        /// The term of the entry at that index.
+        /// The term of the snapshot's last entry.
         term: Term,
     },
     /// A lower bound on the group's commit index.
     Commit {
         /// The group.
         group: GroupId,
-        /// The index; not past the log's last one.
+        /// The commit index, which is at most the log's last index.
         commit: Index,
     },
     /// An entry of the group's log, its checksum verified.
@@ -278,7 +278,8 @@ pub struct Write {
     pub length: usize,
     /// The position that is durable once the write is synced.
     pub position: Position,
-    /// A new high-water mark. After syncing this write, the caller writes and syncs the mark's first copy, then its second.
+    /// A new high-water mark, if one must be stored. The mark is kept in two files. After syncing this write, the
+    /// caller writes and syncs the first file, then the second.
     pub high_water_mark: Option<HighWaterMark>,
 }
 
@@ -301,7 +302,7 @@ pub enum WalError {
         slot: u32,
         /// The offset in the segment, in bytes.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
     /// The WAL ends before its high-water mark.
@@ -309,9 +310,9 @@ pub enum WalError {
         "E109 the WAL ends at batch {found}, but batch {synced} was synced: its newest segment is missing, empty or an older copy"
     )]
     Lost {
-        /// The last batch that was found.
+        /// The number of the last batch that recovery found.
         found: Position,
-        /// A batch that was synced.
+        /// The number of the batch that the high-water mark records as synced.
         synced: Position,
     },
     /// No copy of the high-water mark is intact.
@@ -319,14 +320,14 @@ pub enum WalError {
         "E133 both copies of the WAL's high-water mark are damaged, so the last synced position is unknown"
     )]
     HighWaterMarkDamaged,
-    /// Written by a newer version.
+    /// The WAL was written in a newer format than this build supports.
     #[error(
         "E103 the WAL has format version {got}, but this version reads only formats up to {known}. Start the newer version"
     )]
     NewerFormat {
-        /// The version on the disk.
+        /// The format version found on disk.
         got: u32,
-        /// The newest version known here.
+        /// The newest format version that this build can read.
         known: u32,
     },
 }
@@ -334,13 +335,13 @@ pub enum WalError {
 /// The state of a WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct WalStatus {
-    /// The last batch that is durable.
+    /// The number of the last durable batch.
     pub synced: u64,
-    /// The batch that contains the last appended record.
+    /// The number of the batch that contains the last appended record.
     pub appended: u64,
-    /// Segments in use.
+    /// The number of segments in use.
     pub segments_live: u32,
-    /// Segments ready to be used.
+    /// The number of segments that are ready to be used.
     pub segments_free: u32,
     /// The size of a segment, in bytes.
     pub segment_bytes: u64,
@@ -351,9 +352,9 @@ pub struct WalStatus {
 pub struct Pin {
     /// The group.
     pub group: GroupId,
-    /// The first index.
+    /// The log index of the first of these entries.
     pub first: Index,
-    /// The last index.
+    /// The log index of the last of these entries.
     pub last: Index,
 }
 
@@ -375,17 +376,17 @@ pub struct Wal {
     /// Each group's state before the pending batch, which is what a checkpoint records.
     base: Vec<GroupRow>,
     segments: Segments,
-    /// The oldest segment that is still needed after the pending batch.
+    /// The number of the oldest segment that is still needed after the pending batch.
     first_live: u64,
     /// The value of `first_live` before the pending batch.
     base_first_live: u64,
-    /// Whether the oldest segment may have become free.
+    /// True if the oldest segment may no longer be needed, and so may be ready to free.
     freeing: bool,
     /// True if the pending batch frees a segment, or replaces older entries.
     reclaims: bool,
     /// The pending batch: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
-    /// How many records the pending batch holds.
+    /// The number of records in the pending batch.
     records: u32,
     /// True if the pending batch must be written even if it is empty.
     mark: bool,
@@ -393,7 +394,7 @@ pub struct Wal {
     marked: bool,
     /// The pending batch's number.
     next: Position,
-    /// The last sealed batch's number, or the last recovered one's.
+    /// The number of the last batch that was sealed or, if none has been sealed yet, recovered.
     sealed: Position,
     synced: Position,
     /// The sealed batch's bytes.
@@ -407,14 +408,18 @@ pub struct Wal {
 #[derive(Clone, Copy, Debug)]
 struct Flight {
     position: Position,
-    /// Segments with lower numbers are free once this batch is synced.
+    /// Segments with numbers below this one become free once this batch is synced.
     first_live: u64,
 }
 
 impl Wal {
-    /// Recovers the WAL from its segments, given as (slot, bytes), and passes the live state to `visit`. If the segments are absent or all
-    /// zeros, the WAL is new, unless the high-water mark names a batch. `seed` must differ at each start. Before the first write, the
-    /// caller must zero the pages in [`Wal::torn`] and store [`Wal::high_water_mark`].
+    /// Recovers the WAL from its segments, given as (slot, bytes), and passes the live state to `visit`.
+    ///
+    /// If the segments are absent or all zeros, the result is a new WAL. That is an error, however, if the high-water
+    /// mark says that a batch was synced.
+    ///
+    /// `seed` must differ at each start. Before the first write, the caller must zero the pages in [`Wal::torn`] and
+    /// store [`Wal::high_water_mark`].
     ///
     /// # Errors
     /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then discard everything passed
@@ -432,12 +437,12 @@ impl Wal {
         recover::recover(config, seed, segments, high_water_mark, visit)
     }
 
-    /// The high-water mark to store, in both copies, before the first write.
+    /// Returns the high-water mark. The caller must store it in both high-water mark files before the first write.
     pub fn high_water_mark(&self) -> HighWaterMark {
         HighWaterMark { wal: self.id, position: self.synced }
     }
 
-    /// The pages to fill with zeros, and to sync, before the WAL is written to.
+    /// Returns the pages of torn writes. The caller must zero and sync them before writing to the WAL.
     pub fn torn(&self) -> &[Torn] {
         &self.torn
     }
@@ -458,36 +463,42 @@ impl Wal {
             || Room::fits(self.segments.bytes(), self.groups.ids.len() + 1)
     }
 
-    /// Whether client entries of size `bytes` may be appended now.
+    /// Returns true if the WAL currently has room for `bytes` bytes of client entries.
     pub fn has_room(&self, bytes: usize) -> bool {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.entries
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
     }
 
-    /// Whether a leader's internal entries (renewals, ticks) of size `bytes` may be appended now. They may use half of the reserved
-    /// segments; the other half is needed to reclaim space. They also fit in a batch that is full for client entries or carried entries.
+    /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be appended now.
+    ///
+    /// Internal entries may use half of the reserved segments; the other half is needed to reclaim space. Each batch
+    /// also reserves space for them, so they still fit after client entries or carried entries have reached their
+    /// limit.
     pub fn has_internal_room(&self, bytes: usize) -> bool {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.own
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED / 2
     }
 
-    /// The maximum bytes of entries that a leader may send in one message to a WAL of this size. It is half of the most that
-    /// [`Wal::has_room`] allows, so that other groups' entries do not starve the message.
+    /// The maximum bytes of entries that a leader may send in one message, given this WAL's size. It is half of the
+    /// batch capacity that [`Wal::has_room`] enforces, so that the message still fits beside other groups' entries.
     pub fn append_bytes_max(&self) -> usize {
         (self.room.entries - BATCH_HEADER_BYTES - record::RECORD_HEADER_BYTES) / 2
     }
 
-    /// The maximum bytes of uncommitted entries per group. A snapshot cannot replace them, so they are carried forward repeatedly. If they
-    /// filled the WAL, there would be no space for the entry that commits them. All groups together get 25 % of the space for entries.
+    /// The maximum size of one group's uncommitted entries, in bytes. The groups share 25 % of the unreserved segments
+    /// equally.
+    ///
+    /// The limit exists because a snapshot cannot replace uncommitted entries, so they must be copied forward whenever
+    /// their segment is freed. If they filled the WAL, there would be no space for the entry that commits them.
     pub fn tail_bytes_max(&self) -> usize {
         let segments = u64::from(self.segments_max - SEGMENTS_RESERVED);
         let groups = self.groups.ids.len().max(1) as u64;
         usize::try_from(segments * self.segments.bytes() / (4 * groups)).unwrap_or(usize::MAX)
     }
 
-    /// How many bytes of entries may be carried now, in one record.
+    /// The maximum bytes of entries that a `Record::Carry` may contain now.
     pub fn carry_room(&self) -> usize {
         self.room.carry.saturating_sub(self.pending.len() + record::RECORD_HEADER_BYTES)
     }
@@ -523,12 +534,12 @@ impl Wal {
         assert!(self.synced <= self.sealed, "only what was sealed is synced");
     }
 
-    /// Every record at this position or below is durable.
+    /// Returns the position up to which (inclusive) every record is durable.
     pub fn synced(&self) -> Position {
         self.synced
     }
 
-    /// The batch that the last appended record is in.
+    /// Returns the position of the batch that contains the last appended record.
     pub fn appended(&self) -> Position {
         if self.records > 0 { self.next } else { self.sealed }
     }
@@ -538,13 +549,17 @@ impl Wal {
         self.segments.on_ready(slot);
     }
 
-    /// Reports that a slot which recovery read is a sparse file. Call it before the first [`Wal::seal`], in slot order.
+    /// Reports that a slot's segment file, as read during recovery, is sparse. Call it before the first [`Wal::seal`],
+    /// in slot order.
     pub fn on_segment_sparse(&mut self, slot: u32) {
         self.segments.on_sparse(slot);
     }
 
-    /// Hands out the slots to prepare: new ones, free sparse ones, or files of another size. Any other slot is reused without being
-    /// prepared.
+    /// Calls `each` with every slot for which the caller should now create a zero-filled segment file. The caller
+    /// reports completion with `on_segment_ready`.
+    ///
+    /// A slot is requested only if it has no file yet, or if it is free and its file is sparse or has the wrong size.
+    /// Other free slots are reused as they are.
     pub fn take_wanted_segments(&mut self, each: &mut dyn FnMut(u32)) {
         self.segments.take_wanted(each);
     }
@@ -556,8 +571,9 @@ impl Wal {
         row.commit = row.commit.max(commit);
     }
 
-    /// Reports the entries that pin the oldest segment, if the WAL is full enough to need reclaiming. The caller should snapshot each
-    /// reported group, or carry the entries that a snapshot cannot replace. A group may be reported several times, with different ranges.
+    /// If the WAL is full enough to need reclaiming, calls `each` with the ranges of entries that keep the oldest
+    /// segment from being freed. A group may have several such ranges. The caller should snapshot each reported group,
+    /// or use `Record::Carry` to rewrite the entries that a snapshot cannot replace.
     pub fn reclaim(&self, each: &mut dyn FnMut(Pin)) {
         let Some(current) = self.segments.live.back() else {
             return;
@@ -577,7 +593,7 @@ impl Wal {
         ((self.segments_max - SEGMENTS_RESERVED) * 3 / 4).max(1)
     }
 
-    /// Whether no batch has ever been synced.
+    /// Returns true until the WAL's first batch has been synced.
     pub fn is_fresh(&self) -> bool {
         self.synced == Position::ZERO
     }

@@ -79,19 +79,19 @@ const _: () = assert!(ROW_REPLICA + 16 == ROW_BYTES);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum RecordKind {
-    /// Entries that follow the last one of their group.
+    /// Log entries that are appended after the group's last entry.
     Entries = 1,
-    /// Removes a group's entries at and after `first`.
+    /// Removes a group's entries, starting at the index in the header's `first` field.
     Truncate = 2,
     /// A group's term and vote.
     Vote = 3,
-    /// A durable snapshot replaces a group's log up to `first`.
+    /// Records that a durable snapshot has replaced a group's log up to the index in the header's `first` field.
     Snapshot = 4,
     /// A copy of existing entries, written so that their old segment can be freed.
     Carry = 5,
     /// The state of every group when the segment was opened.
     Checkpoint = 6,
-    /// The segments below `first` are not needed any more.
+    /// Records that the segments numbered below the header's `first` field are no longer needed.
     Free = 7,
     /// Creates or removes the group's replica.
     Replica = 8,
@@ -111,7 +111,7 @@ impl RecordKind {
 pub struct RecordHeader {
     /// The record's type.
     pub kind: RecordKind,
-    /// The group.
+    /// The Raft group that the record belongs to.
     pub group: GroupId,
     /// The length of the body, in bytes.
     pub length: u32,
@@ -126,7 +126,7 @@ pub struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// A record of `kind` about `group`, with every other field zero.
+    /// Creates a header for a record of `kind` about `group`, with every other field zero.
     pub const fn new(kind: RecordKind, group: GroupId) -> RecordHeader {
         RecordHeader { kind, group, length: 0, extra: 0, first: 0, last: 0, term: Term::ZERO }
     }
@@ -156,7 +156,8 @@ impl RecordHeader {
         RecordHeader { extra: u32::try_from(open).unwrap_or(0), ..self }
     }
 
-    /// The header of a replica record, which sets the group's incarnation. `None` removes the replica.
+    /// Creates the header of a replica record. The record sets the incarnation of the group's replica, or removes the
+    /// replica if `replica` is `None`.
     pub fn of_replica(group: GroupId, replica: Option<Incarnation>) -> RecordHeader {
         let bytes = replica_to_bytes(replica);
         RecordHeader {
@@ -174,7 +175,7 @@ impl RecordHeader {
         replica_from_bytes(bytes)
     }
 
-    /// The header's bytes.
+    /// Encodes the header.
     pub fn to_bytes(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut b = [0u8; RECORD_HEADER_BYTES];
         put_u32_at(&mut b, AT_KIND, self.kind as u32);
@@ -212,7 +213,7 @@ pub const fn checkpoint_bytes(groups: usize) -> usize {
     RECORD_HEADER_BYTES + groups * ROW_BYTES
 }
 
-/// A row's bytes.
+/// Encodes one group's row of a checkpoint.
 pub fn row_to_bytes(group: GroupId, row: &GroupRow) -> [u8; ROW_BYTES] {
     let mut b = [0u8; ROW_BYTES];
     put_u32_at(&mut b, ROW_GROUP, group.0);
@@ -226,7 +227,7 @@ pub fn row_to_bytes(group: GroupId, row: &GroupRow) -> [u8; ROW_BYTES] {
     b
 }
 
-/// The rows of a checkpoint's body; bytes beyond the last whole row are left out.
+/// Decodes the rows of a checkpoint's body. Bytes after the last whole row are ignored.
 pub fn rows(body: &[u8]) -> impl Iterator<Item = (GroupId, GroupRow)> {
     body.chunks_exact(ROW_BYTES).map(|b| {
         let row = GroupRow {

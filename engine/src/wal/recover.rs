@@ -13,8 +13,8 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use wire::random::Random;
 
-/// The range of the random gap in batch numbers at each start. It is large enough to make it very unlikely that the number of a torn batch
-/// that left no trace is reused.
+/// At each start, the WAL skips a random count of batch numbers, up to about this many. A torn batch may have left no
+/// readable header, so its number is unknown. The large gap makes it very unlikely that this number is used again.
 pub(super) const GAP_MAX: u64 = 1 << 32;
 
 /// A segment whose first batch is intact.
@@ -148,7 +148,7 @@ pub(super) fn chain<'a>(
     })
 }
 
-/// The batch directly after `batch`, if the WAL continues there.
+/// Returns the batch directly after `batch`, or `None` if the WAL does not continue there.
 fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, WalError> {
     let here = batch.end();
     if here >= bytes.len() {
@@ -176,8 +176,11 @@ fn newer(got: u32) -> WalError {
     WalError::NewerFormat { got, known: batch::VERSION }
 }
 
-/// Finds the torn batches that a later write could complete. Every batch newer than the last replayed one must be torn. An intact one is
-/// damage, whether it follows an unreadable first batch or the disk misdirected it.
+/// Returns the first page of each torn batch. These pages must be zeroed, because a later write could otherwise supply
+/// the batch's missing pages.
+///
+/// Fails if a batch that is newer than the last replayed one is intact, because replay should have reached it. Either
+/// its segment's first batch is unreadable, or the disk wrote it to the wrong place.
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -192,7 +195,8 @@ fn find_torn(
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.wal == id;
-            // A torn first batch of the next segment can be older than the last batch, if an older build did not zero it.
+            // Compare the segment number too. An older build did not zero torn batches, so a torn batch that opened the
+            // next segment may have a lower number than the last replayed batch.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;

@@ -11,16 +11,17 @@ use crate::ids::{GroupId, Index, Position, Term};
 use alloc::vec::Vec;
 use wire::layout::SHARDS_MAX;
 
-/// The location of a range of entries.
+/// The location of a range of log entries in the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
-    /// In a freed segment. A later record must truncate the entries, replace them with a snapshot, or carry them.
+    /// The entries were in a freed segment. A later record must truncate them, replace them with a snapshot, or rewrite
+    /// them.
     Freed,
-    /// In the record body at this location.
+    /// The entries are in the record body at this location.
     At {
-        /// The live segment, counted from the oldest.
+        /// The index of the segment among the live ones, oldest first.
         segment: usize,
-        /// Where the body begins, in bytes.
+        /// The body's offset in the segment, in bytes.
         offset: usize,
         /// The body's size, in bytes.
         length: usize,
@@ -30,11 +31,11 @@ enum Extent {
 /// The state rebuilt from the batches replayed so far.
 pub(super) struct Replayed {
     groups: Groups<Extent>,
-    /// The last intact batch.
+    /// The number of the last intact batch.
     pub last: Position,
     /// The end offset of each segment's last batch, in bytes, oldest segment first.
     pub ends: Vec<usize>,
-    /// The highest number in the header of a torn batch after `last`.
+    /// The highest batch number found in the header of any torn batch after `last`.
     pub torn: Position,
     /// True if the last batch contains no record of any group.
     pub marked: bool,
@@ -56,10 +57,10 @@ impl Replayed {
         let mut end = 0;
         for batch in chain(head) {
             let batch = batch?;
-            // Nothing is known of what was before the oldest segment.
+            // Skip the gap check for the oldest segment's first batch, because its predecessors were freed.
             let oldest = segment == 0 && batch.offset == 0;
             if !oldest && self.lacks(&batch.header) {
-                return Err(head.damaged(batch.offset, "a synced unit before this one is missing"));
+                return Err(head.damaged(batch.offset, "a synced batch before this one is missing"));
             }
             if batch.header.number <= self.last {
                 return Err(
@@ -75,7 +76,8 @@ impl Replayed {
         self.check_rest(head, end)
     }
 
-    /// Scans the segment after its last valid batch. An intact batch there that proves a missing one was synced is damage.
+    /// Scans the pages after a segment's last valid batch, and records the highest batch number found there in `torn`.
+    /// Fails if the header of an intact batch in those pages proves that replay has missed a synced batch.
     fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(head.bytes, page) else { continue };
@@ -83,9 +85,9 @@ impl Replayed {
                 continue;
             }
             if self.lacks(&claim) && batch::is_whole(head.bytes, page) {
-                return Err(head.damaged(end, "a synced unit is unreadable"));
+                return Err(head.damaged(end, "a synced batch is unreadable"));
             }
-            // A torn header may contain garbage, so accept only a plausible number.
+            // A torn header may contain garbage, so accept only a plausible batch number.
             if claim.number.0 < self.last.0.saturating_add(2 * GAP_MAX) {
                 self.torn = self.torn.max(claim.number);
             }
@@ -93,13 +95,14 @@ impl Replayed {
         Ok(())
     }
 
-    /// Whether `claim` says that a batch after the last replayed one was synced. That batch is then damaged, not torn.
+    /// True if the header `claim` says that a batch newer than the last replayed one was synced. That missing batch was
+    /// then lost to damage, and not torn by a crash.
     pub fn lacks(&self, claim: &BatchHeader) -> bool {
         claim.durable_below.0 > self.last.0 + 1
     }
 
-    /// Whether replay should have reached the intact batch with header `claim`. Only one batch is in flight at a time, so a higher number
-    /// than `last` means that it was written after `last`, and is neither stale nor torn.
+    /// Returns true if replay missed the intact batch whose header is `claim`. Only one batch is in flight at a time,
+    /// so a batch numbered above `last` was written after `last`, and is neither stale nor torn.
     pub fn misses(&self, claim: &BatchHeader) -> bool {
         self.last < claim.number && claim.number.0 <= COUNTED_MAX
     }
@@ -110,7 +113,7 @@ impl Replayed {
         head: &Head<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), WalError> {
-        let malformed = || head.damaged(batch.offset, "a unit holds no well-formed records");
+        let malformed = || head.damaged(batch.offset, "a batch holds no well-formed records");
         let mut at = batch.offset + BATCH_HEADER_BYTES;
         let mut taken = 0;
         self.marked = true;
@@ -147,12 +150,14 @@ impl Replayed {
         self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
     }
 
-    /// Adds a group that a split has created, unless its id is out of range.
+    /// Adds a group that a split has created, and returns its position. A group whose id is out of range is only looked
+    /// up.
     fn admit(&mut self, group: GroupId) -> Option<usize> {
         if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }
 
-    /// The oldest checkpoint initializes the state. Later ones must match the replayed state.
+    /// Replays a checkpoint record. The oldest checkpoint initializes the state, and later ones must match the replayed
+    /// state.
     fn checkpoint(&mut self, oldest: bool, body: &[u8]) -> Result<(), &'static str> {
         if !body.len().is_multiple_of(ROW_BYTES) {
             return Err("a checkpoint is no table of rows");
@@ -246,7 +251,7 @@ fn visit_entries(
     let mut before: Option<Index> = None;
     loop {
         let entry = entry::read(&head.bytes[at..end])
-            .map_err(|_| head.damaged(at, "an entry of a whole unit is unreadable"))?;
+            .map_err(|_| head.damaged(at, "an entry of a whole batch is unreadable"))?;
         let index = entry.header.index;
         let in_order = before.map_or(index <= first, |b| index == b.next());
         if entry.header.group != group || !in_order {

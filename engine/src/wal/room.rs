@@ -26,22 +26,23 @@ use crate::limits::{
     WAL_BATCH_BYTES_MAX,
 };
 
-/// The smallest segment, in bytes.
+/// The minimum segment size, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// The largest segment, in bytes.
+/// The maximum segment size, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 /// The minimum number of segments: the current one, the next one, and the reserve.
 pub const SEGMENTS_MIN: u32 = 2 + SEGMENTS_RESERVED;
 /// The number of segments that client entries may not use, so that the records needed to free a segment always fit.
 pub const SEGMENTS_RESERVED: u32 = 2;
-/// The maximum bytes of a batch reserved for votes, truncations and snapshots.
+/// The maximum space in a WAL batch that is reserved for vote, truncation and snapshot records, in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
-/// The maximum bytes of a batch reserved for leaders' internal entries, shared by all groups.
+/// The maximum space in a WAL batch that is reserved for leaders' internal entries, in bytes. All groups share it.
 const INTERNAL_BYTES_MAX: usize = UNCOMMITTED_INTERNAL_BYTES_MAX;
 
 const _: () = assert!(WAL_BATCH_BYTES_MAX.is_multiple_of(PAGE_BYTES));
-// Any entry fits a batch of the usual size, and so does what one group may have to carry.
+// A batch of `WAL_BATCH_BYTES_MAX` must fit any single entry, and also all uncommitted entries that one group may have
+// to carry forward.
 const _: () =
     assert!(ENTRY_HEADER_BYTES + ENTRY_PAYLOAD_BYTES_MAX < WAL_BATCH_BYTES_MAX / 2 - (1 << 20));
 const _: () = assert!(
@@ -52,13 +53,13 @@ const _: () = assert!(
 /// The size limits of the pending batch, by the type of record being appended. They are in bytes, and include the header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
-    /// The limit for client entries.
+    /// The batch size up to which client entries may be appended.
     pub entries: usize,
-    /// The limit for carried entries.
+    /// The batch size up to which entries rewritten from the oldest segment may be appended.
     pub carry: usize,
-    /// The limit for a leader's internal entries.
+    /// The batch size up to which a leader's internal entries may be appended.
     pub own: usize,
-    /// The limit for any record.
+    /// The batch size that no record of any type may exceed.
     pub all: usize,
 }
 
@@ -73,7 +74,7 @@ impl Room {
         assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few batches");
         assert!(segment_bytes <= SEGMENT_BYTES_MAX, "a segment is at most 4 GiB");
         let segment = usize::try_from(segment_bytes).expect("a segment can be mapped");
-        // Sealing may add a checkpoint before the records, and a free record after them.
+        // Sealing a batch may add a checkpoint at its start, and a record that frees segments at its end.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
         assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
         let all = WAL_BATCH_BYTES_MAX.min(segment) - overhead;

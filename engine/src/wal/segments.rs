@@ -16,8 +16,7 @@ use super::room::{SEGMENT_BYTES_MIN, SEGMENTS_RESERVED};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// How many segments are kept ready or in preparation, so that one is ready before the current one
-/// ends.
+/// The number of segments that are kept ready or in preparation, so that one is ready before the current one is full.
 const READY_AHEAD: usize = 2;
 /// The upper limit of [`start_bytes`].
 const START_BYTES_MAX: u64 = 8 << 20;
@@ -34,31 +33,31 @@ pub(super) struct Live {
     /// The segment's number. Live segments are numbered consecutively.
     pub number: u64,
     pub slot: u32,
-    /// Its size, in bytes.
+    /// The segment's size, in bytes.
     pub bytes: u64,
     /// The random seed that distinguishes this segment's batches from stale ones in the same file.
     pub seed: u64,
-    /// True if its file is sparse.
+    /// True if the segment's file is sparse.
     pub is_sparse: bool,
 }
 
-/// All slots. Each is in exactly one of the five lists.
+/// All segment slots of the WAL. Each slot is in exactly one of the five lists.
 #[derive(Debug)]
 pub(super) struct Segments {
     /// The size of new segments, in bytes.
     bytes: u64,
     max: u32,
-    /// In use, oldest first. Batches are written to the last one.
+    /// The segments in use, oldest first. Batches are written to the last one.
     pub live: VecDeque<Live>,
     /// Free slots that may be written immediately, in order of use.
     pub ready: VecDeque<u32>,
-    /// Free and sparse. These may be written at once too, but only when none is ready.
+    /// Free slots with sparse files. They can be written immediately, but are used only when `ready` is empty.
     pub sparse: VecDeque<u32>,
     /// Slots that the caller has been asked to prepare.
     preparing: Vec<u32>,
     /// Free slots whose files have the wrong size, and must be recreated.
     pub idle: Vec<u32>,
-    /// Where the next batch goes in the last live segment, in bytes.
+    /// The offset of the next batch in the last live segment, in bytes.
     pub end: u64,
 }
 
@@ -92,24 +91,27 @@ impl Segments {
         count(self.live.len()) + u32::from(!self.fits(batch_bytes))
     }
 
-    /// Returns true once an eighth of the last possible segment is used. The rest is for batches that free a segment.
+    /// True if all allowed segments are live, and at least an eighth of the newest one is used. The remaining space is
+    /// kept for batches that help to free a segment.
     pub fn is_in_last_reserve(&self) -> bool {
         self.live.len() >= self.max as usize && self.end >= self.bytes / 8
     }
 
-    /// Returns the number of free segments that may be written at once.
+    /// Returns the number of free segments that are immediately writable.
     pub fn free(&self) -> usize {
         self.ready.len() + self.sparse.len()
     }
 
-    /// Returns true if the current segment is sparse and a zero-filled one can take over. The reserve is never used for that.
+    /// True if the WAL should leave its current segment early, because that segment is sparse and a zero-filled one is
+    /// ready. False if the switch would use one of the reserved segments.
     pub fn should_leave(&self) -> bool {
         self.live.back().is_some_and(|last| last.is_sparse)
             && !self.ready.is_empty()
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
     }
 
-    /// Begins the next segment, if one is free. A sparse segment that is left early stays live until a batch frees it.
+    /// Opens the next segment, if one is free. A sparse segment that the WAL leaves before it is full stays live until
+    /// a batch frees it.
     pub fn open(&mut self, seed: u64) -> bool {
         let is_sparse = self.ready.is_empty();
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
@@ -167,7 +169,8 @@ impl Segments {
         }
     }
 
-    /// Returns true while the WAL is too short to grow. A free segment must exist, because the next batch may need a whole one.
+    /// True while a new WAL has written so little that it requests no zero-filled segments yet. Always false if no
+    /// sparse segment is free, because the next batch may need a whole new segment.
     fn is_starting(&self) -> bool {
         let is_short = |last: &Live| {
             last.number == 1 && last.is_sparse && self.end < start_bytes(self.bytes) / 2
@@ -175,12 +178,13 @@ impl Segments {
         !self.sparse.is_empty() && self.live.back().is_none_or(is_short)
     }
 
-    /// Takes a sparse segment to be zero-filled. It cannot be written meanwhile, so another free segment must remain.
+    /// Takes a sparse segment for zero-filling. The WAL cannot use the segment meanwhile, so one is taken only if
+    /// another free segment remains.
     fn take_sparse(&mut self) -> Option<u32> {
         if self.free() > 1 { self.sparse.pop_back() } else { None }
     }
 
-    /// The lowest unused slot number, or `None` if the maximum number of slots exists.
+    /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number of slots.
     fn new_slot(&self) -> Option<u32> {
         let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
         (count(total) < self.max).then(|| {

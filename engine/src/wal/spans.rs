@@ -3,12 +3,12 @@
 use crate::ids::Index;
 use alloc::vec::Vec;
 
-/// A range of consecutive entries with the same location.
+/// A range of consecutive log entries that are stored at the same location.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Span<T> {
-    /// The first index.
+    /// The first log index in the span.
     pub first: Index,
-    /// The last index.
+    /// The last log index in the span.
     pub last: Index,
     /// The entries' location.
     pub place: T,
@@ -31,12 +31,12 @@ impl<T: Copy + PartialEq> Spans<T> {
         self.spans.iter()
     }
 
-    /// The first and the last index, unless there is none.
+    /// Returns the first and last log index that the spans cover, or `None` if there are no spans.
     pub fn range(&self) -> Option<(Index, Index)> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// Appends a range that directly follows the last index.
+    /// Records that entries `first..=last` are at `place`. `first` must directly follow the last recorded index.
     pub fn push(&mut self, first: Index, last: Index, place: T) {
         assert!(first <= last, "a span is not empty");
         if let Some(end) = self.spans.last_mut() {
@@ -74,7 +74,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         }
     }
 
-    /// Moves the existing range `first..=last` to `place`.
+    /// Records `place` as the new location of entries `first..=last`. Existing spans must already cover these entries.
     pub fn assign(&mut self, first: Index, last: Index, place: T) {
         let from = self.spans.partition_point(|s| s.last < first);
         let to = self.spans.partition_point(|s| s.first <= last);

@@ -1,15 +1,15 @@
-//! The command line.
+//! The command-line options of the comparison benchmark.
 
 use crate::limits::{CLIENTS_MAX, SAMPLE_SECONDS_MAX};
 use crate::plan::System;
 use clap::{Parser, value_parser};
 use std::path::PathBuf;
 
-/// Measures Tercet beside other systems on this machine's loopback interface.
+/// Benchmarks Tercet against other systems over this machine's loopback interface.
 #[derive(Parser, Debug)]
 #[command(name = "tercet-compare")]
 pub struct Options {
-    /// The peers to measure, separated by commas. Their servers are looked up in PATH.
+    /// The other systems to measure, separated by commas. Their servers are looked up in PATH.
     #[arg(long, value_delimiter = ',', default_value = "etcd,zookeeper,valkey,nats,rabbitmq")]
     pub peers: Vec<System>,
     /// The number of rounds. Each round takes one sample of every operation on every system.
@@ -24,7 +24,7 @@ pub struct Options {
     /// The number of threads that run the clients.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=CLIENTS_MAX as i64))]
     pub threads: u16,
-    /// Tercet's server.
+    /// The path of the `tercetd` binary.
     #[arg(long, default_value = "target/release/tercetd")]
     pub tercetd: PathBuf,
     /// A shell command that prints the JSON of `make pair WHAT=python`. It runs last, if Valkey was measured.

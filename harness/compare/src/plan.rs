@@ -1,4 +1,4 @@
-//! The systems and operations that are compared, and the order of a round.
+//! The systems and operations that are compared, and the order in which each round measures them.
 
 use crate::limits::CLIENTS;
 use clap::ValueEnum;
@@ -10,7 +10,7 @@ use serde::Serialize;
 pub enum System {
     #[value(skip)]
     Tercet,
-    /// Tercet through its Redis port, with Valkey's client.
+    /// Tercet, accessed through its Redis port by the same client that is used for Valkey.
     #[value(skip)]
     TercetResp,
     Etcd,
@@ -38,7 +38,7 @@ pub enum Operation {
     Consume,
 }
 
-/// One operation on one system with a number of clients. Each round takes one sample of it.
+/// A benchmark case: an operation, a system and a client count. Each round measures each case once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Case {
     pub system: System,
@@ -63,7 +63,7 @@ impl System {
         if self.baseline() == System::TercetSingle { 1 } else { 3 }
     }
 
-    /// Returns the configuration with Tercet's own client that has the same number of nodes.
+    /// Returns the Tercet configuration that uses the native client and has as many nodes as this system.
     pub fn baseline(self) -> System {
         match self {
             System::TercetSingle | System::TercetRespSingle | System::Valkey => {
@@ -81,7 +81,8 @@ impl System {
         matches!(self, System::TercetResp | System::TercetRespSingle)
     }
 
-    /// Returns the Tercet configuration and the peer whose ratio this system's rows show.
+    /// Returns the two systems that the report compares in this system's rows, as (Tercet configuration, other
+    /// product). `None` for Tercet with its native client, which is the baseline.
     pub fn pair(self) -> Option<(System, System)> {
         if self.is_tercet_resp() {
             return Some((self, System::Valkey));
@@ -99,7 +100,8 @@ impl System {
 }
 
 impl Operation {
-    /// All operations. Gets check the preceding puts, and consumers drain the preceding publishes.
+    /// All operations, in the order in which they run. The order matters: gets verify the values that the puts wrote,
+    /// and consumers drain the published messages.
     pub const ALL: [Operation; 5] = [
         Operation::Put,
         Operation::Get,
@@ -119,8 +121,8 @@ impl Operation {
     }
 }
 
-/// Returns the cases of a round in order. The systems take turns within each operation, so that the samples of a ratio
-/// are close in time. Each round starts with a different system.
+/// Returns the cases of a round in order. Each operation runs on all systems before the next operation starts, so
+/// samples that are compared with each other are taken close together. Each round starts with a different system.
 pub fn round(systems: &[System], round: u32) -> Vec<Case> {
     let mut cases = Vec::new();
     for clients in CLIENTS {

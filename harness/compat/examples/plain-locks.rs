@@ -1,4 +1,5 @@
-//! Threads of one client exclude each other on a cluster that is held at feature level 2. It takes a node's address.
+//! Checks that locks give mutual exclusion between the threads of one client, on a cluster pinned to feature level 2.
+//! The program's argument is a node's address.
 
 use client::{Code, Config, Error, LockGuard};
 use std::sync::Mutex;

@@ -10,7 +10,7 @@ include!("../releases/3e211d3/api.rs");
 #[cfg(feature = "since-98ed27b6")]
 include!("../releases/98ed27b6/api.rs");
 
-// Real breaks between the first two releases. `harness/compat/tests/test_programs.py` compiles them,
-// and expects an error for each.
+// Uses of the first release's API that no longer compile since the second release.
+// `harness/compat/tests/test_programs.py` expects a compile error for each.
 #[cfg(superseded)]
 include!("../releases/78570f8/superseded.rs");

@@ -22,7 +22,7 @@ Check = tuple[str, str]
 
 # These gain variants by design: error codes and kinds of request.
 OPEN_ENUMS = re.compile(r"wire::(Code|(message::)?\w*Request)")
-# The planted bugs are public only for the simulator.
+# Up to 0.3.0, the planted bugs were public, but only for the simulator.
 NO_API = "wire::mutant::"
 # Unstable traits, and those whose presence follows from private fields alone.
 IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}

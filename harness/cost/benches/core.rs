@@ -89,7 +89,7 @@ fn wal(c: &mut Criterion) {
         let config =
             WalConfig { segment_bytes: SEGMENT_BYTES, segments_max: 8, groups: vec![GROUP] };
         let wal = Wal::recover(config, 7, &segments, None, &mut |_| {});
-        let mut wal = wal.expect("blank segments are a fresh journal");
+        let mut wal = wal.expect("blank segments are a fresh WAL");
         let (mut index, mut batches, mut bytes) = (0, 0, Vec::new());
         group.throughput(Throughput::Elements(count));
         group.bench_function(format!("append and seal {count}"), |b| {

@@ -9,7 +9,7 @@ use wire::{Header, Request};
 /// The number of frames in one simulated socket read.
 const FRAMES: u64 = 64;
 
-/// An example of each kind: its name, its kind, its body.
+/// Returns an example of each request kind, as (name, kind, encoded body).
 fn examples() -> impl Iterator<Item = (&'static str, wire::Kind, Vec<u8>)> {
     FACTS.iter().map(|facts| {
         let mut body = Vec::new();
@@ -53,7 +53,8 @@ fn checksum(c: &mut Criterion) {
     }
 }
 
-/// Measures validated decoding: in place as the server does it, and as a client does it.
+/// Measures two ways to validate and read a request: `view` reads it in place, as the server does, and `decode` is the
+/// client's decoder.
 fn read(c: &mut Criterion) {
     let mut group = c.benchmark_group("view");
     for (name, kind, body) in examples() {

@@ -1,4 +1,5 @@
-//! Credentials: arbitrary bytes, which never prove a name, and correctly signed JWTs with arbitrary claims.
+//! Fuzzes credential checks with arbitrary bytes, which must never authenticate, and with correctly signed JWTs that
+//! have arbitrary claims.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,6 @@
-//! A byte stream, both raw and with corrected lengths and checksums, to reach the code behind those checks. A decoded
-//! frame must equal the encoded one.
+//! Fuzzes the splitting of a byte stream into frames. The input is tried unchanged, and again with a valid magic
+//! number, length and checksum, so that it reaches the code behind those checks. A decoded frame must equal the encoded
+//! one.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

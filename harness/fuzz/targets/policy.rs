@@ -1,4 +1,5 @@
-//! An encoded policy. One that decodes survives a round trip, and can be validated and queried.
+//! Fuzzes the policy decoder. A policy that decodes must survive a round trip, and validating or querying it must not
+//! panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,5 @@
-//! A Redis client's bytes. They give the same frames wherever they are split, and each command can be parsed and run.
+//! Fuzzes the Redis protocol. The input must give the same frames wherever it is split, and parsing and running each
+//! command must not panic.
 #![no_main]
 
 use bytes::BytesMut;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 const CONTEXT: Context = Context { database: 10, now_us: 1_800_000_000_000_000 };
 
 fuzz_target!(|bytes: &[u8]| {
-    // The first two bytes choose the point of a split, and whether the client has yet to authenticate.
+    // The first two bytes choose where the input is split, and whether the client is unauthenticated.
     let Some((choice, bytes)) = bytes.split_first_chunk() else { return };
     let choice = usize::from(u16::from_le_bytes(*choice));
     let (is_restricted, (front, back)) =
@@ -41,7 +42,7 @@ fuzz_target!(|bytes: &[u8]| {
     assert!(overlay.commit(0).is_empty() || parts.iter().any(Part::writes), "a read wrote");
 });
 
-/// Returns the frames, and last the protocol error if there is one.
+/// Parses `pieces`, and returns the frames, followed by the protocol error if there is one.
 fn frames<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
     is_restricted: bool,
@@ -65,7 +66,8 @@ fn command(frame: Frame) -> Result<Command, Reply> {
     Spec::of(&args)?.parse(&args, CONTEXT)
 }
 
-/// An error can quote a client's bytes, which must not end its line early.
+/// Checks the encoding of a reply. An error reply can quote a client's bytes, and they must not end the reply's line
+/// early.
 fn check(reply: &Reply) {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut out = Vec::new();

@@ -7,34 +7,35 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A kind of load.
+/// A benchmark workload.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Scenario {
     /// Acquire and release uncontended exclusive locks.
     Locks,
-    /// Wait for and release a few contended exclusive locks.
+    /// Acquire and release a few contended exclusive locks, waiting when a lock is held.
     LocksContended,
     /// Like `LocksContended`, with mostly shared acquires.
     LocksShared,
-    /// Wait for and release permits of a few contended semaphores.
+    /// Acquire and release permits of a few contended semaphores, waiting when no permit is free.
     Semaphore,
     /// Acquire three locks in one transaction, in a fixed order, and release them.
     Multilock,
-    /// Pairs of transactions acquire two locks in opposite orders, so that one is refused.
+    /// Pairs of transactions acquire two locks in opposite orders, so they deadlock and one transaction is refused.
     Deadlock,
-    /// Push, pop, acknowledge.
+    /// Push a message, pop it and acknowledge it.
     Queue,
-    /// Push, and nothing else.
+    /// Push messages without consuming them.
     QueuePush,
     /// Send, receive and ack 64 messages at a time.
     QueueBatch,
-    /// Send a message now and then to a consumer that waits for it.
+    /// Send single messages at random intervals to consumers that are already waiting.
     QueuePushDelivery,
     /// Send, receive and ack a few messages of mixed priorities.
     QueuePriority,
-    /// Send a few messages to the slot's own message group, and receive and ack those of any group.
+    /// Each slot (concurrent request loop) sends a few messages to its own message group, then receives and acks
+    /// messages of any group.
     QueueGroups,
-    /// Tenants send now and then, and one of them a hundred times as much.
+    /// Several tenants send to one queue at random intervals. One noisy tenant sends a hundred times as many messages.
     QueueFair,
     /// The baseline for `QueueFair`, without the noisy tenant.
     QueueFairAlone,
@@ -42,7 +43,7 @@ pub enum Scenario {
     CachePut,
     /// Read keys, linearizably.
     CacheGet,
-    /// Read seven times in ten, else write.
+    /// Read (70 %) and write (30 %) keys.
     CacheMixed,
     /// Read (95 %) and write (5 %) keys with a Zipf distribution, with a near cache for each client.
     NearCache,
@@ -52,7 +53,7 @@ pub enum Scenario {
     Invalidation,
     /// Write keys that other clients watch.
     Watch,
-    /// A lock, a queue, a write and a read in turn.
+    /// Cycle through lock operations, queue operations, a cache write and a cache read.
     Mixed,
     /// Like `Mixed`, over HTTP.
     Http,
@@ -70,17 +71,17 @@ pub const DELIVERY_PAUSE: Duration = Duration::from_millis(4);
 const CONNECTIONS: usize = 64;
 /// The default number of clients in the near-cache, watch and fairness scenarios.
 const CLIENTS: usize = 16;
-/// The number of shared acquires in every ten, in [`Scenario::LocksShared`].
+/// The number of acquires out of every ten that use shared mode in [`Scenario::LocksShared`].
 const SHARED_IN_TEN: u64 = 9;
-/// Reads in ten operations of [`Scenario::CacheMixed`].
+/// The number of reads in every ten operations of [`Scenario::CacheMixed`].
 const READS_IN_TEN: u64 = 7;
 
-/// One request.
+/// A kind of request in a scenario's cycle.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
     /// Acquire an exclusive lock.
     Acquire,
-    /// Acquire a lock to share it.
+    /// Acquire a lock in shared mode.
     AcquireShared,
     /// Acquire a permit of a semaphore.
     AcquirePermit,
@@ -105,7 +106,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// All steps; a step's place here is its index in tables.
+    /// All steps, in the order in which per-step tables are indexed.
     pub const ALL: [Step; 12] = [
         Step::Acquire,
         Step::AcquireShared,
@@ -121,7 +122,7 @@ impl Step {
         Step::Get,
     ];
 
-    /// The name in reports.
+    /// Returns the step's name as it appears in reports.
     pub fn name(self) -> &'static str {
         match self {
             Step::Acquire => "acquire",
@@ -139,7 +140,8 @@ impl Step {
         }
     }
 
-    /// Returns true if a slot holds nothing before this step, so that it may stop here.
+    /// Returns true if a slot has no lock to release and no message to consume before this step, so that it may stop
+    /// here.
     pub fn holds_nothing_before(self) -> bool {
         !matches!(self, Step::Release | Step::Pop | Step::Ack | Step::AckBatch)
     }
@@ -150,27 +152,27 @@ impl Step {
     }
 }
 
-/// A measured interval from one request to the reply to another.
+/// A kind of latency that spans several requests: it starts at one request and ends at the reply to a different one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Span {
-    /// From the release of a lock to its grant to the next waiter.
+    /// The time from the release of a lock until the next waiter is granted it.
     HandOver,
-    /// From the first acquire of a transaction to the grant of its last lock.
+    /// The time from a transaction's first acquire to the grant of its last lock.
     AllHeld,
-    /// From the acquire that completes a deadlock cycle to the refusal of its victim.
+    /// The time from the acquire that completes a deadlock cycle until the victim's acquire is refused.
     Deadlock,
-    /// From a write until every near cache has read the new value.
+    /// The time from a write until every near cache has read the new value.
     AllRead,
-    /// From a write until a watcher receives the change.
+    /// The time from a write until a watcher receives the change.
     Notified,
-    /// From a message's send until a consumer has it.
+    /// The time from sending a message until a consumer receives it.
     Dwell,
     /// Like `Dwell`, for the noisy tenant.
     DwellNoisy,
 }
 
 impl Span {
-    /// All spans; a span's place here is its index in tables.
+    /// All spans, in the order in which per-span tables are indexed.
     pub const ALL: [Span; 7] = [
         Span::HandOver,
         Span::AllHeld,
@@ -181,7 +183,7 @@ impl Span {
         Span::DwellNoisy,
     ];
 
-    /// The name in reports.
+    /// Returns the span's name as it appears in reports.
     pub fn name(self) -> &'static str {
         match self {
             Span::HandOver => "hand-over",
@@ -254,7 +256,7 @@ impl Scenario {
         }
     }
 
-    /// The first step of a slot, and the one after something went wrong.
+    /// Returns the step with which a slot starts its cycle, and restarts it after a failure.
     pub fn first(self, random: u64) -> Step {
         match self {
             Scenario::LocksShared if random % 10 < SHARED_IN_TEN => Step::AcquireShared,
@@ -278,8 +280,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the step after `done`. It does not apply to slots with several locks, whose next step depends on the
-    /// locks held.
+    /// Returns the step that follows `done`. Not for load slots that take several locks: their next step depends on
+    /// which locks they hold.
     pub fn next(self, done: Step, random: u64) -> Step {
         match (self, done) {
             (_, Step::Acquire | Step::AcquireShared | Step::AcquirePermit) => Step::Release,
@@ -295,7 +297,7 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the scenario runs through the client library or HTTP instead of the generator.
+    /// Returns true if the scenario uses the client library or HTTP, instead of the load generator's own connections.
     pub fn is_by_clients(self) -> bool {
         matches!(
             self,
@@ -317,17 +319,18 @@ impl Scenario {
         }
     }
 
-    /// Returns true if slots wait for each other's locks. Each slot then has its own session.
+    /// Returns true if the scenario's slots (concurrent request loops) wait for each other's locks. Each slot then has
+    /// its own session.
     pub fn waits(self) -> bool {
         self.has_few_names() || self.locks_together() > 1
     }
 
-    /// Returns true if all slots contend for the same few locks.
+    /// Returns true if all slots (concurrent request loops) contend for the same few locks.
     pub fn has_few_names(self) -> bool {
         matches!(self, Scenario::LocksContended | Scenario::LocksShared | Scenario::Semaphore)
     }
 
-    /// How many locks a slot holds at most; several belong to one transaction.
+    /// Returns the maximum number of locks that a slot holds at once. If there are several, one transaction owns them.
     pub fn locks_together(self) -> usize {
         match self {
             Scenario::Multilock => 3,
@@ -336,7 +339,7 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the steps differ so much that reports list each one separately.
+    /// Returns true if the scenario's steps differ so much that reports list each step separately.
     pub fn is_reported_by_step(self) -> bool {
         self == Scenario::Locks || self.waits() || self.is_by_clients() || self.sends().is_some()
     }
@@ -366,7 +369,7 @@ impl Scenario {
         matches!(self, Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone)
     }
 
-    /// Returns true if each slot sends to its own message group.
+    /// Returns true if each slot (concurrent request loop) sends to its own message group.
     pub fn has_groups(self) -> bool {
         matches!(self, Scenario::QueueGroups | Scenario::QueueFair | Scenario::QueueFairAlone)
     }
@@ -380,7 +383,8 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the scenario has no writes, so that its floor is just the echo.
+    /// Returns true if the scenario has no writes. Its hardware limit (the floor) then depends only on the loopback
+    /// network, not on the disk.
     pub fn only_reads(self) -> bool {
         self == Scenario::CacheGet
     }

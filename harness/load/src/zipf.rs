@@ -10,10 +10,10 @@
 
 use wire::random::Random;
 
-/// The size of a whole bucket, 2^32.
+/// The fixed-point scale of probabilities within a bucket: 2^32 represents a probability of 1.
 const WHOLE: f64 = 4_294_967_296.0;
 
-/// Draws ranks, from 0 on: rank `r` comes up in proportion to `1 / (r + 1)^skew`.
+/// A generator of random zero-based ranks, in which rank `r` has a probability proportional to `1 / (r + 1)^skew`.
 #[derive(Clone, Debug)]
 pub struct Zipf {
     buckets: Vec<Bucket>,
@@ -22,9 +22,9 @@ pub struct Zipf {
 /// A bucket of the alias table. All buckets are equally likely.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
-    /// The part that belongs to the bucket's own rank, out of [`WHOLE`].
+    /// The probability that the bucket yields its own rank, scaled by [`WHOLE`].
     own: u32,
-    /// The rank that gets the rest.
+    /// The alias: the rank that the bucket yields when it does not yield its own.
     other: u32,
 }
 
@@ -32,7 +32,7 @@ impl Zipf {
     /// Creates a distribution over `ranks` ranks.
     ///
     /// # Panics
-    /// When there are none, or more than fit 32 bits.
+    /// If `ranks` is 0 or does not fit in 32 bits.
     pub fn new(ranks: usize, skew: f64) -> Zipf {
         assert!(ranks > 0, "there is a rank to draw");
         let count = u32::try_from(ranks).expect("ranks are counted in a u32");
@@ -55,7 +55,7 @@ impl Zipf {
         Zipf { buckets }
     }
 
-    /// The next rank.
+    /// Draws a random rank.
     #[inline]
     pub fn draw(&self, random: &mut Random) -> u32 {
         let drawn = u128::from(random.draw()) * self.buckets.len() as u128;

@@ -1,4 +1,4 @@
-//! The planted bugs, as the files in `bugs/` describe them.
+//! The catalog of planted bugs, which is read from the files in `bugs/`.
 
 use crate::Result;
 use serde::Deserialize;
@@ -6,42 +6,45 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// All bugs, by name.
+/// All planted bugs, by name.
 pub type Catalog = BTreeMap<String, Bug>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bug {
     pub description: String,
-    /// Each of these must catch the bug.
+    /// The detectors that must each catch the bug.
     pub caught_by: Vec<Detector>,
-    /// The scope that a model check explores, as `make model` takes it.
+    /// The scope that a model check explores, in the syntax that `make model` accepts.
     pub scope: Option<String>,
+    /// The simulator seed at which the search starts. It once caught the bug, and usually still does.
+    #[serde(default)]
+    pub seed: u64,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
 }
 
-/// A check that fails when a bug is enabled.
+/// A check that detects a planted bug by failing when the bug is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Detector {
     /// The simulator with ordinary clients.
     Sim,
-    /// The simulator's seeds that use topics.
+    /// The simulator, on the seeds whose workload uses topics.
     Topics,
-    /// The simulator with gateways.
+    /// The simulator, with simulated gateways enabled.
     Gateways,
-    /// The simulator with principals.
+    /// The simulator with authenticated clients.
     Auth,
-    /// The simulator with splits.
+    /// The simulator with shard splits enabled.
     Splits,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.
     Bootstrap,
-    /// The model check of Raft.
+    /// The model checker for Raft.
     Raft,
-    /// The model check of near caches.
+    /// The model checker for the near-cache protocol.
     Cache,
 }
 
@@ -51,7 +54,7 @@ pub struct Edit {
     pub file: String,
     /// The name of the function that contains `find`.
     pub function: String,
-    /// The text directly before `find`, if `find` alone is ambiguous.
+    /// The source text directly before `find`. It selects one match when `find` occurs several times.
     #[serde(default)]
     pub after: String,
     pub find: String,
@@ -62,7 +65,7 @@ pub struct Edit {
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// Code that runs instead of `find`, which is a whole expression or whole statements.
+    /// Code that runs instead of the text in `find`. That text must be a whole expression or whole statements.
     Replace(String),
     /// Statements that run before the statement that begins with `find`.
     Insert(String),

@@ -1,4 +1,4 @@
-//! Builds the detectors in the copy of the tree, and runs one against one bug.
+//! Builds the bug detectors in a copy of the source tree, and runs one detector against one planted bug.
 
 use crate::Result;
 use crate::catalog::Detector;
@@ -6,7 +6,7 @@ use crate::inject::SWITCH;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A program that contains detectors.
+/// A program that is run to detect planted bugs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Program {
     Simulator,
@@ -15,15 +15,14 @@ pub enum Program {
 
 impl Program {
     /// Builds the program, and returns its path.
-    pub fn build(self, copy: &Path, target: &Path) -> Result<PathBuf> {
+    pub fn build(self, copy: &Path, target: &Path, profile: &str) -> Result<PathBuf> {
         let arguments: &[&str] = match self {
             Program::Simulator => &["build", "-p", "simulator"],
             Program::EngineTests => &["test", "--no-run", "-p", "engine", "--lib"],
         };
-        // The dev profile optimizes these packages.
         let output = Command::new("cargo")
             .args(arguments)
-            .arg("--message-format=json-render-diagnostics")
+            .args(["--profile", profile, "--message-format=json-render-diagnostics"])
             .current_dir(copy)
             .env("CARGO_TARGET_DIR", target)
             .env("RUSTFLAGS", "--cap-lints=allow")
@@ -55,23 +54,25 @@ impl Detector {
     }
 }
 
-/// One detector's search for one bug.
+/// A run of one detector, such as the simulator, that tries to catch one planted bug.
 pub struct Search<'a> {
     pub program: &'a Path,
     pub detector: Detector,
     /// The bug's position in the catalog.
     pub bug: usize,
     pub scope: &'a str,
+    pub first_seed: u64,
     pub seeds: u64,
 }
 
 impl Search<'_> {
-    /// Returns the failure that the bug caused, or as an error the reason why the bug does not count as caught.
+    /// Runs the detector, and returns the failure that the bug caused. If the bug does not count as caught, returns an
+    /// error that says why.
     pub fn run(&self) -> Result<String> {
-        let Some(failure) = self.attempt(Some(self.bug), 0, self.seeds)? else {
+        let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());
         };
-        // A failure that also occurs without the bug proves nothing. `make model` is this control for the model checks.
+        // Check that the seed passes without the bug. A model check has no seed; `make model` runs it bug-free.
         let Some(seed) = failure.seed else { return Ok(failure.message) };
         match self.attempt(None, seed, 1)? {
             None => Ok(format!("seed {seed}: {}", failure.message)),

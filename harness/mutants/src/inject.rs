@@ -1,4 +1,4 @@
-//! Writes a copy of the tree that contains every bug, each behind a switch that is read at run time.
+//! Writes a copy of the source tree that contains every planted bug, each behind a run-time switch.
 
 use crate::Result;
 use crate::catalog::{Catalog, Change, Edit};
@@ -8,10 +8,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The environment variable that enables a bug, by its position in the catalog.
+/// The environment variable that enables one planted bug. Its value is the bug's position in the catalog.
 pub const SWITCH: &str = "PLANTED_BUG";
 
-/// The root of `wire`, which every crate with a bug can import.
+/// The root source file of `wire`. The switch that enables a planted bug is added here, because every crate with a bug
+/// can import `wire`.
 const SWITCH_FILE: &str = "wire/src/lib.rs";
 
 /// Updates `copy` from `root`. Unchanged files keep their modification time, so cargo reuses its build.
@@ -46,7 +47,8 @@ pub fn write_copy(root: &Path, copy: &Path, catalog: &Catalog) -> Result<()> {
     Ok(fs::write(index, files.join("\n"))?)
 }
 
-/// The new text of each file that differs in the copy. The error lists the edits that do not apply.
+/// Returns the new text of each file that changes when the bugs are injected. The error lists the edits that do not
+/// apply.
 pub fn changed_files<'a>(root: &Path, catalog: &'a Catalog) -> Result<BTreeMap<&'a str, String>> {
     let mut sites: BTreeMap<&str, Vec<Site>> = BTreeMap::from([(SWITCH_FILE, Vec::new())]);
     for (number, (name, bug)) in catalog.iter().enumerate() {
@@ -85,18 +87,19 @@ pub fn is_planted(bug: usize) -> bool {{
     )
 }
 
-/// An edit, and the bug that it belongs to.
+/// A source edit, and the planted bug that it belongs to.
 pub struct Site<'a> {
     pub number: usize,
     pub name: &'a str,
     pub edit: &'a Edit,
 }
 
-/// Surrounds the text of each edit with an `if` that chooses between it and the bug. Edits may nest.
+/// Wraps the source text of each edit in an `if` that chooses between the original code and the planted bug. Edits may
+/// nest.
 pub fn inject(code: &str, sites: &[Site]) -> Result<String, String> {
     let tokens = tokenize(code);
-    // Each insertion is a position, a rank and a text. At one position, branches first close from the inside out.
-    // Inserted statements follow, and then branches open from the outside in.
+    // Each insertion is (position, rank, text). The rank orders insertions at the same position: first the ends of `if`
+    // wrappers (innermost first), then statements, then the starts of wrappers (outermost first).
     let mut insertions = Vec::new();
     for Site { number, name, edit } in sites {
         let range = locate(&tokens, edit).map_err(|error| format!("{name}: {error}"))?;

@@ -1,4 +1,4 @@
-//! Finds the text of an edit in a Rust file, however rustfmt has laid it out.
+//! Finds the text of an edit in a Rust file, regardless of how rustfmt has formatted it.
 
 use crate::catalog::Edit;
 use std::ops::Range;
@@ -45,7 +45,7 @@ fn token_length(code: &str) -> usize {
     end.unwrap_or(code.len()).max(1)
 }
 
-/// The byte range of an edit's `find`. It must occur exactly once in the functions of the given name.
+/// Returns the byte range of the text `edit.find`, which must occur exactly once in the functions that the edit names.
 pub fn locate(file: &[Token], edit: &Edit) -> Result<Range<usize>, String> {
     let (after, find) = (tokenize(&edit.after), tokenize(&edit.find));
     if find.is_empty() {

@@ -25,9 +25,12 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 /// Plants the bugs of harness/mutants/bugs, and fails unless each is caught. Run it in the root of the source tree.
 #[derive(Parser)]
 struct Args {
-    /// The directory for the copy of the tree and its build.
+    /// The directory in which the source tree is copied and built.
     #[arg(long)]
     dir: PathBuf,
+    /// The cargo profile. Both optimize the simulator: `dev` rebuilds sooner, and `release` runs faster.
+    #[arg(long, default_value = "dev")]
+    profile: String,
     /// Run only these detectors.
     #[arg(long, value_delimiter = ',')]
     detectors: Vec<Detector>,
@@ -64,7 +67,7 @@ fn run(args: &Args) -> Result<()> {
             if is_selected(&args.bugs, name) && is_selected(&args.detectors, detector) {
                 let (program, _) = detector.invocation();
                 if let Entry::Vacant(entry) = programs.entry(program) {
-                    entry.insert(program.build(&copy, &dir.join("target"))?);
+                    entry.insert(program.build(&copy, &dir.join("target"), &args.profile)?);
                 }
                 jobs.push((number, name, bug, *detector));
             }
@@ -80,7 +83,14 @@ fn run(args: &Args) -> Result<()> {
             let program = &programs[&detector.invocation().0];
             let scope = bug.scope.as_deref().unwrap_or_default();
             let began = Instant::now();
-            let search = Search { program, detector, bug: number, scope, seeds: args.seeds };
+            let search = Search {
+                program,
+                detector,
+                bug: number,
+                scope,
+                first_seed: bug.seed,
+                seeds: args.seeds,
+            };
             let outcome = search.run().unwrap_or_else(|reason| {
                 missed.fetch_add(1, Relaxed);
                 format!("NOT CAUGHT, {reason}. {}", bug.description)
@@ -102,7 +112,7 @@ fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// An empty selection selects everything.
+/// Returns whether `item` is in `selection`. An empty selection matches every item.
 fn is_selected<T: PartialEq>(selection: &[T], item: &T) -> bool {
     selection.is_empty() || selection.contains(item)
 }

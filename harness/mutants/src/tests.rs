@@ -8,7 +8,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// An edit of the function `f`.
+/// Builds an edit that replaces the text `find` by `with` in the function `f` of `a.rs`.
 fn replace(find: &str, with: &str) -> Edit {
     let (file, function, change) = ("a.rs".into(), "f".into(), Change::Replace(with.into()));
     Edit { file, function, after: String::new(), find: find.into(), change }

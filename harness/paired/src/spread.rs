@@ -1,4 +1,4 @@
-//! The summary of a figure that was measured in several rounds.
+//! Summary statistics of a metric that was measured in several benchmark rounds.
 
 use serde::Serialize;
 
@@ -14,7 +14,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Summarizes `values`. Without any, all fields are 0.
+    /// Summarizes `values`. If `values` is empty, all fields are 0.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Spread {
         let mut all: Vec<f64> = values.into_iter().collect();
         all.sort_by(f64::total_cmp);

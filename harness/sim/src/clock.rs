@@ -22,11 +22,11 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Draws a cluster's clocks, with rate errors of up to `off_max` parts per million. Also returns the node with the
-    /// slowest clock.
+    /// Generates a cluster's clocks, with random rate errors of up to `off_max` parts per million. Also returns the
+    /// node with the slowest clock.
     ///
-    /// In half of the clusters one clock is as slow as allowed and all others as fast, which exposes a safety margin
-    /// that is too small.
+    /// In half of the clusters, one clock is as slow as allowed and all others are as fast as allowed. This exposes any
+    /// safety margin that is too small.
     pub fn draw(rng: &mut Random, nodes: u32, off_max: i32) -> (Vec<Clock>, u32) {
         let (mut slowest, extreme) = (rng.u32(..nodes), rng.bool());
         let clocks = (0..nodes).map(|node| Clock {

@@ -10,12 +10,12 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::Error;
 use wire::{Code, Header, Kind, Request};
 
-/// The number of bytes that are printed of a body that is not decoded.
+/// The number of bytes to print from a body that is not decoded.
 const BYTES_SHOWN: usize = 96;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Prints the events of all later runs to standard output. It does not change them.
+/// Prints the events of all later runs to standard output. Printing does not affect a run.
 pub fn print_events() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }

@@ -14,7 +14,7 @@ pub(crate) const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const INITIAL_MEMBERS: u32 = 3;
 /// The number of nodes in a run with membership changes.
 pub const NODES_MAX: u32 = 5;
-/// The client that does not follow the splits, in a run that has any.
+/// In a run with splits, the id of the client that keeps a fixed shard count, as older releases do.
 pub(crate) const FIXED_CLIENT: u32 = 4;
 /// The maximum number of engines of a node at bootstrap.
 const ENGINES_MAX: u32 = 3;
@@ -26,7 +26,7 @@ pub(crate) const SHARDS_MAX: u32 = 8;
 const BOOTSTRAP_SHARDS_MAX: u32 = 5;
 /// The number of shards if each node has one engine.
 const SHARDS_MIN: u32 = 2;
-/// Nodes have several engines in 2 seeds of this many.
+/// Nodes have several engines in 2 of every `SEVERAL_TWO_IN` seeds.
 const SEVERAL_TWO_IN: u64 = 5;
 
 /// An engine of a node.
@@ -36,12 +36,12 @@ pub(crate) struct EngineId {
     pub(crate) engine: u32,
 }
 
-/// Every engine that a node can ever have. Clients may be connected to any.
+/// Returns the id of every engine that a node can ever have. Clients may be connected to any of them.
 pub(crate) fn possible_engines(node: u32) -> impl Iterator<Item = EngineId> {
     (0..ENGINES_MAX_REGROUPED).map(move |engine| EngineId { node, engine })
 }
 
-/// The engine of the node at an address.
+/// Returns the id of engine number `engine` on the node with this address.
 pub(crate) fn engine_at(address: &str, engine: u32) -> EngineId {
     let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
     let node: u32 = node.and_then(|id| id.parse().ok()).expect("a node's address");
@@ -53,22 +53,23 @@ pub(crate) fn engine_at(address: &str, engine: u32) -> EngineId {
 pub(crate) struct Layout {
     /// The number of engines of each node at bootstrap.
     pub(crate) engines: u32,
-    /// The new engine count of each node that has changed it.
+    /// For each node, its new engine count if the count has changed since bootstrap.
     regrouped: [Option<u32>; NODES_MAX as usize],
     /// The number of shards at bootstrap.
     pub(crate) shards: u32,
-    /// The shards at the end of the run.
+    /// The number of shards at the end of the run, after all splits.
     pub(crate) target: u32,
 }
 
 impl Layout {
-    /// Draws the layout of a seed.
+    /// Chooses a random cluster layout from the seed.
     pub(crate) fn of(seed: u64, shape: Shape) -> Layout {
         let mut rng = Random::new(seed ^ 0x6c61_796f_7574_0000);
         let regrouped = Default::default();
         let engines = match (shape, seed % SEVERAL_TWO_IN) {
             (Shape::Drawn | Shape::Auth, 2) => 2,
-            // Several engines make a run slow and matter little to a gateway, so they are rarer here.
+            // Gateway runs get several engines per node less often, because those make a run slow and matter little to
+            // a gateway.
             (Shape::Gateways, 2) if seed % 3 == 2 => 2,
             (Shape::Drawn, 4) => rng.u32(2..=ENGINES_MAX),
             _ => return Layout { engines: 1, regrouped, shards: SHARDS_MIN, target: SHARDS_MIN },
@@ -77,7 +78,8 @@ impl Layout {
         Layout { engines, regrouped, shards, target: shards }
     }
 
-    /// The same nodes, with fewer shards that double once or twice.
+    /// Returns the layout for a run with splits: the same engines, with a small initial shard count that doubles once
+    /// or twice.
     pub(crate) fn splitting(self, seed: u64) -> Layout {
         let all = [(1, 2), (1, 4), (1, 4), (2, 4), (2, 4), (2, 4), (2, 8), (3, 6), (3, 6)];
         let fitting = Vec::from_iter(all.into_iter().filter(|(shards, _)| *shards >= self.engines));
@@ -106,12 +108,12 @@ impl Layout {
         self.regrouped[node as usize] = Some(engines);
     }
 
-    /// The links of an engine to a peer.
+    /// Returns the `Pairing` that determines which engines of node `peer` the engine `at` is linked to.
     pub(crate) fn pairing(self, at: EngineId, peer: u32) -> Pairing {
         Pairing::new(at.engine, self.engines_of(at.node), self.engines_of(peer))
     }
 
-    /// The engines of a peer that an engine is linked to.
+    /// The engines on node `peer` that have a link to engine `at`.
     pub(crate) fn linked(self, at: EngineId, peer: u32) -> impl Iterator<Item = EngineId> {
         self.pairing(at, peer).linked().map(move |engine| EngineId { node: peer, engine })
     }

@@ -1,22 +1,22 @@
-//! The parameters of a run.
+//! The parameters of a simulator run.
 
 use engine::time::Duration;
 
-/// Of 17 seeds with splits, this many have gateways.
+/// Of every 17 seeds that run with shard splits, this many also use gateways.
 const GATEWAYS_IN_17: u64 = 3;
 
-/// The parameters of a run.
+/// The parameters of a simulator run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The seed, which determines the whole run.
     pub seed: u64,
     /// The duration of the fault phase, in virtual time.
     pub faulty: Duration,
-    /// The time that the cluster then has to converge.
+    /// The time that the cluster has to converge after the fault phase.
     pub calm: Duration,
-    /// The cluster and its load.
+    /// The simulated cluster's configuration and workload.
     pub shape: Shape,
-    /// True if an operator doubles the shards during the run.
+    /// True if a simulated operator doubles the number of shards during the run.
     pub splits: bool,
     /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the safe bound.
     pub clocks_off_millionths: Option<i32>,
@@ -25,13 +25,15 @@ pub struct Options {
 /// The cluster that a run simulates, and its load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// Drawn from the seed: membership changes in 1 seed of 3, and 6 clients pause between their calls.
+    /// An ordinary run, whose cluster and load are drawn from the seed. It has 6 clients, which pause between their
+    /// calls. The cluster's membership changes in 1 seed of 3.
     Drawn,
-    /// A fixed cluster of 3 nodes with about 100 calls per second, which `--speed` measures.
+    /// A fixed cluster of 3 nodes with about 100 calls per second. `--speed` uses it to measure the simulator's speed.
     Steady,
-    /// Drawn from the seed, with gateways and their callers in place of the clients.
+    /// A cluster that is drawn from the seed. Gateways and their callers replace the ordinary clients.
     Gateways,
-    /// Drawn from the seed, with an administrator and tenants that have permissions and quotas in place of the clients.
+    /// A cluster that is drawn from the seed. An administrator and tenants replace the ordinary clients, to test
+    /// permissions and quotas.
     Auth,
 }
 
@@ -43,18 +45,18 @@ impl Options {
         Options { seed, faulty, calm, shape, splits, clocks_off_millionths: None }
     }
 
-    /// The same times, with splits. Some seeds have gateways in place of the clients.
+    /// The options of `Options::small`, with shard splits. Some seeds have gateways in place of the clients.
     pub fn splits(seed: u64) -> Options {
         let shape = if seed % 17 < GATEWAYS_IN_17 { Shape::Gateways } else { Shape::Drawn };
         Options { shape, splits: true, ..Options::small(seed) }
     }
 
-    /// The same times, with gateways.
+    /// The options of `Options::small`, with gateways in place of the clients.
     pub fn gateways(seed: u64) -> Options {
         Options { shape: Shape::Gateways, ..Options::small(seed) }
     }
 
-    /// 6 s of faults, with principals.
+    /// The options of a run with authenticated tenants, which has 6 s of faults.
     pub fn auth(seed: u64) -> Options {
         Options { faulty: Duration::from_secs(6), shape: Shape::Auth, ..Options::small(seed) }
     }

@@ -1,6 +1,6 @@
-//! A small file system for each node, which a ballast file can fill.
+//! Gives each node a small file system, which can be filled with a dummy file to simulate a full disk.
 //!
-//! Ext4 in a file on a loop device where that is allowed, else tmpfs.
+//! It uses ext4 in a file on a loop device if the host allows that, and tmpfs otherwise.
 
 use super::ChaosError;
 use super::tool::{is_running, tool};
@@ -14,7 +14,7 @@ const DISK_MIB: u64 = 256;
 pub const SEGMENT: &str = "20MiB";
 /// The maximum number of WAL segments per node.
 pub const SEGMENTS_MAX: &str = "6";
-/// The file that fills a disk.
+/// The name of the file that is written to use up a disk's free space.
 const BALLAST: &str = "ballast";
 /// The smallest allocation when filling a disk, in bytes.
 const CRUMB_BYTES: u64 = 4096;
@@ -24,11 +24,11 @@ const CRUMB_BYTES: u64 = 4096;
 pub enum Kind {
     /// Ext4 in a file, on a loop device.
     Ext4,
-    /// In memory.
+    /// An in-memory file system (tmpfs).
     Tmpfs,
 }
 
-/// The nodes' file systems; dropping it unmounts them.
+/// The nodes' file systems. They are unmounted when this value is dropped.
 #[derive(Debug)]
 pub struct Disks {
     mounted: Vec<PathBuf>,
@@ -64,7 +64,7 @@ impl Disks {
                 let image = image.to_string_lossy();
                 tool(&["mkfs.ext4", "-q", "-F", "-m", "0", &image])?;
                 tool(&["mount", "-o", "loop", &image, &place])?;
-                // A node would refuse a data directory that contains foreign files.
+                // Remove `lost+found`, because a node refuses a data directory that contains foreign files.
                 let _ = fs::remove_dir(at.join("lost+found"));
             }
             disks.mounted.push(at);
@@ -72,10 +72,10 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Takes all space that a node's disk has left.
+    /// Fills a node's disk with a file that takes all its free space.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if the disk cannot be filled.
     pub fn fill(&self, node: u32) -> Result<(), ChaosError> {
         let path = self.ballast(node);
         let io = |why| ChaosError::Tool { what: format!("filling {}", path.display()), why };
@@ -95,7 +95,7 @@ impl Disks {
     /// Frees the space that [`Disks::fill`] took.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if the file that fills the disk cannot be removed.
     pub fn free(&self, node: u32) -> Result<(), ChaosError> {
         let path = self.ballast(node);
         match fs::remove_file(&path) {
@@ -136,7 +136,7 @@ fn unmount(at: &Path) {
     }
 }
 
-/// Unmounts the file systems that dead runs left in sibling directories.
+/// Unmounts the file systems that earlier, dead runs left mounted in directories next to `dir`.
 fn sweep(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let Some(beside) = dir.canonicalize().ok().and_then(|dir| Some(dir.parent()?.to_owned()))

@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 
 /// The exit code of a node whose disk is full.
 const EXIT_DISK_FULL: i32 = 28;
-/// The time within which a node may still exit for a full disk after space was freed.
+/// The grace period after disk space is freed, during which a node may still exit with a disk-full error.
 const ENDING_MAX: Duration = Duration::from_secs(5);
-/// The time after a node or link fault during which the effects of client faults are not checked.
+/// The time that the cluster gets to recover from a node or link fault. Checks that assume a healthy cluster are
+/// skipped until it has passed.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 /// The interval for polling the locks and connections of vanished clients.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The effects of a fault in progress.
+/// The changes that an active fault has made, recorded so that they can be undone.
 #[derive(Debug, Default)]
 struct Active {
     /// The killed nodes.
@@ -35,8 +36,8 @@ struct Active {
     filled: Vec<u32>,
     /// The processes whose open-file limit was lowered, each with its previous limit.
     bounded: Vec<(u32, Rlimit)>,
-    /// The node whose connections are being filled, the filler, its start time, and the node's number of peer links at
-    /// that time.
+    /// The state of a `fill-connections` fault: the target node, the thread that opens the connections, the fault's
+    /// start time, and the node's number of peer links at the start.
     filler: Option<(u32, Filler, Instant, Option<u64>)>,
     /// A description of the vanished clients, or of the target of a split.
     left: Option<String>,
@@ -45,9 +46,9 @@ struct Active {
 /// The results of a fault that has ended.
 #[derive(Debug, Default)]
 pub struct FaultOutcome {
-    /// The result of filling a node's connections.
+    /// The result of a `fill-connections` fault, which exhausts a node's connection limit.
     pub filled: Option<Filled>,
-    /// Violated guarantees.
+    /// A description of each guarantee that the cluster violated during the fault.
     pub broken: Vec<String>,
 }
 
@@ -57,12 +58,12 @@ pub struct Injector<'a> {
     network: Option<&'a mut Network>,
     disks: Option<&'a Disks>,
     nodes: u32,
-    /// The splits of the run.
+    /// The state of the run's shard splits.
     pub splits: Splits,
     active: BTreeMap<usize, (Fault, Active)>,
     /// The behaviour of the clients in the last `fill-connections` fault.
     manner: Option<Greeting>,
-    /// A watch for each client host that vanished.
+    /// For each client host that vanished, a monitor of how the cluster cleans up its locks and connections.
     watches: Vec<Watch>,
     poll_at: Instant,
     /// The last time that a node or link fault began or ended.
@@ -71,7 +72,7 @@ pub struct Injector<'a> {
     waiting_for_room: BTreeSet<u32>,
     /// For each node, the time until which an exit for a full disk is expected. `None` while the disk is still full.
     full_until: BTreeMap<u32, Option<Instant>>,
-    /// How often a node ended because its disk was full.
+    /// The number of times that a node exited because its disk was full.
     pub ended_full: u64,
 }
 
@@ -104,7 +105,7 @@ impl<'a> Injector<'a> {
     /// Begins fault number `index`. Returns a description of its effect, or `None` if it had no target.
     ///
     /// # Errors
-    /// [`ChaosError`].
+    /// [`ChaosError`] if the fault cannot be injected.
     pub fn begin(&mut self, index: usize, event: &Event) -> Result<Option<String>, ChaosError> {
         let targets = self.targets(event);
         self.harm(event.fault);
@@ -169,7 +170,7 @@ impl<'a> Injector<'a> {
     /// Undoes the fault number `index`.
     ///
     /// # Errors
-    /// [`ChaosError`].
+    /// [`ChaosError`] if the fault cannot be undone.
     pub fn end(&mut self, index: usize) -> Result<FaultOutcome, ChaosError> {
         let mut outcome = FaultOutcome::default();
         let Some((fault, active)) = self.active.remove(&index) else { return Ok(outcome) };
@@ -205,7 +206,8 @@ impl<'a> Injector<'a> {
         Ok(outcome)
     }
 
-    /// Returns true if a node or link fault was active after `since`, or shortly enough before to still have an effect.
+    /// Returns true if a node or link fault may have affected the cluster after `since`. This includes a fault that
+    /// ended shortly before `since`.
     fn is_harmed_since(&self, since: Instant) -> bool {
         let now = self.active.values().any(|(fault, _)| !fault.affects_only_clients());
         now || self.harmed_at.is_some_and(|at| at + RECOVERED_AFTER > since)
@@ -219,7 +221,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Chooses the behaviour of the clients that fill a node's connections: random at first, then alternating.
+    /// Chooses how the clients that exhaust a node's connections behave. The first choice is random, and later ones
+    /// alternate.
     fn next_manner(&mut self, random: u64) -> Greeting {
         let manner = match self.manner {
             None if random >> 32 & 1 == 0 => Greeting::Hello,
@@ -229,7 +232,7 @@ impl<'a> Injector<'a> {
         *self.manner.insert(manner)
     }
 
-    /// Stops filling a node's connections, and checks that the node has kept its peer links.
+    /// Stops the clients that exhaust a node's connection limit, and checks that the node has kept its peer links.
     fn stop_filler(
         &self,
         node: u32,
@@ -251,7 +254,8 @@ impl<'a> Injector<'a> {
         outcome.filled = Some(filled);
     }
 
-    /// Connects clients and makes their host vanish. Returns a description of what they left behind.
+    /// Connects clients, then drops their host off the network. Returns a description of the connections, locks and
+    /// waits that they left behind.
     fn vanish(&mut self) -> Result<Option<String>, ChaosError> {
         let pids: Vec<Option<u32>> = (1..=self.nodes).map(|node| self.cluster.pid(node)).collect();
         let servers = self.cluster.servers();
@@ -289,12 +293,14 @@ impl<'a> Injector<'a> {
         broken
     }
 
-    /// Returns true if the cleanup of some vanished clients is unfinished and not yet overdue.
+    /// Returns true while the cluster is still releasing the locks and connections of vanished clients, and is not yet
+    /// overdue.
     pub fn awaits_vanished(&self) -> bool {
         self.watches.iter().any(|watch| !watch.is_over() && watch.age() < vanish::OVER_MAX)
     }
 
-    /// Returns the results for the vanished hosts, and a description of each cleanup that never happened.
+    /// Returns the measurements for each client host that vanished, and a description of each cleanup that the cluster
+    /// failed to perform for those hosts.
     pub fn vanished(&self) -> (Vec<Vanished>, Vec<String>) {
         let vanished = self.watches.iter().map(|watch| watch.vanished.clone()).collect();
         (vanished, self.watches.iter().flat_map(Watch::missing).collect())
@@ -310,7 +316,7 @@ impl<'a> Injector<'a> {
     /// [`ChaosError::Cluster`] if a node exited for another reason.
     pub fn poll_nodes(&mut self) -> Result<Vec<u32>, ChaosError> {
         if self.splits.splitting().is_some() {
-            // A split pauses its shard, and renews its sessions.
+            // A split counts as a fault for the checks, because it pauses its shard and renews the shard's sessions.
             self.harm(Fault::Split);
         }
         let mut ended = Vec::new();
@@ -338,10 +344,10 @@ impl<'a> Injector<'a> {
         Ok(ended)
     }
 
-    /// Undoes everything and waits until every node is ready and every shard is led.
+    /// Undoes all faults, and waits until every node is ready and every shard has a leader.
     ///
     /// # Errors
-    /// [`ChaosError`], also when they are not in time.
+    /// [`ChaosError`] if a fault cannot be undone, or the cluster does not recover in time.
     pub fn heal(&mut self) -> Result<(), ChaosError> {
         for index in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(index)?;
@@ -395,7 +401,8 @@ impl<'a> Injector<'a> {
         if matches!(event.fault, Fault::DiskFull | Fault::TakeFiles | Fault::FillConnections) {
             return vec![by_random];
         }
-        // If no leader is known, the fault hits a random node.
+        // Target the leader of the shard that is splitting, if any. Otherwise use the scheduled shard, or one that was
+        // split from it. If no leader is known, target a random node.
         let descendant =
             (event.shard + SHARDS * u32::from((event.random >> 48) as u8)) % self.splits.shards();
         let shard = self.splits.splitting().unwrap_or(descendant);
@@ -467,7 +474,7 @@ impl<'a> Injector<'a> {
 
 impl Drop for Injector<'_> {
     fn drop(&mut self) {
-        // A paused process would not handle SIGTERM.
+        // Resume all nodes, because a paused process would not handle SIGTERM.
         for node in 1..=self.nodes {
             let _ = self.cluster.signal(node, Signal::CONT);
         }

@@ -30,47 +30,48 @@ use std::time::{Duration, Instant};
 
 /// The number of holder processes.
 const HOLDERS: u32 = 3;
-/// The length of a holder's pause. Its session expires within 1.5 TTLs, and the other holders then need time to write.
+/// The time for which a lock holder is paused. It covers the expiry of the holder's session, at most 1.5 TTLs, plus
+/// time for the other holders to write.
 const STOPPED: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 1_500);
-/// The time between two pauses.
+/// The interval between consecutive pauses of lock holders.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(4);
 /// The interval for polling the stop flag.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The results of the lock holders.
+/// The results of the workload that holds locks and makes fenced writes.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FencedReport {
-    /// Grants with at least one write.
+    /// The number of grants under which at least one write was made.
     pub grants: u64,
-    /// Accepted writes.
+    /// The number of accepted writes.
     pub writes: u64,
-    /// Writes that came too late and were refused: their holders knew that they had lost the lock.
+    /// The number of writes that were refused for a stale fencing token.
     pub late: u64,
     /// The number of times that a holder was paused for longer than its session TTL.
     pub stops: u64,
     /// The results of the deadlocking transactions, for each pair of locks.
     pub circles: Vec<CycleReport>,
-    /// The number of violated guarantees.
+    /// The number of guarantee violations detected in the lock workload.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first violations that were found.
     pub violations: Vec<String>,
 }
 
 /// The outcomes of transactions that take two locks in opposite orders.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CycleReport {
-    /// The locks.
+    /// The names of the two locks.
     pub names: [&'static str; 2],
-    /// Transactions that were refused as deadlock victims.
+    /// The number of transactions that were refused as deadlock victims.
     pub broken: u64,
-    /// Transactions that got both locks.
+    /// The number of transactions that got both locks.
     pub both: u64,
-    /// Transactions whose wait timed out.
+    /// The number of transactions whose wait timed out.
     pub timeouts: u64,
 }
 
 impl FencedReport {
-    /// The summary for the terminal.
+    /// Formats a summary of the report for the terminal.
     pub fn lines(&self) -> String {
         let mut text = format!(
             "a file under locks: {} writes under {} grants; a holder was stopped {} times, {} writes came too late and were \
@@ -96,12 +97,12 @@ impl FencedReport {
         }
         let stayed = self.circles.iter().filter(|it| it.broken == 0);
         missing
-            .extend(stayed.map(|it| format!("no circle over {} was broken", it.names.join(", "))));
+            .extend(stayed.map(|it| format!("no cycle over {} was broken", it.names.join(", "))));
         missing
     }
 }
 
-/// The fenced file, with its checker and the results so far.
+/// The file that lock holders write with their fencing tokens, the checker of those writes, and the results so far.
 struct Fenced {
     file: BufWriter<File>,
     since: Instant,
@@ -144,7 +145,8 @@ impl Fenced {
                 match self.check.write(name, fence, Writer { holder, grant }) {
                     Ok(Written::Taken) => {
                         let at_s = self.since.elapsed().as_secs_f64();
-                        // The file is only for debugging. The verdict comes from the checker.
+                        // Ignore write errors, because the file is only for debugging. The verdict comes from the
+                        // checker.
                         let _ = writeln!(self.file, "{at_s:.3} {name} {fence} {holder} {grant}");
                         return Some("taken");
                     }
@@ -161,12 +163,12 @@ impl Fenced {
     }
 }
 
-/// The processes that hold locks. Dropping it ends them.
+/// The processes that hold locks. Dropping this value kills them.
 pub struct Holders {
     children: Vec<Child>,
     fenced: Arc<Mutex<Fenced>>,
     pauses: Arc<Pauses>,
-    /// Stops holders in turn.
+    /// The thread that pauses each holder in turn with SIGSTOP.
     stopper: Option<JoinHandle<()>>,
 }
 
@@ -180,10 +182,10 @@ struct Pauses {
 }
 
 impl Holders {
-    /// Starts the holders. Their writes go to a file in `dir`.
+    /// Starts the processes that hold locks. Their writes go to a file in `dir`.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if `tercet-bench` is not found or the processes cannot be started.
     pub fn start(servers: &Servers, dir: &Path) -> Result<Holders, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes that hold locks".into(), why };
@@ -241,11 +243,11 @@ impl Drop for Holders {
     fn drop(&mut self) {
         self.pauses.over.store(true, Ordering::Relaxed);
         if let Some(stopper) = self.stopper.take() {
-            // The thread has already printed any panic.
+            // Ignore a panic of the thread, which has already printed it.
             let _ = stopper.join();
         }
         for child in &mut self.children {
-            // The process may already have exited.
+            // Ignore errors, because the process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -267,7 +269,7 @@ fn stop_in_turn(pids: Vec<Pid>, pauses: &Pauses) {
     };
     for pid in pids.into_iter().cycle() {
         wait(PAUSE_INTERVAL);
-        // The signal fails only if the process has exited, which the reader of its pipe notices.
+        // The signal fails only if the process has exited. The reader of its pipe detects that exit.
         if is_over() || kill_process(pid, Signal::STOP).is_err() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Idle clients that use up a node's connection limit, and keep trying to connect.
+//! A fault in which idle clients exhaust a node's connection limit, and keep trying to connect.
 
 use super::ChaosError;
 use crate::cluster::Credentials;
@@ -17,51 +17,52 @@ use wire::random::Random;
 /// The open-file limit of a node, low enough to be reached. It allows about 190 clients, and 60 connections that have
 /// not sent a hello.
 pub const NODE_FILES_MAX: u64 = 400;
-/// Connections that are held open at a time, at most: more than a node has files.
+/// The maximum number of connections that are held open at once. It exceeds a node's open-file limit.
 const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;
-/// How long one attempt to connect, or one answer, may take.
+/// The timeout for one connection attempt or one reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause after a failed attempt.
+/// The pause after a failed connection attempt.
 const REST: Duration = Duration::from_millis(20);
-/// The interval between silent connections, which keeps a burst below the node's limit for them.
+/// The interval between opening connections that send nothing. It keeps a burst below the node's limit on connections
+/// without a hello.
 const SILENT_EVERY: Duration = Duration::from_millis(2);
 /// The interval for checking which connections are still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A silent connection that is closed within this time was evicted to make room. A later close may be the hello timeout
-/// (5 s).
+/// If the node closes a silent connection within this time, the connection counts as evicted to make room. A later
+/// close may instead be due to the node's 5 s timeout for a hello.
 const HELLO_SOON: Duration = Duration::from_secs(4);
 
-/// The data that the idle clients send.
+/// Selects whether the idle clients send a hello after connecting, or stay silent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Greeting {
-    /// A hello, and nothing more.
+    /// The client sends a hello, and nothing more.
     Hello,
-    /// Nothing.
+    /// The client sends nothing after connecting.
     Silent,
 }
 
-/// The result of filling a node's connections.
+/// The result of opening connections to a node in order to exhaust its connection limit.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Filled {
-    /// The node.
+    /// The id of the targeted node.
     pub node: u32,
-    /// The data that the clients sent.
+    /// The clients' behaviour after connecting: sending a hello, or staying silent.
     pub manner: Greeting,
-    /// Connections that the node accepted.
+    /// The number of connections that the node accepted.
     pub opened: u64,
-    /// Connections that the node refused or evicted. Zero means that it never reached its limit.
+    /// The number of connections that the node refused or evicted. Zero means that it never reached its limit.
     pub refused: u64,
-    /// Attempts that failed otherwise: the node was dead, stopped or cut off.
+    /// The number of attempts that failed because the node was dead, paused or partitioned.
     pub failed: u64,
     /// The peak number of open connections.
     pub held_max: usize,
-    /// True if service to other clients was checked, which requires that no other fault interfered.
+    /// True if the run checked that other clients were still served. The check is skipped if another fault interfered.
     pub judged: bool,
 }
 
 impl Filled {
-    /// The summary for the terminal.
+    /// Formats the result as a one-line summary for the terminal.
     pub fn line(&self) -> String {
         let description = match self.manner {
             Greeting::Hello => "that said hello",
@@ -77,7 +78,7 @@ impl Filled {
     }
 }
 
-/// A thread that fills one node's connections until it is told to stop.
+/// A thread that keeps opening connections to one node, to exhaust its connection limit, until it is told to stop.
 #[derive(Debug)]
 pub struct Filler {
     stop: Arc<AtomicBool>,

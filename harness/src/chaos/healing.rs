@@ -1,9 +1,12 @@
 //! Measures the time from the end of the faults to the first successful write in each shard.
 //!
-//! When the last fault ends, one thread starts for each shard and node. It connects, opens a session, and retries a put
-//! until any node has acknowledged one for that shard. So every counted write was sent after the faults, and a slow
-//! node does not delay the probes of other nodes. After a partition of all nodes, the long-running clients are measured
-//! too, because they must first replace their connections and sessions.
+//! When the last fault ends, one probe thread starts for each pair of shard and node. Each thread connects, opens a
+//! session, and retries a put until any node has acknowledged one for that shard. Because the probes are new, every
+//! counted write was sent after the faults. Because each has a thread, a slow node does not delay the probes of other
+//! nodes.
+//!
+//! After a partition of all nodes, the load's long-running clients are measured too, because they must first replace
+//! their connections and sessions.
 
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
@@ -20,7 +23,7 @@ use wire::random::Random;
 use wire::topology::engine_of_group;
 use wire::{Call, Code};
 
-/// How long one attempt to connect, or one answer, may take.
+/// The timeout for one connection attempt or one reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,7 +42,7 @@ impl RecentFaults {
         }
     }
 
-    /// Returns the fault with the longest allowed recovery time, preferring the latest.
+    /// Returns the fault with the longest allowed recovery time. In a tie, returns the most recent one.
     pub fn worst(&self) -> Option<Fault> {
         self.0.iter().copied().max_by_key(|fault| fault.first_write_max())
     }
@@ -74,35 +77,38 @@ impl Probes {
     }
 }
 
-/// A wait for the first writes. After a drop, each probe thread ends at its next reply or timeout.
+/// A running measurement of the time until each shard accepts a write again. Once it is dropped, each probe thread ends
+/// at its next reply or timeout.
 pub struct Healing {
-    /// The fault that determines the time limit.
+    /// The fault whose allowed recovery time is used as the time limit.
     pub fault: Fault,
     probes: Arc<Probes>,
-    /// The long-running clients' success count when the faults ended. The next field is the time until it grew.
+    /// The long-running clients' success count when the faults ended. `standing` is the time from then until their next
+    /// success.
     standing_ops: u64,
     standing: Option<Duration>,
 }
 
-/// The state of a wait for the first writes.
+/// The progress of the wait for each shard's first successful write after the faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// All first writes have succeeded.
+    /// Every shard has acknowledged its first write after the fault.
     Came {
         /// The time until a new client had written to the slowest shard.
         slowest: Duration,
-        /// The time until the first success of the long-running clients, if they have had one.
+        /// The time from the end of the fault until the long-running clients first completed an operation. `None` if
+        /// they have not completed one yet.
         standing: Option<Duration>,
     },
-    /// Some first writes are still pending.
+    /// Some shards have not yet acknowledged their first write after the fault.
     Awaited,
-    /// Some first writes are overdue.
+    /// Some shards did not acknowledge their first write within the time limit.
     Late,
 }
 
 impl Healing {
-    /// Starts probing each of `shards` shards at all `nodes`. The last argument is the long-running clients' current
-    /// success count.
+    /// Starts probing each of `shards` shards at all `nodes`. `standing_ops` is the number of operations that the
+    /// long-running clients have completed so far.
     pub fn begin(fault: Fault, nodes: &Servers, shards: u32, standing_ops: u64) -> Healing {
         let mut names = Names::new(super::splits::SHARDS_MAX);
         let key = |shard| names.add_in("chaos/first-write", shard);
@@ -131,7 +137,8 @@ impl Healing {
         Healing { fault, probes, standing_ops, standing: None }
     }
 
-    /// Returns the state of the wait, given the long-running clients' current success count.
+    /// Checks whether the cluster has recovered. `standing_ops` is the long-running clients' current count of
+    /// successful operations.
     pub fn poll(&mut self, standing_ops: u64) -> Outcome {
         let waited = self.probes.healed.elapsed();
         if standing_ops > self.standing_ops {
@@ -148,13 +155,14 @@ impl Healing {
         }
     }
 
-    /// Returns true if the time limit also applies to the long-running clients. After other faults, they may first have
-    /// to wait for the locks of abandoned sessions.
+    /// True if the recovery time limit also applies to the load's long-running clients, which is the case only after
+    /// `Fault::CutAll`. After any other fault, those clients may first have to wait for the locks of abandoned
+    /// sessions.
     fn awaits_standing(&self) -> bool {
         self.fault == Fault::CutAll
     }
 
-    /// Describes the first writes that are still missing.
+    /// Describes the shards that have not yet acknowledged a write since the faults ended.
     pub fn missing(&self) -> String {
         let first = self.probes.first();
         let mut missing: Vec<String> = (0..first.len())
@@ -174,7 +182,7 @@ impl Drop for Healing {
     }
 }
 
-/// Writes to a shard at a node, until it succeeds, or the connection fails.
+/// Retries a write to a shard through one node, until the write succeeds or the connection fails.
 fn write(probes: &Probes, shard: u32, node: SocketAddr) -> Result<(), AskError> {
     let session = Random::new(random_seed()).id();
     let (mut ask, welcome) =

@@ -31,20 +31,20 @@ use std::thread::sleep;
 use std::time::Duration;
 use wire::random::Random;
 
-/// The hidden command of `tercet-bench` that holds locks.
+/// The hidden `tercet-bench` subcommand that runs a lock holder process.
 pub const HOLD: &str = "__hold";
-/// The number of locks under which holders write.
+/// The number of locks that the holders acquire to protect their writes.
 pub const NAMES: usize = 4;
 /// Pairs of locks that holders take in opposite orders. The first pair is in one shard, and the second spans two.
 pub const CYCLES: [[&str; 2]; 2] =
     [["chaos/{circle}/1", "chaos/{circle}/2"], ["chaos/circle/{0}", "chaos/circle/{4}"]];
 
-/// How long a holder waits for a lock.
+/// The time for which a holder waits for a lock.
 const WAIT: Duration = Duration::from_secs(5);
-/// How long another call may take, and how long to wait after one that failed.
+/// The deadline of calls that do not wait for a lock. `RETRY_EVERY` is the pause after a failed call.
 const DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
-/// Writes under one grant, at most.
+/// The maximum number of writes under one grant.
 const WRITES_MAX: u64 = 8;
 /// The longest pause between two writes, in milliseconds.
 const PAUSE_MS_MAX: u64 = 20;
@@ -81,13 +81,13 @@ fn connect(servers: &str) -> Client {
     loop {
         match config.clone().connect() {
             Ok(client) => return client,
-            // The nodes may all be down right now.
+            // Keep trying, because a fault may have taken all nodes down.
             Err(_) => sleep(RETRY_EVERY),
         }
     }
 }
 
-/// The channel to the parent process, which one thread uses at a time.
+/// The channel to the parent process. Only one thread uses it at a time.
 #[derive(Default)]
 struct Pipe(Mutex<()>);
 
@@ -120,7 +120,7 @@ fn write_under(client: &Client, name: usize, pipe: &Pipe, mut random: Random) {
             }
             sleep(Duration::from_millis(random.u64(0..=PAUSE_MS_MAX)));
         }
-        // The release fails if the lock was lost.
+        // Ignore the result, because the release fails if the lock was lost.
         let _ = guard.release().wait();
     }
 }

@@ -1,9 +1,11 @@
-//! Measures the write pause when the leader is killed. There is one shard, so that no other shard's writes hide the
-//! pause.
+//! Measures how long writes pause when the leader is killed. The cluster has one shard, so that no other shard's writes
+//! hide the pause.
 //!
-//! The second half of the trials has near caches beside the load. They are a figure of their own, since the next leader waits
-//! for their leases. Those near caches are paused and killed now and then, which costs a whole lease. [`beside_near_caches`]
-//! measures the same with healthy ones.
+//! The second half of the trials also runs near caches. These trials are reported separately, because a new leader must
+//! wait for the near caches' leases. The near-cache processes are paused and killed at intervals, which makes the
+//! leader wait for a whole lease period.
+//!
+//! `beside_near_caches` measures the pause with near caches that stay healthy.
 
 use super::ChaosError;
 use super::near::NearCaches;
@@ -18,7 +20,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
-/// How long each trial is measured.
+/// The measured duration of each trial.
 const TRIAL: Duration = Duration::from_millis(4_500);
 /// The warm-up of each trial.
 const WARMUP: Duration = Duration::from_millis(500);
@@ -26,7 +28,7 @@ const WARMUP: Duration = Duration::from_millis(500);
 const KILL_AFTER: Duration = Duration::from_millis(1_500);
 /// The duration of a trial of [`beside_near_caches`], after its warm-up.
 const TRIAL_SHORT: Duration = Duration::from_millis(2_000);
-/// The interval for polling Ctrl-C.
+/// The interval between checks for Ctrl-C.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parameters of [`kills`].
@@ -46,10 +48,11 @@ pub struct KillsConfig {
     pub is_secure: bool,
 }
 
-/// Kills the leader `trials` times, each in a load of its own, and starts it again.
+/// Runs `config.trials` trials. Each trial starts a new load, kills the leader during the load, and restarts that node
+/// afterwards.
 ///
 /// # Errors
-/// [`ChaosError`].
+/// [`ChaosError`] if the cluster or the load generator fails, or the run is interrupted.
 pub fn kills(
     config: KillsConfig,
     interrupted: &AtomicBool,
@@ -108,10 +111,10 @@ pub fn kills(
     Ok(report)
 }
 
-/// Kills the leader of a cluster with one shard once, while `count` clients read through near caches, and starts it again.
+/// Kills and restarts the leader of a single-shard cluster once, while `count` clients read through near caches.
 ///
 /// # Errors
-/// [`ChaosError`].
+/// [`ChaosError`] if the cluster, a client or the load generator fails.
 pub fn beside_near_caches(cluster: &mut Cluster, count: usize) -> Result<LoadReport, ChaosError> {
     const KEY: &str = "kills/cached";
     let servers = cluster.servers();
@@ -128,7 +131,7 @@ pub fn beside_near_caches(cluster: &mut Cluster, count: usize) -> Result<LoadRep
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                // A read may fail while there is no leader.
+                // Ignore errors, because reads can fail while there is no leader.
                 caches.iter().for_each(|near| drop(near.get(KEY)));
                 sleep(POLL_INTERVAL);
             }
@@ -165,7 +168,7 @@ fn trial(
             Err(LoadError::Interrupted) => return Err(ChaosError::Interrupted),
             other => other?,
         };
-        // Restart only after the load, because the start would take CPU time from the election.
+        // Restart only after the load ends, because a starting node would take CPU time from the election.
         cluster.restart(leader, &[])?;
         Ok(load)
     })

@@ -71,21 +71,21 @@ use std::io;
 /// The reason that a run did not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum ChaosError {
-    /// The cluster failed.
+    /// An operation on the local test cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A load failed.
+    /// A load generator failed.
     #[error("the load: {0}")]
     Load(#[from] LoadError),
     /// A system program or a file operation failed.
     #[error("{what}: {why}")]
     Tool {
-        /// The operation.
+        /// The operation that failed.
         what: String,
         /// The I/O error.
         why: io::Error,
     },
-    /// Ctrl-C.
+    /// The run was interrupted by Ctrl-C or SIGTERM.
     #[error("interrupted; everything is undone")]
     Interrupted,
 }

@@ -28,14 +28,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The prefix of all namespace names. The creator's process id follows it.
 const PREFIX: &str = "tercet-chaos-";
-/// Where `ip netns` keeps names.
+/// The directory in which `ip netns` registers named namespaces.
 const NAMES: &str = "/run/netns";
-/// The last address byte of the first client host.
+/// The last octet of the first client host's IP address.
 const MACHINES_FROM: u8 = 100;
 /// The number of client hosts after which addresses are reused.
 const MACHINES: u8 = 100;
 
-/// A blocked direction between two nodes.
+/// A one-way network cut: packets from one node to another are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Cut {
     /// The sender of the dropped packets.
@@ -44,7 +44,7 @@ pub struct Cut {
     pub to: u32,
 }
 
-/// The namespaces and the links; dropping it removes them.
+/// A test network of Linux network namespaces and the links between them. Dropping it removes them all.
 #[derive(Debug)]
 pub struct Network {
     /// The number of this network within the process.
@@ -54,14 +54,14 @@ pub struct Network {
     cuts: BTreeSet<Cut>,
     /// The number of client hosts created so far.
     machines: u32,
-    /// The links that are slow.
+    /// The links that add delay and packet loss.
     wires: Vec<Wire>,
 }
 
 /// A simulated client host. Dropping it removes its link at once, so no FIN or RST reaches the nodes.
 #[derive(Debug)]
 pub struct Machine {
-    /// Its address.
+    /// The host's IP address.
     pub ip: IpAddr,
     space: String,
     switch: String,
@@ -108,7 +108,7 @@ impl Network {
         network.join()
     }
 
-    /// Returns a network with no namespaces yet. Its drop removes any that are created later.
+    /// Creates a network that has no namespaces yet. Dropping the network removes the namespaces that were added to it.
     fn new(nodes: u32) -> Network {
         static MADE: AtomicU32 = AtomicU32::new(0);
         sweep();
@@ -117,7 +117,7 @@ impl Network {
         Network { number, nodes, net, cuts: BTreeSet::new(), machines: 0, wires: Vec::new() }
     }
 
-    /// Makes the bridge, and joins the calling thread's namespace and the nodes' to it.
+    /// Creates the network bridge, and connects the calling thread's namespace and each node's namespace to it.
     fn join(self) -> Result<Network, ChaosError> {
         let switch = self.name("sw");
         tool(&["ip", "netns", "add", &switch])?;
@@ -145,7 +145,8 @@ impl Network {
         tool_with_input(&["ip", "netns", "exec", &space, "nft", "-f", "-"], chain)
     }
 
-    /// Returns the address with this last byte. A node's initial address ends in its id.
+    /// Returns the IP address in this network whose last byte is `host`. A node's initial address ends in the node's
+    /// id.
     pub fn ip(&self, host: u8) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 251, self.net, host))
     }
@@ -153,12 +154,12 @@ impl Network {
     /// Creates a client host, with an address that has not been used recently.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if a command that sets up the host's network fails.
     pub fn machine(&mut self) -> Result<Machine, ChaosError> {
         let port = format!("c{}", self.machines);
         let ip = self.ip(MACHINES_FROM + (self.machines % u32::from(MACHINES)) as u8);
         self.machines += 1;
-        // Create the value first, so that its drop cleans up after an error below.
+        // Create the `Machine` first, so that dropping it cleans up if a step below fails.
         let machine = Machine { ip, space: self.name(&port), switch: self.name("sw"), port };
         self.connect(&machine.space, &machine.port, ip)?;
         Ok(machine)
@@ -176,7 +177,7 @@ impl Network {
     /// Blocks exactly the directions in `cuts`, and restores all others.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if a command that updates the packet filter fails.
     pub fn cut(&mut self, cuts: BTreeSet<Cut>) -> Result<(), ChaosError> {
         for node in 1..=self.nodes {
             let into = |cuts: &BTreeSet<Cut>| -> Vec<u32> {
@@ -198,10 +199,10 @@ impl Network {
         Ok(())
     }
 
-    /// Takes a node's link down, or up again.
+    /// Takes a node's network link down, or brings it up again.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if the `ip` command fails.
     pub fn link(&self, node: u32, state: Link) -> Result<(), ChaosError> {
         let word = if state == Link::Up { "up" } else { "down" };
         tool(&["ip", "-n", &self.name("sw"), "link", "set", &format!("n{node}"), word])
@@ -210,7 +211,7 @@ impl Network {
     /// Changes a node's address. [`Network::cut`] and [`Network::homes`] still use the initial one.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if a command that changes the address fails.
     pub fn readdress(&self, node: u32, ip: IpAddr) -> Result<(), ChaosError> {
         let space = self.space(node);
         tool(&["ip", "-n", &space, "-4", "addr", "flush", "dev", "eth0"])?;
@@ -269,7 +270,7 @@ impl Network {
     }
 }
 
-/// The state of a link.
+/// The state of a node's network link: up or down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Link {
     /// The link carries packets.

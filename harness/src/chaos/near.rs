@@ -32,12 +32,12 @@ use wire::random::Random;
 
 /// The number of reader processes.
 const READERS: usize = 3;
-/// The length of a pause, in milliseconds. It always exceeds the read lease of 500 ms, sometimes barely, and sometimes
-/// also the ownership lease.
+/// The range of time for which a reader process is paused, in milliseconds. Every pause outlasts the near cache's read
+/// lease of 500 ms. Long pauses also outlast the lease on the write-back keys that the process owns.
 const STOPPED_MS: std::ops::RangeInclusive<u64> = 550..=2_500;
-/// The time between two pauses.
+/// The interval between pauses of the reader processes.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(2);
-/// One pause in this many is replaced by a kill.
+/// One in this many times, a reader process is killed instead of paused.
 const KILLED_EACH: usize = 4;
 /// The interval between writes of a key, in milliseconds. It is long enough for most reads to be cache hits.
 const WRITE_EVERY_MS: std::ops::RangeInclusive<u64> = 10..=200;
@@ -45,24 +45,24 @@ const WRITE_EVERY_MS: std::ops::RangeInclusive<u64> = 10..=200;
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The results of the near caches.
+/// The results of the near-cache workload in a chaos run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct NearReport {
-    /// Checked reads.
+    /// The number of reads that were checked.
     pub reads: u64,
-    /// Reads that were answered from memory.
+    /// The number of reads that a near cache answered from memory.
     pub reads_from_memory: u64,
-    /// Stale reads.
+    /// The number of reads that returned a stale value.
     pub reads_stale: u64,
-    /// Reads of a value whose write was never attempted.
+    /// The number of reads of a value whose write was never attempted.
     pub reads_unasked: u64,
-    /// Reads of a value that the key's owner had not written back yet.
+    /// The number of reads of a value that the key's owner had not written back yet.
     pub reads_modified: u64,
-    /// Reads that found a key lost with its owner.
+    /// The number of reads that found a write-back key missing, because its owner failed before writing it back.
     pub reads_lost: u64,
-    /// Reads that found a key as its last owner had left it.
+    /// The number of reads that found a write-back key with the value that its previous owner had written.
     pub reads_taken_over: u64,
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     pub writes: u64,
     /// The highest write latency, in milliseconds. It includes the effects of node faults.
     pub write_ms_max: f64,
@@ -70,23 +70,23 @@ pub struct NearReport {
     pub stops: u64,
     /// The number of times that a reader was killed.
     pub kills: u64,
-    /// The first violations.
+    /// Descriptions of the first violations that were found.
     pub violations: Vec<String>,
     /// Other reasons to fail the run.
     pub failures: Vec<String>,
 }
 
 impl NearReport {
-    /// Returns the number of violated guarantees.
+    /// Returns the number of reads that returned a stale value, or a value that was never written.
     pub fn violations_total(&self) -> u64 {
         self.reads_stale + self.reads_unasked
     }
 
-    /// The summary for the terminal.
+    /// Formats the report's summary for the terminal.
     pub fn lines(&self) -> String {
         let mut text = format!(
             "near caches: {} reads checked, {} of them from memory: {} stale, {} of what nobody wrote; {} writes, the longest took \
-             {:.2} s; agents were stopped {} times and killed {} times",
+             {:.2} s; readers were stopped {} times and killed {} times",
             grouped(self.reads as f64),
             grouped(self.reads_from_memory as f64),
             self.reads_stale,
@@ -97,7 +97,7 @@ impl NearReport {
             self.kills
         );
         text += &format!(
-            "\nowned lines: {} writes stayed in memory; {} reads found a line as its owner left it, {} found it gone with its owner",
+            "\nowned keys: {} writes stayed in memory; {} reads found a key as its owner left it, {} found it gone with its owner",
             grouped(self.reads_modified as f64),
             self.reads_taken_over,
             self.reads_lost
@@ -115,7 +115,7 @@ impl NearReport {
             ("read from memory", self.reads_from_memory),
             ("write", self.writes),
             ("write in an owner's memory", self.reads_modified),
-            ("line that was taken over", self.reads_taken_over),
+            ("key that was taken over", self.reads_taken_over),
         ] {
             if count == 0 {
                 missing.push(format!("near caches: there was no {what} at all"));
@@ -125,7 +125,7 @@ impl NearReport {
     }
 }
 
-/// The reader processes and the writer threads. Dropping it ends them.
+/// The reader processes and the writer threads, which are stopped on drop.
 pub struct NearCaches {
     board: Arc<Board>,
     shared: Arc<Shared>,
@@ -164,7 +164,7 @@ impl NearCaches {
     /// Starts the readers and writers. The readers' output goes to a file in `dir`.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if `tercet-bench` is not found or the processes cannot be started.
     pub fn start(servers: &Servers, dir: &Path) -> Result<NearCaches, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes with near caches".into(), why };
@@ -221,15 +221,19 @@ impl NearCaches {
         }
     }
 
-    /// Stops all threads. Returns the error of the thread that pauses the readers, if it failed.
+    /// Stops all threads. If the thread that pauses the readers failed, returns its error.
     fn stop(&mut self) -> Option<io::Error> {
         self.shared.over.store(true, Ordering::Relaxed);
         for writer in self.writers.drain(..) {
-            // The thread has already printed any panic.
+            // Ignore a panic of the thread, which has already printed it.
             let _ = writer.join();
         }
         let attacked = self.attacker.take()?.join();
-        attacked.unwrap_or_else(|_| Err(io::Error::other("who attacks agents panicked"))).err()
+        attacked
+            .unwrap_or_else(|_| {
+                Err(io::Error::other("the thread that stops and kills readers panicked"))
+            })
+            .err()
     }
 }
 
@@ -245,7 +249,7 @@ struct Readers(Vec<Child>);
 impl Drop for Readers {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // The process may already have exited.
+            // Ignore errors, because the process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -266,7 +270,7 @@ fn attack(
         }
         let reader = &mut readers.0[round % READERS];
         if let Some(status) = reader.try_wait()? {
-            return Err(io::Error::other(format!("an agent ended by itself: {status}")));
+            return Err(io::Error::other(format!("a reader ended by itself: {status}")));
         }
         if round % KILLED_EACH == 0 {
             reader.kill()?;

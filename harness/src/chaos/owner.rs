@@ -1,11 +1,11 @@
-//! The thread of a [`reader`] process that owns keys of a write-back namespace.
+//! The thread of a `reader` process that owns keys of a write-back namespace.
 //!
 //! It picks a random key, writes increasing numbers to it for a while, and reads them back. Other processes use the
-//! same keys. A number counts as known once it is written, even if only in the owner's memory. So the next read must
-//! return it, or find that the key was lost with its owner.
+//! same keys. The checker treats a write as complete even if it is only in the owner's memory. A later read must return
+//! at least that number, or find the key missing because its owner failed.
 //!
-//! Each write is conditional on the version. A lost key is recreated with 0, which the checker ignores, because that
-//! write may be delayed until the key has been created and lost again.
+//! Each write is conditional on the key's version. A missing key is recreated with the number 0. That write may be
+//! delayed until the key has been created and lost again, so the checker ignores reads of 0.
 
 use super::reader::{self, Board, Reads, number};
 use client::{Error, NearCache};
@@ -17,7 +17,8 @@ use wire::random::Random;
 pub const NAMESPACE: &str = "chaos-owned";
 /// The number of write-back keys.
 pub const KEYS: usize = 8;
-/// The number of consecutive writes to one key. Some series end before the first write-back, and some after the third.
+/// The range for the number of consecutive writes to one key. It is wide enough that some series end before the first
+/// write-back, and others after the third.
 const WRITES: std::ops::Range<u32> = 2..300;
 const WRITE_EVERY: Duration = Duration::from_millis(5);
 
@@ -26,9 +27,9 @@ pub fn write(near: &NearCache, board: &Board) {
     let mut random = Random::new(std::process::id().into());
     loop {
         let index = reader::KEYS + random.usize(..KEYS);
-        // A key that is only read stays cached here, and the next owner must invalidate it.
+        // Half of the time, only read the key. That leaves a cached copy here, which the next owner must invalidate.
         let writes = if random.bool() { random.u32(WRITES) } else { 0 };
-        // Node faults can end a series early.
+        // Ignore errors, because node faults can interrupt the writes.
         let _failed = write_key(near, board, index, writes);
     }
 }
@@ -62,7 +63,8 @@ fn write_key(near: &NearCache, board: &Board, index: usize, writes: u32) -> Resu
         check.confirm(index, number(&written));
         let (floor, found) = (check.floor(index), near.get(&key)?);
         judge(floor, found.as_ref().map(|it| &it.value[..]));
-        // The version changes only when a write reaches the cluster.
+        // Count the write as not yet written back if the version is unchanged. The version changes only when a write
+        // reaches the cluster.
         let before = std::mem::replace(&mut version, found.map(|it| it.version));
         board.add(Reads {
             modified: u64::from(before.is_some() && before == version),

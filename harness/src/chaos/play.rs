@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The interval for polling the nodes and Ctrl-C.
+/// The interval at which to poll the nodes and check for Ctrl-C.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The execution of a schedule.
+/// The state of a fault schedule that is being executed.
 pub(super) struct Play<'a, 'h, 's> {
     injector: &'a mut Injector<'h>,
     nodes: &'a Servers,
@@ -28,7 +28,7 @@ pub(super) struct Play<'a, 'h, 's> {
     /// True if a fault has ended, so that recovery must be measured as soon as no fault is active.
     is_healed: bool,
     healing: Option<(Healing, Reported)>,
-    /// Each load's success count at the start of a fault, by fault index.
+    /// The number of operations that each workload had completed successfully when a fault began, by fault index.
     ops_before: BTreeMap<usize, [u64; LOADS.len()]>,
 }
 
@@ -40,7 +40,7 @@ enum Reported {
 }
 
 impl<'a, 'h, 's> Play<'a, 'h, 's> {
-    /// Prepares the execution, with no fault active.
+    /// Prepares to execute a fault schedule. No fault is active yet.
     pub fn new(
         injector: &'a mut Injector<'h>,
         nodes: &'a Servers,
@@ -138,7 +138,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         Ok(())
     }
 
-    /// Records the result of filling a node's connections, and checks that other clients were served meanwhile.
+    /// Records the result of a fault that used up a node's connection limit, and checks that other clients were served
+    /// meanwhile.
     fn filled(
         &mut self,
         event: &Event,
@@ -171,7 +172,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         self.report.deeds.push(TimelineEvent { at_s: self.since.elapsed().as_secs_f64(), what });
     }
 
-    /// Monitors the cluster until the schedule time `at`.
+    /// Monitors the cluster until `at`, which is measured from the start of the fault schedule.
     fn wait(&mut self, at: Duration) -> Result<(), ChaosError> {
         loop {
             self.poll()?;
@@ -183,7 +184,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// Polls Ctrl-C, the nodes, the vanished clients and the recovery.
+    /// Checks for Ctrl-C, and polls the state of the nodes, the cleanup after vanished clients, and the recovery from
+    /// faults.
     fn poll(&mut self) -> Result<(), ChaosError> {
         if self.shared.interrupted.load(Ordering::Relaxed) {
             return Err(ChaosError::Interrupted);
@@ -259,7 +261,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
 /// Waits until the cluster has cleaned up after all vanished clients.
 ///
 /// # Errors
-/// [`ChaosError::Interrupted`].
+/// [`ChaosError::Interrupted`] if the run is interrupted during the wait.
 pub(super) fn await_vanished(
     injector: &mut Injector<'_>,
     shared: &Shared<'_>,

@@ -27,19 +27,20 @@ pub const KEYS: usize = 8;
 /// The number of reading threads per process. Each has its own keys, so that a shard without a leader blocks few other
 /// reads.
 const READERS: usize = 4;
-/// A thread's average number of reads per millisecond. All readers together use about 5 % of a CPU. A thread catches up
-/// after an outage.
+/// A thread's target number of reads per millisecond. After an outage, the thread makes up the missed reads. At this
+/// rate, all readers together use about 5 % of a CPU.
 const READS_A_MS: u64 = 40;
 /// The maximum number of reads in a burst. A pause of `REST` follows each burst.
 const BURST_MAX: u64 = 2_000;
 const REST: Duration = Duration::from_millis(5);
-/// How long a read may take, and how long to wait when no node answers.
+/// The deadline of a read. `RETRY_EVERY` is the pause before a retry when no node answers.
 const DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The capacity of a near cache, which is enough for all keys.
 const COPIES_BYTES: usize = 1 << 20;
 
-/// The number of board cells for keys: two each, with the write-back keys last. `COUNTS` counters follow them.
+/// The number of shared-memory cells in a `Board` that hold checker state: two per key, with the write-back keys last.
+/// `COUNTS` counters follow them.
 const KEY_CELLS: usize = 2 * (KEYS + owner::KEYS);
 const COUNTS: usize = 7;
 
@@ -49,19 +50,19 @@ pub struct Board(SharedNumbers);
 /// The read counts of the reader processes.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reads {
-    /// Checked reads.
+    /// The number of reads that were checked.
     pub all: u64,
-    /// Reads that were answered from memory.
+    /// The number of reads that a near cache answered from memory.
     pub from_memory: u64,
-    /// Stale reads.
+    /// The number of reads that returned a stale value.
     pub stale: u64,
-    /// Reads of a value whose write was never attempted.
+    /// The number of reads of a value whose write was never attempted.
     pub unasked: u64,
-    /// Reads of a value that the key's owner had not written back yet.
+    /// The number of reads of a value that the key's owner had not written back yet.
     pub modified: u64,
-    /// Reads that found a key lost with its owner.
+    /// The number of reads that found a write-back key missing, because its owner failed before writing it back.
     pub lost: u64,
-    /// Reads that found a key as its last owner had left it.
+    /// The number of reads that found a write-back key with the value that its previous owner had written.
     pub taken_over: u64,
 }
 
@@ -69,12 +70,12 @@ impl Board {
     /// Creates an empty board.
     ///
     /// # Errors
-    /// As of [`SharedNumbers::new`].
+    /// The same as for [`SharedNumbers::new`].
     pub fn new() -> io::Result<Board> {
         SharedNumbers::new(KEY_CELLS + COUNTS).map(Board)
     }
 
-    /// Opens the board of another process.
+    /// Opens the shared-memory board that another process created.
     fn open(file: File) -> io::Result<Board> {
         let numbers = SharedNumbers::open(file)?;
         match numbers.len() == KEY_CELLS + COUNTS {
@@ -86,7 +87,7 @@ impl Board {
     /// Returns the file through which another process can open the board.
     ///
     /// # Errors
-    /// As of [`SharedNumbers::file`].
+    /// The same as for [`SharedNumbers::file`].
     pub fn file(&self) -> io::Result<File> {
         self.0.file()
     }
@@ -110,7 +111,7 @@ impl Board {
         }
     }
 
-    /// Counts a violation, and prints it if it is among the first.
+    /// Counts a violation. Only the first `VIOLATIONS_KEPT_MAX` violations are printed.
     pub fn report(&self, violation: &Violation) {
         let unasked = u64::from(violation.rule == UNASKED);
         self.add(Reads { unasked, stale: 1 - unasked, ..Reads::default() });
@@ -140,7 +141,7 @@ pub fn key(index: usize) -> String {
     format!("chaos/near/{index}")
 }
 
-/// Decodes the number in a value.
+/// Decodes a cache value as a little-endian `u64`.
 pub fn number(value: &[u8]) -> u64 {
     u64::from_le_bytes(value.try_into().expect("its writer writes eight bytes"))
 }
@@ -149,7 +150,7 @@ pub fn number(value: &[u8]) -> u64 {
 /// names the cluster. Returns only if it cannot start.
 ///
 /// # Errors
-/// When the parent is gone, an argument is missing, or the standard input is no board.
+/// When the parent has exited, an argument is missing, or standard input is not the file of a `Board`.
 pub fn read_keys(arguments: &[String]) -> io::Result<()> {
     let [parent] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "too few arguments"));
@@ -171,7 +172,7 @@ fn connect(servers: &str) -> NearCache {
     loop {
         match config.clone().connect().and_then(|client| client.near_cache(COPIES_BYTES)) {
             Ok(near) => return near,
-            // The nodes may all be down right now.
+            // Keep trying, because a fault may have taken all nodes down.
             Err(_) => sleep(RETRY_EVERY),
         }
     }
@@ -203,7 +204,7 @@ fn burst(
     let mut reads = Reads::default();
     for (index, key) in keys.iter().cycle().take(reads_max as usize) {
         let floor = check.floor(*index);
-        let copy = near.copy(key);
+        let copy = near.get_cached(key);
         let from_memory = copy.is_some();
         let found = match copy {
             Some(copy) => Some(copy),

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// The threshold below which a write pause counts as short, in milliseconds.
 const SHORT_MS: f64 = 1_000.0;
 
-/// The complete report.
+/// The complete report of a `tercet-bench chaos` run.
 #[derive(Clone, Debug, Serialize)]
 pub struct ChaosReport {
     /// The host, date, commit and command line.
@@ -28,24 +28,24 @@ pub struct ChaosReport {
     pub origin: Origin,
     /// The results of the fault schedule, if it was run.
     pub run: Option<RunReport>,
-    /// The results of the leader kills, if they were run.
+    /// The results of the test that kills leaders, if that test was run.
     pub kills: Option<KillsReport>,
 }
 
-/// The results of a fault schedule under load.
+/// The results of one run that injects scheduled faults into a cluster under load.
 #[derive(Clone, Debug, Serialize)]
 pub struct RunReport {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: u32,
     /// The number of shards at the end.
     pub shards: u32,
-    /// The seed of the schedule.
+    /// The seed of the fault schedule.
     pub seed: u64,
-    /// How long the loads ran, in seconds.
+    /// The duration of the loads, in seconds.
     pub seconds: f64,
     /// A description of the nodes' network and disks.
     pub nodes_in: String,
-    /// The schedule, with one line per fault.
+    /// The fault schedule, with one line per fault.
     pub schedule: Vec<String>,
     /// The counts for each kind of fault.
     pub faults: BTreeMap<&'static str, FaultReport>,
@@ -53,24 +53,25 @@ pub struct RunReport {
     pub not_run: Vec<NotRun>,
     /// The timeline of the run.
     pub deeds: Vec<TimelineEvent>,
-    /// How often a node ended because its disk was full.
+    /// The number of times that a node exited because its disk was full.
     pub ended_full: u64,
-    /// From the last fault's end until all nodes were ready and all shards led, in milliseconds.
+    /// The time from the end of the last fault until all nodes were ready and every shard had a leader, in
+    /// milliseconds.
     pub healed_ms: f64,
-    /// Recovery times: from the end of all active faults to the first write. Each is listed under the fault with the
-    /// highest limit.
+    /// Maps a fault's name to its recovery times: from the end of all active faults to the first successful write. A
+    /// recovery from overlapping faults is listed under the one with the longest time limit.
     pub first_writes: BTreeMap<&'static str, FirstWrites>,
     /// The results of the `fill-connections` faults.
     pub filled: Vec<Filled>,
     /// The results of the `vanish-clients` faults.
     pub vanished: Vec<Vanished>,
-    /// Each load's success count after the final recovery.
+    /// For each benchmark scenario, the number of operations that had succeeded by the time all faults were healed.
     pub ops_when_healed: [u64; LOADS.len()],
-    /// The results of the loads.
+    /// The results of each benchmark scenario that ran during the faults.
     pub loads: Vec<ScenarioReport>,
-    /// The results of the lock holders.
+    /// The results of the workload that holds locks and makes fenced writes.
     pub fenced: FencedReport,
-    /// The results of the near caches.
+    /// The results of the near-cache workload.
     pub near: NearReport,
     /// The results of the topic's producers and consumers.
     pub topic: TopicReport,
@@ -78,7 +79,7 @@ pub struct RunReport {
     pub http: HttpReport,
     /// The results of the Redis clients.
     pub redis: RedisReport,
-    /// The total number of violated guarantees. Any violation fails the run.
+    /// The total number of violations that the run's checks detected. Any violation fails the run.
     pub violations_total: u64,
     /// Other reasons to fail the run.
     pub failures: Vec<String>,
@@ -89,14 +90,14 @@ pub struct RunReport {
 pub struct FaultReport {
     /// The number of times that the fault was injected.
     pub begun: u64,
-    /// The number of times that it had no target, for example because the node was already dead.
+    /// The number of times that the fault had no target, for example because the node was already dead.
     pub missed: u64,
 }
 
-/// The first writes after one kind of fault.
+/// The recovery times for one kind of fault: from its end to the first successful write.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FirstWrites {
-    /// The limit above which the run fails, in milliseconds.
+    /// The longest acceptable recovery time, in milliseconds. A longer one fails the run.
     pub bound_ms: f64,
     /// For each recovery, the time until a new client had written to the slowest shard, in milliseconds.
     pub slowest_ms: Vec<f64>,
@@ -104,9 +105,11 @@ pub struct FirstWrites {
     pub median_ms: f64,
     /// The maximum of `slowest_ms`.
     pub max_ms: f64,
-    /// The times until the first success of the long-running clients, in milliseconds. Only `cut-all` waits for it.
+    /// For each recovery, the time until the load's long-running clients had their first success, in milliseconds. Only
+    /// the measurement after `cut-all` waits for that success, so other recoveries may have no entry.
     pub standing_ms: Vec<f64>,
-    /// The number of recoveries that the next fault interrupted before their limit. They are not checked.
+    /// The number of recoveries that the next fault interrupted before their time limit. These recoveries are not
+    /// checked.
     pub cut_short: u64,
 }
 
@@ -125,9 +128,9 @@ impl FirstWrites {
 /// A requested kind of fault that this host cannot inject.
 #[derive(Clone, Debug, Serialize)]
 pub struct NotRun {
-    /// The kind.
+    /// The name of the fault.
     pub fault: &'static str,
-    /// The reason.
+    /// The reason that the fault cannot be injected.
     pub why: String,
 }
 
@@ -140,20 +143,21 @@ pub struct TimelineEvent {
     pub what: String,
 }
 
-/// Kills of the leader of the only shard, one after the other.
+/// The results of repeatedly killing the leader of a single-shard cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct KillsReport {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: u32,
-    /// By trial: the longest stretch without a successful write, in milliseconds.
+    /// For each trial, the longest time without a successful write, in milliseconds.
     pub silences_ms: Vec<f64>,
-    /// Like `silences_ms`, with near caches. The next leader must wait for their leases before it writes.
+    /// Like `silences_ms`, but measured with near caches in use. A new leader must wait for the near caches' leases
+    /// before it writes.
     pub silences_near_ms: Vec<f64>,
-    /// The results of the near caches.
+    /// The results of the near-cache workload.
     pub near: Option<NearReport>,
-    /// The number of violated guarantees.
+    /// The number of violations detected while leaders were being killed.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first violations that were detected.
     pub violations: Vec<String>,
 }
 
@@ -201,7 +205,7 @@ impl RunReport {
         self.fenced = fenced;
     }
 
-    /// Adds the results of the near caches.
+    /// Adds the results of the near-cache workload to this report.
     pub fn take_near(&mut self, near: NearReport) {
         self.violations_total += near.violations_total();
         self.failures.extend(near.missing());
@@ -229,7 +233,7 @@ impl RunReport {
         self.redis = redis;
     }
 
-    /// Checks that each load made progress after the final recovery.
+    /// Checks that each workload completed more operations after all faults were healed.
     pub fn served_after_healing(&mut self, ops: impl Iterator<Item = u64>) {
         for (at, ops) in ops.enumerate() {
             if ops <= self.ops_when_healed[at] {
@@ -239,7 +243,7 @@ impl RunReport {
         }
     }
 
-    /// A row for each kind of fault and each load.
+    /// Formats the report as tables, with a row for each kind of fault and for each load.
     pub fn table(&self) -> String {
         let head = [
             "fault",
@@ -282,7 +286,7 @@ impl RunReport {
         text += &format!("\n{}", self.redis.lines());
         for load in self.loads.iter().filter(|load| load.circles > 0) {
             text += &format!(
-                "\n{}: {} circles were closed, {} victims refused",
+                "\n{}: {} cycles were closed, {} victims refused",
                 load.name, load.circles, load.victims
             );
         }
@@ -329,7 +333,7 @@ impl RunReport {
 }
 
 impl KillsReport {
-    /// The summary for the terminal.
+    /// Formats the report as a summary for the terminal.
     pub fn lines(&self) -> String {
         let mut text =
             format!("leader of {} nodes killed {}", self.nodes, silences(&self.silences_ms));

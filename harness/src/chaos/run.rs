@@ -28,41 +28,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
 
-/// The fault-free time at the end of the loads.
+/// The final period of the workloads, in which no fault is injected so that the cluster can recover.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The payload size. It is large enough to cause snapshots and WAL segment reuse within a minute.
 const PAYLOAD_BYTES: usize = 2_048;
 const KEYS: usize = 200;
-/// The index of the load that only writes.
+/// The index of the write-only workload in `LOADS`.
 pub(super) const WRITER: usize = 1;
-/// The scenario, connections and depth of each load.
+/// The scenario, number of connections and pipeline depth of each load.
 pub(super) const LOADS: [(Scenario, usize, usize); 3] =
     [(Scenario::Mixed, 12, 2), (Scenario::LocksContended, 8, 2), (Scenario::Deadlock, 8, 1)];
 
-/// The parameters of a run.
+/// The parameters of a chaos run.
 #[derive(Clone, Debug)]
 pub struct RunConfig {
-    /// Nodes: 3 or 5.
+    /// The number of nodes, usually 3 or 5.
     pub nodes: u32,
-    /// How long the loads run; the faults end a little earlier.
+    /// The duration of the loads. The faults end `RECOVERY_TIME` earlier.
     pub length: Duration,
-    /// The seed of the schedule.
+    /// The random seed of the fault schedule.
     pub seed: u64,
-    /// The kinds of faults that are wanted.
+    /// The kinds of faults to inject.
     pub faults: Vec<Fault>,
-    /// The length of every fault, or `None` for random lengths.
+    /// The duration of each injected fault, or `None` for random durations.
     pub hold: Option<Duration>,
-    /// The server; none = the `tercetd` beside this program.
+    /// The server binary. The default is the `tercetd` next to this program.
     pub tercetd: Option<PathBuf>,
-    /// Where data and logs go. Removed at the end, unless something failed or `keep` says so.
+    /// The directory for the nodes' data and logs. It is removed at the end, unless the run failed or `keep` is
+    /// `Keep::Data`.
     pub data_dir: PathBuf,
-    /// Whether data and logs stay in any case.
+    /// The choice between keeping and removing the data and logs after a successful run.
     pub keep: Keep,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
 }
 
-/// The directory of a run; removed when this is dropped, unless it is to be kept.
+/// A chaos run's scratch directory. It is removed on drop, unless it is marked to be kept.
 pub(super) struct Scratch {
     pub dir: PathBuf,
     pub keep: Keep,
@@ -122,27 +123,27 @@ impl Facilities {
     }
 }
 
-/// The state that the loads and the fault schedule share.
+/// The state shared by the workloads and the fault injection schedule.
 pub(super) struct Shared<'a> {
     pub interrupted: &'a AtomicBool,
     stop: AtomicBool,
-    /// The latest success count of each load.
+    /// The number of successful operations that each workload last reported.
     pub ops: [AtomicU64; LOADS.len()],
     /// The callback for the run's progress, from 0 to 1.
     progress: Mutex<&'a mut (dyn FnMut(f64) + Send)>,
 }
 
-/// Performs a chaos run. Violated guarantees are in the report, not in the error.
+/// Performs a chaos run. A violated guarantee is listed in the returned report, and is not an error.
 ///
 /// # Errors
-/// [`ChaosError`]. The data and logs are then kept, except after Ctrl-C.
+/// A [`ChaosError`] if the run cannot be completed. The data and logs are then kept, except after Ctrl-C.
 pub fn run(
     config: &RunConfig,
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
     let mut scratch = Scratch { dir: config.data_dir.clone(), keep: config.keep };
-    // Locals are dropped from the last to the first: the nodes end before their disks and links.
+    // Locals drop in reverse order, so the nodes stop before their disks and network links are removed.
     let mut facilities = Facilities::find(config);
     let left_out = |fault: &Fault| facilities.not_run.iter().any(|it| it.fault == fault.name());
     let faults: Vec<Fault> = config.faults.iter().copied().filter(|it| !left_out(it)).collect();
@@ -159,7 +160,7 @@ pub fn run(
         println!("NOT RUN {}: {}", not_run.fault, not_run.why);
     }
     if faults.is_empty() {
-        // Do not run the loads: without faults, they would look like a successful chaos run.
+        // Skip the workloads: without any faults, their results would look like a successful chaos run.
         let mut report = RunReport::new(config, "", &facilities.describe());
         report.not_run = facilities.not_run;
         return Ok(report);
@@ -285,7 +286,7 @@ fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig 
         first_port: None,
         resp: true,
         data_dir: config.data_dir.clone(),
-        // `Scratch` removes the data, after the disks are unmounted.
+        // The cluster must not remove its data. `Scratch` does that, after the disks are unmounted.
         keep: Keep::Data,
         flags: flags.map(String::from).into(),
         cpus: Vec::new(),
@@ -318,7 +319,7 @@ fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig
     }
 }
 
-/// Handles the progress report of load number `at`.
+/// Handles a progress report from the workload with index `at`, and returns whether that workload should continue.
 fn listen(shared: &Shared<'_>, at: usize, progress: Progress) -> Go {
     if progress.phase == "measuring" {
         shared.ops[at].store(progress.ops, Ordering::Relaxed);
@@ -332,7 +333,7 @@ fn listen(shared: &Shared<'_>, at: usize, progress: Progress) -> Go {
     if stop { Go::Stop } else { Go::On }
 }
 
-/// Adds the results of the loads to the report.
+/// Adds each workload's results and failures to the chaos run's report.
 fn judge(
     loads: Vec<(&LoadConfig, Result<LoadReport, LoadError>)>,
     report: &mut RunReport,

@@ -7,7 +7,7 @@ use wire::random::Random;
 
 /// The session TTL in a run, in milliseconds. Some faults last longer.
 pub const SESSION_TTL_MS: u32 = 3_000;
-/// No fault begins before this.
+/// The earliest start of a fault, in milliseconds from the start of the load.
 const FIRST_MS: u64 = 2_000;
 /// The minimum length of `cut-all` in a long run, in milliseconds.
 const LONG_CUT_MS: u64 = 60_000;
@@ -27,27 +27,27 @@ const _: () = assert!(QUIET_MS > HEALED_WRITE_MAX.as_millis() as u64);
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Fault {
-    /// The leader of a shard ends with SIGKILL.
+    /// The leader of a shard is killed with SIGKILL.
     KillLeader,
-    /// A node that does not lead the shard ends with SIGKILL.
+    /// A node that does not lead the shard is killed with SIGKILL.
     KillFollower,
-    /// A majority that includes the leader ends with SIGKILL.
+    /// A majority of the nodes, including the leader, is killed with SIGKILL.
     KillMajority,
-    /// All nodes end with SIGKILL.
+    /// All nodes are killed with SIGKILL.
     KillAll,
-    /// The leader is stopped for longer than an election takes.
+    /// The leader is paused with SIGSTOP for longer than an election takes.
     PauseLeader,
-    /// The leader is stopped for longer than a session lives.
+    /// The leader is paused with SIGSTOP for longer than the session TTL.
     PauseLong,
-    /// All nodes are stopped for longer than a session lives.
+    /// All nodes are paused with SIGSTOP for longer than the session TTL.
     PauseAll,
     /// The leader is cut off from the other nodes; clients still reach it.
     CutLeader,
-    /// The nodes are cut into two parts.
+    /// A network partition divides the nodes into two groups.
     CutHalves,
     /// The leader's packets to the other nodes are dropped, but theirs still arrive.
     CutOneWay,
-    /// The leader and one other node don't reach each other; the others reach both.
+    /// The leader and one other node cannot reach each other. All remaining nodes can reach both.
     CutLink,
     /// All nodes are cut off from each other, for up to a minute and a half; clients still reach them.
     CutAll,
@@ -55,13 +55,14 @@ pub enum Fault {
     LinkDown,
     /// A node's disk is full.
     DiskFull,
-    /// A node may open no more files than it has open.
+    /// A node's open-file limit is lowered to the number of files that it has open.
     TakeFiles,
-    /// Idle clients use up a node's limit for clients, or its limit for connections without a hello.
+    /// Idle connections exhaust a node's limit on clients, or its limit on connections that have not sent a hello.
     FillConnections,
     /// A host disappears without closing its connections, while its clients hold and wait for locks.
     VanishClients,
-    /// The shards double, twice in a run. The next fault begins during the split, and aims at the shard that is being split.
+    /// The shard count is doubled, at most twice in a run. The next fault begins during the split, and targets the
+    /// shard that is being split.
     Split,
 }
 
@@ -128,9 +129,11 @@ impl Fault {
         matches!(self, Fault::FillConnections | Fault::VanishClients)
     }
 
-    /// Returns true if no other fault may overlap this one or its recovery. `before` lists the earlier faults. The
-    /// first client fault of each kind is isolated, so that its effect is checked at least once; later ones may
-    /// overlap.
+    /// True if no other fault may overlap this one or its recovery. `before` lists the faults that are already
+    /// scheduled.
+    ///
+    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time that its kind occurs,
+    /// so that its effect is checked at least once.
     fn is_isolated(self, before: &[Event]) -> bool {
         let is_first = || !before.iter().any(|event| event.fault == self);
         self == Fault::CutAll || self.affects_only_clients() && is_first()
@@ -139,7 +142,7 @@ impl Fault {
     /// Returns the time limit from the end of the fault to the first write in each shard.
     pub fn first_write_max(self) -> Duration {
         match self {
-            // The killed nodes must start first.
+            // The killed nodes must restart before a write can succeed.
             Fault::KillLeader | Fault::KillFollower | Fault::KillMajority | Fault::KillAll => {
                 STARTED_WRITE_MAX
             }
@@ -156,7 +159,7 @@ impl Fault {
             Fault::KillLeader | Fault::KillFollower => (100, 4_000),
             Fault::KillMajority | Fault::KillAll => (50, 1_500),
             Fault::PauseLeader => (500, 1_500),
-            // A shard expires a session within 1.5 TTLs.
+            // Outlast 1.5 TTLs, the longest that a shard takes to expire a session.
             Fault::PauseLong => (ttl_ms * 3 / 2 + 300, ttl_ms * 3 / 2 + 1_500),
             Fault::PauseAll => (ttl_ms + 300, ttl_ms + 1_500),
             Fault::CutLeader | Fault::CutHalves | Fault::CutOneWay => (500, 6_000),
@@ -166,7 +169,7 @@ impl Fault {
             Fault::CutAll => (5_000, 90_000),
             Fault::TakeFiles => (2_000, 8_000),
             Fault::FillConnections => (4_000, 8_000),
-            // The vanished clients' sessions expire within 1.5 TTLs plus a second.
+            // Outlast the vanished clients' sessions, which expire within 1.5 TTLs plus a second.
             Fault::VanishClients => (ttl_ms * 3 / 2 + 2_000, ttl_ms * 3 / 2 + 4_000),
             // This is the time until the next fault. The split itself cannot be undone.
             Fault::Split => (100, 1_000),
@@ -195,13 +198,13 @@ impl FromStr for Fault {
 pub struct Event {
     /// The kind of fault.
     pub fault: Fault,
-    /// The fault's start, from the start of the load.
+    /// The fault's start time, relative to the start of the load.
     pub begins: Duration,
     /// The time at which the fault is undone.
     pub ends: Duration,
     /// The shard whose leader is the target.
     pub shard: u32,
-    /// A random number for any remaining choice.
+    /// A random number for the choices that are made when the fault is injected, such as which follower to target.
     pub random: u64,
 }
 
@@ -213,8 +216,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Generates the schedule of a seed. Every kind occurs once before any repeats, and all end within `length`. `hold`
-    /// replaces the random length of each fault.
+    /// Generates the fault schedule for a seed. Every kind of fault occurs once before any kind repeats, and all faults
+    /// end within `length`. If `hold` is given, it replaces each fault's random duration.
     pub fn new(
         seed: u64,
         faults: &[Fault],
@@ -234,7 +237,7 @@ impl Schedule {
             }
             let fault = deck.pop().expect("it was filled");
             let (from, to) = fault.hold_ms(length_ms);
-            // Cap the length, so that even a short run has room for several faults.
+            // Cap the fault's duration, so that even a short run has room for several faults.
             let drawn_ms = random.u64(from..=to.min(length_ms / 4).max(from));
             let hold_ms = hold.map_or(drawn_ms, millis);
             let is_isolated = fault.is_isolated(&events);
@@ -334,7 +337,7 @@ mod tests {
         }
     }
 
-    /// Whether nothing else happens from a while before an event to a while after it.
+    /// Returns true if no other fault is active from `QUIET_MS` before `event` until `QUIET_MS` after it.
     fn is_quiet(event: &Event, events: &[Event]) -> bool {
         let quiet = Duration::from_millis(QUIET_MS);
         let is_far = |other: &Event| {

@@ -1,4 +1,5 @@
-//! Splits during a run. A thread repeats the request until the cluster has accepted it, and follows its progress.
+//! Shard splits during a chaos run. A thread repeats the split request until the cluster accepts it, and then tracks
+//! the split's progress.
 
 use super::ChaosError;
 use crate::cluster::Servers;
@@ -8,13 +9,16 @@ use std::thread::sleep;
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// The number of shards at bootstrap: more than one, so that several nodes lead.
+/// The number of shards at bootstrap. There are several, so that several nodes are leaders.
 pub const SHARDS: u32 = 4;
-/// The highest number of shards in a run. A name of shard `s` in this layout is in shard `s` in every layout that has one.
+/// The highest number of shards in a run.
+///
+/// To get a name in shard `s`, the harness picks one that hashes to `s` at this shard count. The name is then in shard
+/// `s` at every lower count at which that shard exists, so later splits do not move it.
 pub const SHARDS_MAX: u32 = 4 * SHARDS;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The splits of a run. Dropping it ends the thread.
+/// A handle to the thread that splits shards during a chaos run. Dropping the handle ends the thread.
 pub struct Splits(Arc<Mutex<Progress>>);
 
 struct Progress {
@@ -24,7 +28,7 @@ struct Progress {
 }
 
 impl Splits {
-    /// Starts the thread, which connects only while a split is unfinished.
+    /// Starts the thread that drives splits. It connects to the cluster only while a split is unfinished.
     ///
     /// # Errors
     /// [`ChaosError::Load`] if the connection string is invalid.
@@ -45,7 +49,8 @@ impl Splits {
         Ok(splits)
     }
 
-    /// Begins a doubling, and returns its target. Returns `None` during another one, and at [`SHARDS_MAX`].
+    /// Starts doubling the shard count, and returns the target count. Returns `None` if a doubling is in progress, or
+    /// the count is already [`SHARDS_MAX`].
     pub fn double(&self) -> Option<u32> {
         let mut progress = self.progress();
         let may = progress.layout.count() == progress.target && progress.target < SHARDS_MAX;

@@ -34,7 +34,8 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// The nodes' `--queue-memory`. A quarter of it is for bodies. The rest holds a whole window of deduplication ids.
+/// The nodes' `--queue-memory`. A node uses a quarter of it for message bodies. The other three quarters are enough for
+/// all ids in the deduplication window.
 pub const QUEUE_MEMORY: &str = "48MiB";
 const TOPIC: &str = "chaos/topic";
 const PARTITIONS_FIRST: u32 = 3;
@@ -42,14 +43,15 @@ const PARTITIONS_LATER: u32 = 8;
 const PRODUCERS: usize = 2;
 /// The number of message groups per producer.
 const GROUPS: usize = 16;
-/// Each consumer's prefetch, and its visibility in milliseconds: shorter or longer than a session lives.
+/// Each consumer's prefetch count and visibility timeout in milliseconds. Some timeouts are shorter than the session
+/// TTL, and one is longer.
 const CONSUMERS: [(u32, u32); 3] = [(0, 1_500), (0, 6_000), (16, 1_500)];
-/// Messages that a consumer takes together, at most.
+/// The maximum number of messages that a consumer receives in one batch.
 const BATCH_MAX: usize = 4;
 const PAYLOAD_BYTES: usize = 16 << 10;
 /// The backlog at which consumers speed up. Producers pause at twice this number, because the nodes' disks are small.
 const BACKLOG_HIGH: usize = 768;
-/// How long a consumer lives, in milliseconds.
+/// The range of a consumer's random lifetime, in milliseconds.
 const LIFETIME_MS: std::ops::Range<u64> = 5_000..25_000;
 /// One batch in this many is nacked.
 const NACKED_ONE_IN: u64 = 20;
@@ -57,37 +59,38 @@ const NACKED_ONE_IN: u64 = 20;
 const FORGOTTEN_ONE_IN: u64 = 200;
 /// The pause between sends, polls, retries, and the batches of a slow consumer.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the drain may take.
+/// The time limit for draining the topic at the end of the run.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// The results of the topic's producers and consumers.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TopicReport {
-    /// Messages whose send was acknowledged.
+    /// The number of messages whose send was acknowledged.
     pub sent: u64,
-    /// Sent messages that an earlier attempt had already queued.
+    /// The number of sent messages that an earlier attempt had already queued.
     pub deduplicated: u64,
-    /// Sent messages that went to an added partition.
+    /// The number of messages that went to a partition added during the run.
     pub moved: u64,
-    /// Sent messages that no consumer had acked when the topic was empty.
+    /// The number of sent messages that no consumer had acked when the topic was empty.
     pub lost: u64,
-    /// Deliveries.
+    /// The number of deliveries, including redeliveries.
     pub delivered: u64,
-    /// Deliveries after the first of a message.
+    /// The number of redeliveries.
     pub redelivered: u64,
-    /// Redeliveries before the visibility timeout, after the previous consumer knew that its session had ended.
+    /// The number of redeliveries that came before the visibility timeout, but after the previous consumer knew that
+    /// its session had ended.
     pub orphaned: u64,
-    /// Consumers that died with unacked messages.
+    /// The number of consumers that died with unacked messages.
     pub deaths: u64,
-    /// Partitions in the end.
+    /// The number of partitions at the end of the run.
     pub partitions: u32,
-    /// The most messages that were outstanding.
+    /// The peak number of messages that were sent but not yet acked.
     pub backlog_max: usize,
     /// The peak size of all nodes' page files together, in bytes.
     pub page_bytes_max: u64,
     /// The number of violated guarantees.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first few violations.
     pub violations: Vec<String>,
     /// Other reasons to fail the run, including expected events that never happened.
     pub failures: Vec<String>,
@@ -108,7 +111,7 @@ impl TopicReport {
     }
 }
 
-/// The producers and the consumers. Dropping it ends them.
+/// The running producers and consumers. They stop when this value is dropped.
 pub struct Traffic {
     shared: Arc<Shared>,
     topic: Topic,
@@ -143,10 +146,10 @@ enum Phase {
 }
 
 impl Traffic {
-    /// Starts the producers and consumers for a run of this length. The nodes' data is in `dir`.
+    /// Starts the producers and consumers for a run that lasts `length`. The nodes' data is in `dir`.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`].
+    /// [`ChaosError::Tool`] if setting up the topic fails.
     pub fn start(servers: &Servers, dir: &Path, length: Duration) -> Result<Traffic, ChaosError> {
         let failed = |why| ChaosError::Tool {
             what: "making a topic".into(),
@@ -235,7 +238,8 @@ impl Shared {
         }
     }
 
-    /// Switches the consumers between slow and fast, measures the page files, and adds the partitions.
+    /// Switches the consumers between slow and fast, records the peak size of the page files, and adds partitions to
+    /// the topic after `grow_after`.
     fn manage(&self, topic: &Topic, dir: &Path, grow_after: Duration) {
         let mut partitions = PARTITIONS_FIRST;
         while self.state().phase < Phase::Over {
@@ -300,7 +304,8 @@ impl Shared {
             visibility,
             ..ConsumerOptions::DEFAULT
         });
-        // Subtract a tenth for clock drift.
+        // The time within which a redelivery would be too early: the visibility timeout, less a tenth for clock drift.
+        // It is 0 with prefetch, because the time of delivery is then unknown.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
         while self.state().phase < Phase::Over {
@@ -323,7 +328,7 @@ impl Shared {
                     .iter()
                     .flatten()
                     .for_each(|(group, it)| self.state().groups[*group].may_end(*it, 0));
-                drop(Received::settle_all(&batch, AckKind::Nack(PAUSE)));
+                drop(Received::ack_all_with(&batch, AckKind::Nack(PAUSE)));
             } else if !is_rough || random.below(FORGOTTEN_ONE_IN) > 0 {
                 self.ack(&batch, &handed);
             }
@@ -332,7 +337,7 @@ impl Shared {
 
     fn ack(&self, batch: &[Received], handed: &[Option<(usize, Handed)>]) {
         handed.iter().flatten().for_each(|(group, it)| self.state().groups[*group].acking(*it));
-        let results = Received::settle_all(batch, AckKind::Ack).wait().unwrap_or_default();
+        let results = Received::ack_all_with(batch, AckKind::Ack).wait().unwrap_or_default();
         let state = &mut *self.state();
         for (handed, result) in handed.iter().zip(results) {
             let outcome = match result {

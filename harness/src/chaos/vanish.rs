@@ -32,60 +32,63 @@ use wire::Call;
 use wire::message::{Heartbeat, LockAcquire, LockMode, QueuePop, SessionClose, SessionOpen};
 use wire::random::Random;
 
-/// Connections to each node that only say hello.
+/// The number of idle connections to each node. They send only `Hello`.
 const IDLE_EACH: usize = 4;
 /// The time limit for the clients to take their locks. Shards that take longer are skipped.
 const SETUP_MAX: Duration = Duration::from_secs(2);
-/// How long one attempt to connect, or one answer, may take.
+/// The timeout for one connection attempt or one reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between attempts to acquire a lock.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the clients that vanish would wait, in milliseconds.
+/// The wait timeout of the vanishing clients' acquires and pops, in milliseconds.
 const WAIT_MS: u32 = 60_000;
-/// Sessions expire within 1.5 TTLs plus a second (docs/reference/protocol.md). Another second allows for the
-/// successor's request.
+/// The time limit for another client to get a vanished client's lock. Sessions expire within 1.5 TTLs plus a second
+/// (docs/reference/protocol.md), and one more second allows for that client's request.
 const ENDED_MAX: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 2_000);
-/// The earliest allowed expiry: the TTL, less 5 % for a fast clock.
+/// The minimum time after which a session may expire: its TTL, less 5 % to allow for a fast clock.
 const ENDED_MIN: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 19 / 20);
-/// The time limit for closing a vanished client's connection. A node closes it after a minute without TCP
-/// acknowledgements. Replies that are sent until the sessions expire restart that minute, and the rest allows for the
-/// kernel's timers.
+/// The deadline for closing a vanished client's connection: the 60 s TCP timeout, plus 1.5 session TTLs during which
+/// replies can restart it, plus 8 s for kernel timers.
 const GONE_MAX: Duration = Duration::from_millis(60_000 + SESSION_TTL_MS as u64 * 3 / 2 + 8_000);
-/// The limit if other faults interfere. They may cause one more send, which restarts the minute.
+/// The time limit for closing a vanished client's connection if other faults interfere. They may cause one more send,
+/// which restarts the node's one-minute TCP timeout.
 const GONE_BESIDE_FAULTS_MAX: Duration = GONE_MAX.saturating_add(Duration::from_secs(60));
-/// The time by which a node's connection count may lag the kernel's table.
+/// The maximum time by which a node's own connection count may lag behind the kernel's TCP socket table.
 const COUNTED_MAX: Duration = Duration::from_secs(5);
 /// The time after which a vanished host is no longer watched.
 pub const OVER_MAX: Duration =
     GONE_BESIDE_FAULTS_MAX.saturating_add(COUNTED_MAX).saturating_add(COUNTED_MAX);
-/// Connections that may come and go between two counts.
+/// The allowed difference between a node's connection count and the kernel's. Connections may open or close between the
+/// two readings.
 const COUNT_SLACK: u64 = 8;
 
 /// The results for one vanished host.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Vanished {
-    /// The number of connections that the nodes had to the host.
+    /// The number of connections that the nodes had to the host before it vanished.
     pub connections: u64,
-    /// Shards in which its sessions held a lock and waited.
+    /// The number of shards in which the host's sessions held and waited for a lock.
     pub shards: u64,
-    /// For each shard, the time from the holder's last request to the successor's grant, in milliseconds.
+    /// For each shard, the time from the vanished holder's last request until another client got its lock, in
+    /// milliseconds.
     pub ended_ms: Vec<f64>,
-    /// True if the upper limit on `ended_ms` was checked, which requires that no other fault interfered.
+    /// True if `ended_ms` was checked against its upper limit. The check is skipped if another fault interfered.
     pub judged: bool,
     /// For each node, the time until its last socket to the host was closed, in milliseconds.
     pub gone_ms: Vec<f64>,
-    /// For each node after that, its own connection count and the kernel's.
+    /// For each node, the connection counts that the node and the kernel report, read after the node's last socket to
+    /// the vanished host was closed.
     pub counts: Vec<(u64, u64)>,
 }
 
 impl Vanished {
-    /// The summary for the terminal.
+    /// Formats the results as one line for the terminal.
     pub fn line(&self) -> String {
         let worst = |ms: &[f64]| ms.iter().copied().fold(0.0, f64::max) / 1e3;
         let judged = if self.judged { "" } else { " (not judged, another fault was near)" };
         format!(
             "clients vanished with {} connections: their locks in {} of {} shards went to others {:.2} s after the last \
-             sign of life at worst{judged}; the last connection was gone after {:.1} s",
+             heartbeat at worst{judged}; the last connection was gone after {:.1} s",
             self.connections,
             self.ended_ms.len(),
             self.shards,
@@ -95,11 +98,11 @@ impl Vanished {
     }
 }
 
-/// A lock that the vanished clients held and waited for.
+/// A lock for which the vanished host had both a holder and a waiter.
 struct Held {
     shard: u32,
     name: Vec<u8>,
-    /// The time of the holder's last request. The next field is that of the waiter.
+    /// The time of the holder's last request. `waiter_seen` is the time of the waiter's last request.
     holder_seen: Instant,
     waiter_seen: Instant,
 }
@@ -114,9 +117,9 @@ struct Clients {
 
 /// One sample of a node's connections.
 pub struct Sample {
-    /// The node.
+    /// The node's id.
     pub node: u32,
-    /// Its sockets.
+    /// The node's established sockets, according to the kernel.
     pub sockets: Sockets,
     /// The node's own connection count, if it was requested and the node answered.
     pub count: Option<u64>,
@@ -125,26 +128,26 @@ pub struct Sample {
 /// A node's progress in cleaning up after the vanished host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cleanup {
-    /// The node still has sockets to the host.
+    /// The node still has sockets to the vanished host.
     There,
-    /// The node has had no such sockets since this time, and its own count is being checked.
+    /// The node has had no sockets to the vanished host since this time, and its own connection count is being checked.
     Gone(Instant),
     /// All checks of the node are finished.
     Done,
 }
 
-/// Checks the cleanup after the clients of one vanished host.
+/// Checks that the nodes clean up the connections and sessions of clients whose host has vanished.
 pub struct Watch {
     ip: Ipv4Addr,
     since: Instant,
     held: Vec<Held>,
     grants: mpsc::Receiver<(u32, Instant)>,
     stop: Arc<AtomicBool>,
-    /// The shards whose lock was granted to the successor or reported as overdue.
+    /// The shards whose lock has been granted to another client, or whose grant was reported as overdue.
     resolved: Vec<u32>,
     nodes: Vec<Cleanup>,
     reported_late: bool,
-    /// True if another fault interfered.
+    /// True if another injected fault interfered with this check.
     disturbed: bool,
     /// The results so far.
     pub vanished: Vanished,
@@ -154,7 +157,7 @@ impl Watch {
     /// Connects the clients and makes their host vanish. Returns `None` if no shard could be reached.
     ///
     /// # Errors
-    /// [`ChaosError`].
+    /// [`ChaosError`] if the host's network cannot be set up or cut off.
     pub fn begin(
         network: &mut Network,
         servers: &Servers,
@@ -172,7 +175,7 @@ impl Watch {
         };
         let there = |pid: &Option<u32>| pid.map_or(0, |pid| Sockets::of(pid).to(ip));
         let by_node: Vec<u64> = pids.iter().map(there).collect();
-        // From here on, no packet of these clients reaches a node.
+        // Remove the host's link first, so that the nodes do not see the connections close.
         drop(machine);
         let since = Instant::now();
         drop(clients.open);
@@ -183,7 +186,7 @@ impl Watch {
             let (shard, name, nodes) = (held.shard, held.name.clone(), servers.clone());
             let inherit = move || {
                 if let Some(at) = inherit(&nodes, shard, &name, &stop) {
-                    // The watch may have been dropped.
+                    // Ignore the error that occurs if the `Watch` has been dropped.
                     let _ = granted.send((shard, at));
                 }
             };
@@ -210,7 +213,8 @@ impl Watch {
         }))
     }
 
-    /// Records that another fault interferes. Late expiry is no longer checked, and connections may stay open longer.
+    /// Records that another fault overlaps this one. The checks then tolerate late session expiry, and allow
+    /// connections to stay open longer.
     pub fn disturb(&mut self) {
         self.disturbed = true;
         self.vanished.judged &= self.resolved.len() == self.held.len();
@@ -227,7 +231,8 @@ impl Watch {
         gone && self.resolved.len() == self.held.len()
     }
 
-    /// Processes the nodes' samples and the successors' grants. Returns new violations.
+    /// Checks the nodes' connection samples, and any grants of the vanished clients' locks to other clients. Returns
+    /// new violations.
     pub fn poll(&mut self, nodes: &[Sample]) -> Vec<String> {
         let mut broken = Vec::new();
         while let Ok((shard, at)) = self.grants.try_recv() {
@@ -284,7 +289,8 @@ impl Watch {
         broken
     }
 
-    /// Describes each lock that was never granted to its successor. Call it after the final recovery and [`OVER_MAX`].
+    /// Describes each lock of the vanished clients that was never granted to another client. Call this after the
+    /// cluster's final recovery, once [`OVER_MAX`] has passed.
     pub fn missing(&self) -> Vec<String> {
         let missing = self.held.iter().filter(|held| !self.resolved.contains(&held.shard));
         let word =
@@ -292,12 +298,12 @@ impl Watch {
         missing.map(|held| word(held.shard)).collect()
     }
 
-    /// How long ago the machine vanished.
+    /// Returns the time since the host vanished.
     pub fn age(&self) -> Duration {
         self.since.elapsed()
     }
 
-    /// Checks the time at which a successor got its lock.
+    /// Checks the time at which another client was granted a vanished client's lock.
     fn granted(&mut self, shard: u32, at: Instant) -> Option<String> {
         let held = self.held.iter().find(|held| held.shard == shard)?;
         let after = at.saturating_duration_since(held.holder_seen);
@@ -309,13 +315,13 @@ impl Watch {
         if after < ENDED_MIN {
             let after = after.as_secs_f64();
             return Some(format!(
-                "shard {shard}: a session ended {after:.2} s after its last sign of life, before its time to live"
+                "shard {shard}: a session ended {after:.2} s after its last heartbeat, before its time to live"
             ));
         }
         let late = at.saturating_duration_since(held.waiter_seen);
         (is_new && self.vanished.judged && late > ENDED_MAX).then(|| {
             let late = late.as_secs_f64();
-            format!("shard {shard}: vanished clients' sessions ended {late:.2} s after their last sign of life")
+            format!("shard {shard}: vanished clients' sessions ended {late:.2} s after their last heartbeat")
         })
     }
 }
@@ -361,8 +367,8 @@ fn connect_clients(servers: &Servers, shards: u32) -> Clients {
     clients
 }
 
-/// One session takes a lock, and another waits for it and for a message. Returns the time of each session's last
-/// request.
+/// Makes one session take a lock, and a second session wait for that lock and for a message. Returns the time of each
+/// session's last request.
 fn hold(
     servers: &Servers,
     shard: u32,
@@ -389,7 +395,7 @@ fn hold(
     Ok((holder_seen, waiter_seen))
 }
 
-/// A connection to the leader of a shard, with a session that is open there.
+/// Connects to the leader of a shard and opens a session there. Returns the connection and the session id.
 fn opened(servers: &Servers, shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
     let session = Random::new(random_seed()).id();
     let nobody =
@@ -457,7 +463,8 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Reads the kernel's table for the network namespace of a process. It is empty if the process has exited.
+    /// Reads the kernel's TCP socket table for a process's network namespace. The result is empty if the process has
+    /// exited.
     pub fn of(pid: u32) -> Sockets {
         Sockets::read(&fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap_or_default())
     }
@@ -496,7 +503,7 @@ mod tests {
 
     const MACHINE: Ipv4Addr = Ipv4Addr::new(10, 251, 7, 100);
 
-    /// Returns a watch of one node and one shard, whose clients vanished `ago`.
+    /// Creates a `Watch` of one node and one shard. `ago` is the time since the clients vanished.
     fn watch(ago: Duration) -> (Watch, mpsc::Sender<(u32, Instant)>) {
         let since = Instant::now().checked_sub(ago).expect("the machine runs for minutes");
         let (granted, grants) = mpsc::channel();

@@ -1,4 +1,4 @@
-//! `tercet-bench queue-backlog`: far more messages than the nodes have memory for.
+//! `tercet-bench queue-backlog`: benchmarks a queue with far more messages than fit in the nodes' memory.
 
 use super::bench::{cluster_config, data_dir, interrupts, write};
 use super::{ClusterArguments, Failure};
@@ -22,7 +22,7 @@ pub(super) struct BacklogArguments {
     /// The nodes' --queue-memory, in MiB.
     #[arg(long, default_value_t = 1_024, value_name = "MIB")]
     memory: u32,
-    /// The time to produce and consume at full backlog, in seconds.
+    /// How long to keep producing and consuming once the backlog is full, in seconds.
     #[arg(long, default_value_t = 20, value_name = "T", value_parser = value_parser!(u64).range(1..=500))]
     seconds: u64,
     /// Write the results to this file as JSON.
@@ -36,13 +36,14 @@ struct BacklogReport {
     origin: Origin,
     disk: Disk,
     figures: Vec<Figure>,
-    /// Figures that miss their limits.
+    /// The number of measurements in `figures` that are outside their limits.
     missed: u64,
-    /// Why the run did not reach its end.
+    /// The error that ended the run early, if any.
     failure: Option<String>,
 }
 
-/// Prints each figure with its limit. Returns the number of missed limits.
+/// Runs the benchmark, and prints each measurement with its limit. Returns the number of measurements that missed their
+/// limit.
 pub(super) fn queue_backlog(
     arguments: &BacklogArguments,
     flags: Vec<String>,

@@ -1,4 +1,5 @@
-//! The code that `run` and `suite` share: it starts a cluster, runs loads with their floors, and builds the report.
+//! The code that `run` and `suite` share. It starts a cluster, runs loads, and builds the report. It also measures each
+//! load's floor: the limit that the host's network and disk impose.
 
 use super::existing::Existing;
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
@@ -24,10 +25,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Steps of a progress bar.
+/// The number of steps in a full progress bar.
 const BAR_STEPS: f64 = 100.0;
 
-/// Set by Ctrl-C or SIGTERM.
+/// Returns a flag that is set on Ctrl-C or SIGTERM.
 pub(super) fn interrupts() -> Arc<AtomicBool> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
@@ -61,7 +62,7 @@ pub(super) fn create_data_dir(named: Option<PathBuf>) -> Result<PathBuf, Failure
     Ok(dir)
 }
 
-/// The cluster that the arguments ask for, and where its threads run.
+/// Returns the cluster configuration and the CPU assignment that the arguments describe.
 pub(super) fn cluster_config(
     arguments: &ClusterArguments,
     data_dir: &Path,
@@ -95,33 +96,35 @@ pub(super) fn cluster_config(
     (config, placement)
 }
 
-/// How the nodes are run.
+/// The environment in which the nodes run.
 #[derive(Clone, Copy)]
 pub(super) enum Runner<'a> {
-    /// No nodes, for a run that measures only the floor.
+    /// No nodes, for a run that measures only the hardware's limits.
     Nothing,
-    /// As processes of this machine.
+    /// Local processes, without security.
     Local,
-    /// As processes of this machine that require TLS and tokens.
+    /// Local processes that require TLS and tokens.
     Secure,
-    /// In containers of this image.
+    /// Containers of the named image.
     Docker(&'a str),
 }
 
-/// A cluster under measurement. One serves all scenarios of a run.
+/// A cluster under measurement. All scenarios of a run use the same cluster.
 pub(super) struct Bench {
-    // Dropped before the cluster, which can remove its directory only without the meter's files. `None` for an existing
-    // cluster, whose disks and network are not this host's.
+    // Measures the hardware's limits. `None` for an existing cluster, whose disks and network are not this host's.
+    //
+    // This field precedes `cluster` so that it is dropped first. The cluster cannot remove its directory while the
+    // meter's files are in it.
     floors: Option<FloorMeter>,
     cluster: Option<Cluster>,
-    // Dropped after the cluster, which stops its nodes gracefully.
+    // This field follows `cluster`, so that the nodes stop gracefully before their containers are dropped.
     _containers: Option<Containers>,
     servers: Servers,
     prefix: String,
     has_keys: bool,
     generator_cpus: Vec<usize>,
     pub report: ClusterReport,
-    /// The most anonymous memory that all nodes together had at the end of a measurement, in bytes.
+    /// The peak total anonymous memory of all nodes, in bytes, sampled at the end of each measurement.
     pub memory_bytes_max: u64,
     interrupted: Arc<AtomicBool>,
     disk: Disk,
@@ -131,7 +134,7 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Starts the cluster, if there is to be one.
+    /// Starts the cluster, unless `runner` is `Runner::Nothing`.
     pub fn start(
         arguments: &ClusterArguments,
         flags: Vec<String>,
@@ -190,7 +193,7 @@ impl Bench {
         })
     }
 
-    /// Prepares to load a cluster that runs already.
+    /// Prepares to run a load against a cluster that is already running.
     pub fn attach(existing: &Existing, flags: Vec<String>) -> Bench {
         let Existing { servers, prefix, topology } = existing;
         let report = ClusterReport {
@@ -246,17 +249,18 @@ impl Bench {
         Ok(())
     }
 
-    /// Discards the cached floors. Later loads measure each part of theirs for `length`.
+    /// Discards the cached floors (hardware limits). Each later echo or append measurement lasts for `length`.
     pub fn reset_floors(&mut self, length: Duration) {
         self.floors.iter_mut().for_each(|floors| floors.reset(length));
     }
 
-    /// Like [`Bench::load_via`], with the generator.
+    /// Like `Bench::load_via`, using the built-in load generator for the binary protocol.
     pub fn load(&mut self, config: LoadConfig) -> Result<(), Failure> {
         self.load_via(Via::Wire, config)
     }
 
-    /// Runs one load and adds it to the report. Its baseline runs first, unless the report has it.
+    /// Runs one load and adds it to the report. If the scenario is compared with a baseline scenario, the baseline runs
+    /// first, unless it has already run with the same connections and depth.
     pub fn load_via(&mut self, via: Via, config: LoadConfig) -> Result<(), Failure> {
         let is_baseline = |it: &ScenarioReport| {
             Some(it.name.as_str()) == config.scenario.baseline().map(Scenario::name)
@@ -276,7 +280,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs one load, and returns it with its floor and its cost for the nodes.
+    /// Runs one load. Returns its results, with the floor (the hardware's limit) and the nodes' resource usage.
     pub fn measure(&mut self, via: Via, config: LoadConfig) -> Result<ScenarioReport, Failure> {
         let LoadConfig { scenario, connections, depth, payload_bytes, .. } = config;
         self.check_interrupt()?;
@@ -303,8 +307,8 @@ impl Bench {
         Ok(ScenarioReport::of(&config, &loaded, &cost, floor))
     }
 
-    /// Like [`Bench::measure`], but without floor and cost. Reading the cost pauses the generator, which a short open
-    /// loop would count as latency.
+    /// Like [`Bench::measure`], but without the floor and the nodes' resource usage. Reading the usage pauses the
+    /// generator, which a short open loop would count as latency.
     pub fn measure_latency(&mut self, config: &LoadConfig) -> Result<ScenarioReport, Failure> {
         let loaded = self.run(Via::Wire, config, &mut |_| {});
         let loaded = loaded.map_err(|why| self.failure(config.scenario, why))?;
@@ -331,7 +335,7 @@ impl Bench {
         loaded
     }
 
-    /// Keeps the evidence of a failed load, and returns the cause.
+    /// Keeps the nodes' data, logs and status after a failed load, and returns the cause of the failure.
     fn failure(&mut self, scenario: Scenario, why: LoadError) -> Failure {
         if let Some(cluster) = &mut self.cluster
             && !matches!(why, LoadError::Interrupted)
@@ -341,7 +345,7 @@ impl Bench {
                 cluster.save_evidence().display()
             );
         }
-        // If a node has exited, report that instead of the load's error.
+        // If a node has exited, report the exit instead of the benchmark's own error.
         self.check_nodes().err().unwrap_or(Failure::Load { scenario, why })
     }
 
@@ -354,7 +358,8 @@ impl Bench {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
 
-    /// Returns the report of the scenario `floor`: the echo's latencies with the configured connections and depth.
+    /// Builds the report for the `floor` scenario: the latencies of a plain echo at the configured connection count and
+    /// pipeline depth.
     fn floor_report(
         &mut self,
         config: &LoadConfig,
@@ -375,8 +380,10 @@ impl Bench {
         Ok(report)
     }
 
-    /// Kills the leader of shard 0 and starts it again. Records the time until a write to that shard succeeds, if the
-    /// other nodes are a majority, and the time that the node takes to start.
+    /// Kills the leader of shard 0, restarts it, and records two durations:
+    ///
+    /// - The time from the kill until a write to shard 0 succeeds. This needs at least 3 nodes.
+    /// - The time that the node takes to restart. Only the first call records it.
     pub fn kill_leader(&mut self) -> Result<(), Failure> {
         self.check_interrupt()?;
         let Some(cluster) = &mut self.cluster else { return Ok(()) };
@@ -398,8 +405,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Prints the process and the role of each node, which `harness/bench/flamegraph` reads. Leaders move in a cluster's first seconds,
-    /// so call it after the load.
+    /// Prints each node's process and role for `harness/bench/flamegraph` to read. Call this after the load, because
+    /// leaders move during a cluster's first seconds.
     pub fn print_roles(&self) {
         let Some(cluster) = &self.cluster else { return };
         let shards = self.report.shards;
@@ -411,7 +418,7 @@ impl Bench {
         }
     }
 
-    /// Records the nodes' resource usage after the load.
+    /// Records the nodes' resource usage after the benchmark has run.
     pub fn record_usage(&mut self) {
         let Some(cluster) = &self.cluster else { return };
         let usages = cluster.usages();
@@ -425,7 +432,7 @@ impl Bench {
         report.snapshot_stall_ms_max = cluster.snapshot_stalls_ms();
     }
 
-    /// Stops the cluster and gives the report.
+    /// Stops the cluster and returns the report.
     pub fn finish(mut self) -> Result<Report, Failure> {
         if let Some(cluster) = &mut self.cluster {
             self.report.killed_at_stop = cluster.stop()?;
@@ -446,7 +453,7 @@ impl Bench {
     }
 }
 
-/// Records and prints how a cluster has started.
+/// Records and prints the time that the nodes took to start and to elect leaders.
 fn describe(cluster: &Cluster, report: &mut ClusterReport) {
     report.startup_ms = cluster.nodes().iter().map(|node| node.startup_ms).collect();
     report.leaders_ms = cluster.leaders_ms;
@@ -460,7 +467,7 @@ fn describe(cluster: &Cluster, report: &mut ClusterReport) {
     );
 }
 
-/// Prints a one-line summary of a finished load.
+/// Prints a one-line summary of a finished benchmark scenario.
 fn print_summary(report: &ScenarioReport) {
     let latency = &report.latency_us;
     let (p50, p99) = (crate::report::time(latency.p50), crate::report::time(latency.p99));
@@ -486,7 +493,7 @@ fn print_summary(report: &ScenarioReport) {
     }
 }
 
-/// A progress bar, which is only drawn on a terminal.
+/// Creates a progress bar, which is only drawn on a terminal.
 fn bar(via: Via, config: &LoadConfig) -> ProgressBar {
     let bar = ProgressBar::new(BAR_STEPS as u64);
     let style = ProgressStyle::with_template("{prefix:<30} [{bar:40}] {msg}");

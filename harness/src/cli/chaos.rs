@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Steps of a progress bar.
+/// The number of steps in a full progress bar.
 const BAR_STEPS: f64 = 1_000.0;
 
 const HELP_AFTER: &str = "\
@@ -124,10 +124,11 @@ pub(super) struct ChaosArguments {
     /// The length of each fault, in seconds [default: random]
     #[arg(long, value_name = "S", value_parser = seconds)]
     hold: Option<Duration>,
-    /// Afterwards, kill the leader this many times during writes, and measure each write pause.
+    /// After the fault schedule, kill the leader this many times during writes, and measure how long writes pause each
+    /// time.
     #[arg(long, default_value_t = 0, value_name = "N")]
     kills: u32,
-    /// Have the nodes require TLS and tokens, from each other and from every worker.
+    /// Make the nodes require TLS and tokens, both from other nodes and from the test's clients.
     #[arg(long)]
     tls: bool,
     #[command(flatten)]
@@ -153,7 +154,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Runs the command, and returns the number of violated guarantees.
+/// Runs `tercet-bench chaos`, and returns the number of violations detected.
 pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u64, Failure> {
     let interrupted = interrupts();
     let data_dir = create_data_dir(arguments.place.data_dir.clone())?;
@@ -198,7 +199,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
         println!("{}", killed.lines());
         report.kills = Some(killed);
     }
-    // This fails, as it should, if data was kept there.
+    // Remove the directory only if it is empty, so that data which was kept on purpose survives.
     let _ = std::fs::remove_dir(&data_dir);
     if let Some(path) = &arguments.json {
         write(path, &report.json())?;
@@ -226,7 +227,7 @@ fn verdict(report: &ChaosReport) -> Result<u64, Failure> {
     }
 }
 
-/// A progress bar, which is only drawn on a terminal.
+/// Creates a progress bar, which is only drawn on a terminal.
 fn bar(what: &'static str) -> ProgressBar {
     let bar = ProgressBar::new(BAR_STEPS as u64);
     let style = ProgressStyle::with_template("{prefix:<26} [{bar:40}] {elapsed}");

@@ -6,14 +6,14 @@ use crate::cluster::Cluster;
 use crate::crowds::{CrowdError, Figure, deadlocks, many, near_caches, silence, wait_queue};
 use clap::{Args, ValueEnum};
 
-/// The default number of shards for the part `many`.
+/// The default number of shards for `--part many`.
 const SHARDS_OF_MANY: u32 = 12;
 
 #[derive(Args, Debug)]
 pub(super) struct CrowdsArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The parts to run.
+    /// The parts of the benchmark to run.
     #[arg(
         long,
         value_enum,
@@ -21,19 +21,19 @@ pub(super) struct CrowdsArguments {
         default_value = "line,deadlocks,copies,silence,many"
     )]
     part: Vec<Part>,
-    /// The number of waiters for one lock, in `line` and `deadlocks`.
+    /// The number of waiters for one lock, for `--part line` and `--part deadlocks`.
     #[arg(long, default_value_t = 10_000, value_name = "N")]
     waiters: u64,
-    /// The number of deadlocks of each kind, in `deadlocks`.
+    /// The number of deadlocks of each kind, for `--part deadlocks`.
     #[arg(long, default_value_t = 2_000, value_name = "N")]
     circles: u32,
-    /// The number of near caches, in `copies`.
+    /// The number of near caches for `--part copies`.
     #[arg(long, default_value_t = 1_000, value_name = "N")]
     agents: usize,
-    /// The number of sessions that expire together, in `silence`.
+    /// The number of sessions that expire together, for `--part silence`.
     #[arg(long, default_value_t = 90_000, value_name = "N")]
     sessions: usize,
-    /// The number of held locks, in `many`. Ten million take about 3 GB of memory per node.
+    /// The number of held locks for `--part many`. Ten million take about 3 GB of memory per node.
     #[arg(long, default_value_t = 10_000_000, value_name = "N")]
     locks: u64,
 }
@@ -44,22 +44,23 @@ enum Part {
     Line,
     /// Deadlock detection, within a shard and across shards.
     Deadlocks,
-    /// The write of a key that many near caches hold.
+    /// A write to a key that many near caches have cached.
     Copies,
     /// Many sessions that expire together.
     Silence,
-    /// Many held locks.
+    /// A very large number of locks that are held at the same time.
     Many,
 }
 
-/// Prints each figure with its limit. Returns the number of missed limits.
+/// Runs each requested part on a new cluster, and prints each measurement with its limit. Returns the number of
+/// measurements that missed their limit.
 pub(super) fn crowds(arguments: &CrowdsArguments) -> Result<u64, Failure> {
     let dir = data_dir(&arguments.cluster)?;
     let mut missed = 0;
     for part in &arguments.part {
         let mut cluster = arguments.cluster.clone();
         if *part == Part::Many {
-            // A shard holds at most a million locks.
+            // Default to enough shards for ten million locks, because a shard holds at most a million.
             cluster.shards = cluster.shards.or(Some(SHARDS_OF_MANY));
         }
         let (config, _) = cluster_config(&cluster, &dir.join("nodes"));

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use wire::text::{PORT, address};
 
-/// The time that a node has to answer.
+/// The timeout for a node's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster that this program did not start.
@@ -26,8 +26,8 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// Finds the cluster. Each of `given` is `host:port`, or a host for the default port. Together they may also be a
-    /// connection string that was split at its commas, or `@FILE`.
+    /// Finds the cluster. Each element of `given` is `host:port`, or just a host to use the default port.
+    /// Alternatively, `given` is a connection string that was split at its commas, or `@FILE`.
     pub fn find(given: &[String]) -> Result<Existing, Failure> {
         let invalid = |why: client::Error| Failure::Servers(why.to_string());
         let string = ConnectionString::parse(&given.join(",")).map_err(invalid)?;
@@ -54,7 +54,7 @@ impl Existing {
         Ok(Existing { servers: Servers { addresses, credentials }, prefix, topology })
     }
 
-    /// Refuses a scenario that cannot stay under the prefix, or that uses no cluster.
+    /// Rejects a scenario whose names cannot be confined to the run's prefix, or that uses no cluster.
     pub fn admit(scenario: Scenario, via: Via) -> Result<(), Failure> {
         let has_fixed_names = scenario.is_by_clients() && via.of(scenario) != Via::Http;
         if has_fixed_names || scenario == Scenario::Floor {
@@ -64,7 +64,7 @@ impl Existing {
         Ok(())
     }
 
-    /// Deletes what the run has written.
+    /// Deletes the keys and queues that the run created.
     pub fn clean_up(&self) -> Result<(), Failure> {
         let prefix = &self.prefix;
         let deleted = delete_all(&Access { prefix, ..Access::of(&self.servers) });

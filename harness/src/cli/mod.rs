@@ -30,13 +30,13 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// A guarantee was violated.
+/// The exit code for a violated guarantee.
 const EXIT_VIOLATED: u8 = 3;
-/// Some requested faults cannot be injected on this host.
+/// The exit code if some requested faults cannot be injected on this host.
 const EXIT_NOT_RUN: u8 = 4;
-/// A service-level target was missed.
+/// The exit code for a missed service-level target.
 const EXIT_MISSED: u8 = 5;
-/// The run was stopped from outside.
+/// The exit code after Ctrl-C or SIGTERM.
 const EXIT_INTERRUPTED: u8 = 130;
 
 const HELP_AFTER: &str = "\
@@ -135,15 +135,15 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Load local nodes, or an existing cluster, with scenarios one after the other.
+    /// Run load scenarios one after the other, against local nodes or an existing cluster.
     Run(RunArguments),
-    /// Measure locks, queues and the cache, judge the service-level targets, and write a report.
+    /// Measure locks, queues and the cache, check the results against the service-level targets, and write a report.
     Suite(SuiteArguments),
     /// Compare two builds of the server, each with its own cluster, in alternating rounds.
     Pair(builds::PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
-    /// Compare HTTP, loaded by wrk, with the load generator; or soak locks and keyed writes.
+    /// Compare HTTP under wrk with the built-in load generator, or soak-test locks and writes with idempotency keys.
     Http(http::HttpArguments),
     /// Compare TLS with plain TCP, and a tenant's latency with and without a noisy neighbour, in alternating rounds.
     Tls(tls::TlsArguments),
@@ -155,13 +155,13 @@ enum Command {
     /// Compare the Python package with redis-py on a Valkey that syncs every write; needs valkey-server.
     #[command(args_override_self = true)]
     Python(python::PythonArguments),
-    /// Measure very many lock waiters, held locks, expiring sessions or near caches at once.
+    /// Measure the cluster with a very large number of lock waiters, held locks, expiring sessions or near caches.
     Crowds(crowds::CrowdsArguments),
-    /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
+    /// Fill queues with far more data than fits in the nodes' memory, restart a node, and drain the queues.
     QueueBacklog(backlog::BacklogArguments),
     /// Restart the nodes one after the other under a thousand writes a second, and measure the longest gap.
     Restarts(ClusterArguments),
-    /// Split a large shard under writes, and compare its pause with that of a failover.
+    /// Split a large shard during writes, and compare the resulting pause with the pause of a failover.
     Split(split::SplitArguments),
     /// Measure locks with and without a thousand event streams and a metrics scrape each second.
     Watchers(ClusterArguments),
@@ -249,10 +249,11 @@ struct RunArguments {
         value_name = "S[,S...]"
     )]
     scenario: Vec<Scenario>,
-    /// Run all queue scenarios, each with its usual connections and depth.
+    /// Run all queue scenarios, each with its default connection count and pipeline depth.
     #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
     queues: bool,
-    /// The interface to load. The library and HTTP run locks, queue, cache-put, cache-get, cache-mixed and mixed.
+    /// The interface to send the load through. The library and HTTP support the scenarios locks, queue, cache-put,
+    /// cache-get, cache-mixed and mixed.
     #[arg(long, value_enum, default_value_t = Via::Wire)]
     via: Via,
     /// Load this existing cluster instead of starting nodes. All names begin with a random prefix, under which the keys and
@@ -293,7 +294,8 @@ struct RunArguments {
     /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Run each node in a container of this image, in a network of their own. The load comes from this machine.
+    /// Run each node in a container of this image, on a dedicated Docker network. The load generator runs on this
+    /// machine.
     #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
     #[arg(default_missing_value = "tercet:latest")]
     docker: Option<String>,
@@ -303,7 +305,7 @@ struct RunArguments {
 struct SuiteArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Take under 40 seconds instead of about 2 minutes: 1 short round instead of 3.
+    /// Run 1 short round instead of 3 rounds, which takes under 40 seconds instead of about 2 minutes.
     #[arg(long)]
     quick: bool,
     /// Also measure every other scenario once, which takes about 5 more minutes.
@@ -318,26 +320,27 @@ struct SuiteArguments {
 struct NodesArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The first client port. HTTP ports start 80 above it, and Redis ports 21 below.
+    /// The first client port. The first HTTP port is this number plus 80, and the first Redis port is this number minus
+    /// 21.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port: u16,
 }
 
-/// Why a command failed.
+/// The reason that a command failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A load failed.
+    /// A load scenario failed to run.
     #[error("{scenario}: {why}")]
     Load {
-        /// The scenario.
+        /// The scenario whose load failed.
         scenario: Scenario,
         /// The cause.
         why: LoadError,
     },
-    /// Measuring the floor failed.
+    /// Measuring the floor (the host's baseline performance without Tercet) failed.
     #[error("measuring the floor: {0}")]
     Floor(io::Error),
     /// A file operation failed.
@@ -363,21 +366,21 @@ enum Failure {
     /// The faults that this host cannot inject.
     #[error("NOT RUN on this machine (see above; --faults leaves faults out): {0}")]
     NotRun(String),
-    /// A load by `wrk`.
+    /// An HTTP load from `wrk` failed.
     #[error(transparent)]
     Wrk(#[from] WrkError),
     /// A server or a client failed in a comparison with Valkey.
     #[error("{0}")]
     Compared(String),
-    /// The existing cluster was not found.
+    /// The cluster given by `--servers` was not found.
     #[error("--servers: {0}")]
     Servers(String),
-    /// The existing cluster still has data of the run.
+    /// The run's keys and queues could not be deleted from the existing cluster.
     #[error(
         "cleaning up failed: {why}. Delete the keys and queues whose names begin with {prefix}"
     )]
     CleanUp {
-        /// The prefix of the run's names.
+        /// The name prefix of the keys and queues that the run created.
         prefix: String,
         /// The cause.
         why: Box<client::Error>,
@@ -391,7 +394,7 @@ enum Failure {
     /// The service-level targets that were missed.
     #[error("MISSED service-level targets: {0}")]
     Missed(String),
-    /// Ctrl-C.
+    /// The command was interrupted by Ctrl-C or SIGTERM.
     #[error("interrupted")]
     Interrupted,
 }
@@ -424,7 +427,7 @@ pub fn main() -> ExitCode {
     {
         let ended =
             read_keys(rest).map_or_else(|why| why.to_string(), |()| "no thread is left".into());
-        eprintln!("tercet-bench: reading lines ended: {ended}");
+        eprintln!("tercet-bench: reading keys ended: {ended}");
         return ExitCode::FAILURE;
     }
     let arguments = Arguments::parse();

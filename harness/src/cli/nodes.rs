@@ -1,4 +1,4 @@
-//! `tercet-bench nodes`: a cluster to play with.
+//! `tercet-bench nodes`: starts a cluster for manual experiments.
 
 use super::bench::{cluster_config, data_dir, interrupts};
 use super::{Failure, NodesArguments};
@@ -59,7 +59,7 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     Ok(0)
 }
 
-/// Returns false for a server that is older than the Redis protocol, and would reject its flag.
+/// True if this `tercetd` has the `--resp` flag. Builds from before the Redis port was added would reject it.
 fn has_resp_flag(tercetd: &Path) -> bool {
     let help = Command::new(tercetd).arg("--help").output();
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--resp"))

@@ -9,9 +9,9 @@ use crate::report::{Report, table};
 use crate::scenario::Scenario;
 use std::time::Duration;
 
-/// How long each part of a floor is measured.
+/// The duration of each measurement of the hardware's limits (the floor): network echoes or disk appends.
 const FLOOR_LENGTH: Duration = Duration::from_millis(1500);
-/// How long the idle nodes are watched.
+/// The time over which the idle nodes' resource usage is measured.
 const IDLE_LENGTH: Duration = Duration::from_millis(1000);
 
 /// Runs the command, and returns the number of violated guarantees.
@@ -45,7 +45,7 @@ pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, F
     }
 }
 
-/// Returns the loads that the arguments ask for, if all of them are valid.
+/// Builds a load configuration for each requested scenario. Fails if any configuration is invalid.
 fn loads(arguments: &RunArguments) -> Result<Vec<LoadConfig>, Failure> {
     let cell = |it: &Scenario| {
         let connections = arguments.connections.unwrap_or(it.connections_usual());
@@ -72,7 +72,7 @@ fn loads(arguments: &RunArguments) -> Result<Vec<LoadConfig>, Failure> {
     cells.into_iter().map(load).collect()
 }
 
-/// Runs the loads, prints the table and writes the JSON file.
+/// Runs the benchmark scenarios, prints a table of their results and writes the JSON report.
 fn measure(
     arguments: &RunArguments,
     mut bench: Bench,

@@ -1,4 +1,4 @@
-//! `tercet-bench split`: the pause in writes that a split causes.
+//! `tercet-bench split`: measures how long writes pause during a shard split.
 
 use super::bench::{cluster_config, data_dir};
 use super::restarts::print_figures;
@@ -8,7 +8,7 @@ use crate::crowds::CrowdError;
 use crate::crowds::split::{self, SHARDS, State};
 use clap::{Args, value_parser};
 
-/// An upper bound of the bytes that a cache entry takes beside its value.
+/// An upper bound on a cache entry's size excluding its value, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 
 #[derive(Args, Debug)]
@@ -23,7 +23,8 @@ pub(super) struct SplitArguments {
     payload: u32,
 }
 
-/// Prints each figure with its limit. Returns the number of missed limits.
+/// Runs the benchmark, and prints each measurement with its limit. Returns the number of measurements that missed their
+/// limit.
 pub(super) fn split(arguments: &SplitArguments) -> Result<u64, Failure> {
     if arguments.cluster.nodes < 3 || arguments.cluster.shards.is_some_and(|it| it != SHARDS) {
         let why =

@@ -1,8 +1,12 @@
-//! `tercet-bench suite`, which `make bench` runs.
+//! `tercet-bench suite`, which `make bench` runs. One cluster serves all of these steps:
 //!
-//! One cluster serves all loads. A round measures every row of the table with its floor, and then puts in an open loop at
-//! rising rates. Each row's measurements are thus spread over the whole run, and a slow minute affects all rows alike. Every
-//! figure is the median of the rounds. With `--full`, all other scenarios follow, once each. Last, leaders are killed.
+//! 1. Each round measures every row of the results table, with its floor (the hardware's limit). The round then
+//!    measures put latency in an open loop, at increasing request rates.
+//! 2. With `--full`, each scenario that is not in the table runs once.
+//! 3. Leaders are killed, to measure elections.
+//!
+//! The table shows the medians of the rounds. Rounds spread each row's measurements over time, so a slow minute on the
+//! host affects all rows alike.
 
 use super::bench::{Bench, Runner, write};
 use super::{Failure, SuiteArguments};
@@ -13,13 +17,13 @@ use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
 use std::path::Path;
 use std::time::Duration;
 
-/// Connections and depth.
+/// The number of connections, and of requests in flight per connection.
 type Shape = (usize, usize);
 
 const LONE: Shape = (1, 1);
 const PIPELINED: Shape = (64, 16);
 
-/// The interfaces and shapes with which each service is measured.
+/// The variants in which each service is measured: an interface, with a connection count and pipeline depth.
 const VARIANTS: [(Via, Shape); 5] = [
     (Via::Wire, LONE),
     (Via::Wire, service::SHAPE),
@@ -28,7 +32,8 @@ const VARIANTS: [(Via, Shape); 5] = [
     (Via::Http, service::SHAPE),
 ];
 
-/// The generator's loads of `--full`: a shape, its scenarios, and the number of contended locks.
+/// The loads that `--full` runs with the load generator. Each entry has the connections and depth, the scenarios to run
+/// with them, and the number of contended locks.
 const SHAPES: [(Shape, &[Scenario], usize); 4] = [
     ((64, 1), &FURTHER, CONTENDED_NAMES),
     ((64, 1), &[Scenario::LocksContended], 1),
@@ -36,7 +41,8 @@ const SHAPES: [(Shape, &[Scenario], usize); 4] = [
     (PIPELINED, &[Scenario::LocksContended], 1),
 ];
 
-/// A scenario of the client library, its clients and threads per client, and the write rate of an open loop.
+/// A load for the client library: the scenario, the numbers of clients and of threads per client, and the write rate if
+/// the load is open-loop.
 type ByClients = (Scenario, (usize, usize), Option<f64>);
 
 const BY_CLIENTS: [ByClients; 8] = [
@@ -50,10 +56,11 @@ const BY_CLIENTS: [ByClients; 8] = [
     (Scenario::Watch, (16, 1), Some(2_000.0)),
 ];
 
-/// A scenario, its connections and depth, and the bytes of a payload.
+/// One benchmark case: a scenario, its connection count and pipeline depth, and the payload size in bytes.
 pub(super) type Cell = (Scenario, (usize, usize), usize);
 
-/// The queue loads. The first is also a row of the table. The last leaves the largest backlog to delete.
+/// The queue loads. The first also appears in the main results table. The load that leaves the largest backlog to
+/// delete runs last.
 pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
     (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),
@@ -65,7 +72,7 @@ pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::QueuePush, (64, 16), PAYLOAD_BYTES),
 ];
 
-/// The scenarios that `--full` adds at 64 x 1 and 64 x 16.
+/// The scenarios that `--full` adds. They run with 64 connections, at pipeline depths 1 and 16.
 const FURTHER: [Scenario; 7] = [
     Scenario::LocksContended,
     Scenario::LocksShared,
@@ -76,17 +83,17 @@ const FURTHER: [Scenario; 7] = [
     Scenario::Mixed,
 ];
 
-/// The warm-up and the measurement of one load, in milliseconds.
+/// The durations of one load's warm-up and measurement, in milliseconds.
 #[derive(Clone, Copy)]
 struct Length(u64, u64);
 
-/// The lengths of everything in a run.
+/// The durations and sizes that determine how long the suite runs.
 struct Pace {
-    /// The number of rounds, and of leaders that are killed.
+    /// The number of rounds, which is also the number of times that a leader is killed.
     rounds: usize,
     row: Length,
     sweep: Length,
-    /// The length of each part of a floor.
+    /// The duration of each baseline measurement of the hardware: a network echo or a disk append.
     floor: Duration,
     idle: Duration,
     keys: usize,
@@ -110,7 +117,7 @@ const QUICK_PACE: Pace = Pace {
     keys: 20_000,
 };
 
-/// The lengths of the loads and floors that `--full` adds.
+/// The durations of the extra loads and hardware baseline measurements that `--full` runs.
 const FURTHER_LENGTH: Length = Length(1_500, 5_500);
 const BY_CLIENTS_LENGTH: Length = Length(500, 2_000);
 const FURTHER_FLOOR: Duration = Duration::from_millis(700);
@@ -161,7 +168,8 @@ fn rows() -> Vec<(Scenario, Via, Shape)> {
     rows
 }
 
-/// Measures all rounds, adds the table's rows to the report, and returns the open-loop sweep.
+/// Measures all rounds, and adds the results table's rows to the report. Returns the put latencies that were measured
+/// in an open loop at increasing request rates.
 fn measure_rounds(bench: &mut Bench, pace: &Pace) -> Result<Sweep, Failure> {
     let rows = rows();
     let mut measured = vec![Vec::new(); rows.len()];
@@ -190,7 +198,7 @@ fn measure_rounds(bench: &mut Bench, pace: &Pace) -> Result<Sweep, Failure> {
     Ok(Sweep::of(&sweeps))
 }
 
-/// Measures the scenarios that the table leaves out.
+/// Measures the scenarios that are not in the report's main table.
 fn measure_further(bench: &mut Bench, pace: &Pace) -> Result<(), Failure> {
     bench.reset_floors(FURTHER_FLOOR);
     for (shape, scenarios, names) in SHAPES {
@@ -199,7 +207,7 @@ fn measure_further(bench: &mut Bench, pace: &Pace) -> Result<(), Failure> {
                 .load(LoadConfig { names, ..load_config(pace, scenario, shape, FURTHER_LENGTH) })?;
         }
     }
-    // The nodes' costs cover the generator's loads of 128 bytes, and not those that follow.
+    // Record the nodes' resource usage now, so that it covers only the generator's loads with 128-byte payloads.
     bench.record_usage();
     for (scenario, shape, rate) in BY_CLIENTS {
         bench.load(LoadConfig { rate, ..load_config(pace, scenario, shape, BY_CLIENTS_LENGTH) })?;

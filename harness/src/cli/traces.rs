@@ -7,12 +7,13 @@ use crate::traces::{Synthetic, distinct, policies, read};
 use clap::Args;
 use std::path::PathBuf;
 
-/// The capacities to measure, as divisors of a trace's number of distinct keys.
+/// The cache capacities to measure. Each capacity is the trace's number of distinct keys divided by one of these
+/// values.
 const ROOMS: [usize; 4] = [100, 30, 10, 3];
-/// The length of a synthetic trace.
+/// The number of requests in a synthetic trace.
 const REQUESTS: usize = 1_000_000;
 
-/// A function that returns the number of hits for a trace and a capacity.
+/// An eviction policy, as a function that returns the number of cache hits for an access trace and a cache capacity.
 type Policy = fn(&[u32], usize) -> usize;
 
 /// The measured policies. The engine's default is first.
@@ -35,7 +36,8 @@ pub(super) struct TracesArguments {
     picture: Option<PathBuf>,
 }
 
-/// Prints hit rates in percent. Returns the number of cases in which the engine is more than a tenth worse than LRU.
+/// Prints each policy's hit rate in percent, for each trace and capacity. Returns the number of cases in which the
+/// engine's hit rate is more than one percentage point below 90 % of LRU's.
 pub(super) fn traces(arguments: &TracesArguments) -> Result<u64, Failure> {
     let mut traces = Vec::new();
     for path in &arguments.files {

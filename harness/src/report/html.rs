@@ -33,10 +33,10 @@ const SPANS: &str = "An acquire's latency includes its wait. hand-over: from a r
 
 struct Page(String);
 
-/// Renders the page.
+/// Renders the report as an HTML page.
 ///
 /// # Errors
-/// The error of a picture, as text.
+/// An error message if a chart cannot be drawn.
 pub fn render(report: &Report) -> Result<String, String> {
     let mut page = Page(HEAD.into());
     page.element("h1", "", "Tercet benchmark");

@@ -27,20 +27,20 @@ pub struct Origin {
 pub struct Machine {
     /// The CPU's model.
     pub cpu: String,
-    /// CPUs that we may use.
+    /// The number of CPUs that this process may use.
     pub cpus: usize,
-    /// The kernel.
+    /// The kernel version.
     pub kernel: String,
-    /// Memory, in bytes.
+    /// The host's total memory, in bytes.
     pub memory_bytes: u64,
-    /// TCP's congestion control.
+    /// The name of the TCP congestion control algorithm.
     pub tcp: String,
 }
 
-/// The nodes' disk.
+/// A description of the disk that stores the nodes' data.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Disk {
-    /// The file system.
+    /// The file system's type, such as ext4.
     pub file_system: String,
     /// The device, as the mount table names it.
     pub device: String,
@@ -120,13 +120,13 @@ fn commit() -> String {
     format!("{commit}{}", if changed.is_none_or(|text| text.is_empty()) { "" } else { "+" })
 }
 
-/// Now, in UTC, as RFC 3339.
+/// Returns the current UTC time in RFC 3339 format.
 fn date() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     rfc3339(since.map_or(0, |since| since.as_secs()))
 }
 
-/// Seconds since 1970 as a date (Howard Hinnant's `civil_from_days`).
+/// Formats seconds since the Unix epoch as an RFC 3339 date, using Howard Hinnant's `civil_from_days`.
 fn rfc3339(seconds: u64) -> String {
     let (days, rest) = (seconds / 86_400, seconds % 86_400);
     let z = days + 719_468;

@@ -1,4 +1,5 @@
-//! The results of a run, beside their floors and targets: as data, as a table and as a web page.
+//! The results of a run, as JSON, as a terminal table and as a web page. Results are shown beside their service-level
+//! targets and their floors. A floor is the best rate and latency that the hardware allows.
 //!
 //! ```text
 //! report.json        everything, for programs
@@ -41,17 +42,17 @@ pub struct Report {
     /// The host, date, commit and command line.
     #[serde(flatten)]
     pub origin: Origin,
-    /// The nodes' disk.
+    /// The description of the disk that stores the nodes' data.
     pub disk: Disk,
     /// The cluster's settings and resource usage.
     pub cluster: ClusterReport,
-    /// The results of each load.
+    /// The results of each benchmark scenario.
     pub scenarios: Vec<ScenarioReport>,
-    /// Latency against offered load. Only the suite measures it.
+    /// Latency as a function of offered load. It is measured only in a run of the full benchmark suite.
     pub sweep: Option<sweep::Sweep>,
-    /// The verdicts on the service-level targets. Only the suite judges them.
+    /// The verdicts on the service-level targets. They are evaluated only in a run of the full benchmark suite.
     pub service_levels: Vec<service::Check>,
-    /// The total number of violated guarantees. Any violation fails the run.
+    /// The total number of correctness violations that the checks found. Any violation fails the run.
     pub violations_total: u64,
     /// Notes and warnings for the reader.
     pub notes: Vec<String>,
@@ -60,25 +61,25 @@ pub struct Report {
 /// The cluster's settings and resource usage. Lists of measurements have one value per node, except `election_ms`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterReport {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u32,
     /// The number of data-plane threads per node.
     pub cores: u32,
-    /// Shards.
+    /// The number of shards.
     pub shards: u32,
-    /// Further flags of the nodes.
+    /// The extra command-line flags that were passed to every node.
     pub flags: Vec<String>,
     /// A description of the CPU pinning.
     pub placement: String,
     /// The WAL writer. With "auto", each node chooses one and logs its choice.
     pub wal: String,
-    /// From start to readiness, in milliseconds.
+    /// Each node's time from start to readiness, in milliseconds.
     pub startup_ms: Vec<f64>,
-    /// From the last node's start to a leader for every shard, in milliseconds.
+    /// The time from the last node's start until every shard had a leader, in milliseconds.
     pub leaders_ms: f64,
     /// Anonymous memory after the load, in bytes.
     pub rss_anon_bytes: Vec<u64>,
-    /// The most anonymous memory that all nodes together had after a row of the suite's table, in bytes.
+    /// The peak total anonymous memory of all nodes, in bytes. It is sampled after each load of the suite's main table.
     pub rss_anon_bytes_max: Option<u64>,
     /// For each leader that was killed, the time until a write succeeded again, in milliseconds.
     pub election_ms: Vec<f64>,
@@ -88,17 +89,19 @@ pub struct ClusterReport {
     pub switches_voluntary: Vec<u64>,
     /// Involuntary context switches.
     pub switches_involuntary: Vec<u64>,
-    /// Bytes that went to the disk.
+    /// The number of bytes that each node wrote to disk.
     pub write_bytes: Vec<u64>,
     /// The size of the WAL on disk after the load, in bytes.
     pub wal_bytes: Vec<u64>,
-    /// The longest snapshot slice on any core, in milliseconds of CPU time; 0 if there was no snapshot.
+    /// The longest time that any core spent on one slice of a snapshot, in milliseconds of CPU time. It is 0 if there
+    /// was no snapshot.
     pub snapshot_stall_ms_max: Vec<f64>,
     /// Before the load: anonymous memory of the idle nodes, in bytes.
     pub idle_rss_anon_bytes: Vec<u64>,
     /// Before the load: CPU time of the idle nodes, in percent of one CPU.
     pub idle_cpu_percent: Vec<f64>,
-    /// The time from start to readiness of a node that was killed after the loads, in milliseconds.
+    /// The time that a node took to restart and become ready, in milliseconds. The node is killed after all scenarios
+    /// have run.
     pub restart_after_ms: Option<f64>,
     /// Nodes that did not stop gracefully and had to be killed.
     pub killed_at_stop: Vec<u32>,
@@ -109,13 +112,13 @@ pub struct ClusterReport {
 pub struct Latency {
     /// The median.
     pub p50: f64,
-    /// 95 % are faster.
+    /// The 95th percentile.
     pub p95: f64,
-    /// 99 % are faster.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 99.9 % are faster.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// The slowest.
+    /// The highest latency.
     pub max: f64,
     /// The mean.
     pub mean: f64,
@@ -124,77 +127,80 @@ pub struct Latency {
 /// The results of one step or span of a scenario.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StepReport {
-    /// Successes a second.
+    /// The number of successful operations per second.
     pub ops_per_s: f64,
-    /// Their latencies.
+    /// The latencies of the successful operations.
     pub latency_us: Latency,
 }
 
-/// The results of one scenario, with one number of connections and one depth.
+/// The results of one scenario at one connection count and pipeline depth.
 #[derive(Clone, Debug, Serialize)]
 pub struct ScenarioReport {
-    /// The scenario.
+    /// The scenario's name.
     pub name: String,
-    /// The interface that was loaded.
+    /// The interface through which the load was sent.
     pub via: Via,
-    /// The rounds of which the figures are the medians; empty for a load that is not measured in rounds.
+    /// The results of the individual rounds, whose medians this report shows. Empty for a load that is not measured in
+    /// rounds.
     pub rounds: Vec<Round>,
     /// The number of contended locks, in a scenario that has any.
     pub names: Option<usize>,
-    /// Connections.
+    /// The number of connections.
     pub connections: usize,
     /// The number of requests in flight per connection.
     pub depth: usize,
-    /// "closed", or "open".
+    /// The kind of load loop: "closed" (each reply triggers the next request) or "open" (a fixed request rate).
     pub r#loop: &'static str,
-    /// The offered rate of an open loop, in requests a second.
+    /// The target rate of an open-loop load, in requests per second.
     pub rate: Option<f64>,
     /// The duration of the measurement, in seconds.
     pub seconds: f64,
     /// The duration of the warm-up, in seconds.
     pub warmup_s: f64,
-    /// Bytes of a payload.
+    /// The size of a message payload or cache value, in bytes.
     pub payload_bytes: usize,
     /// The number of cache keys.
     pub keys: usize,
-    /// Successes a second.
+    /// The number of successful operations per second.
     pub ops_per_s: f64,
-    /// Successes.
+    /// The number of successful operations during the measurement.
     pub operations: u64,
     /// The number of failures that no retry fixed.
     pub errors_total: u64,
-    /// The number of such failures, by error name.
+    /// The number of failures that no retry fixed, by error name.
     pub errors: BTreeMap<String, u64>,
-    /// The number of violated guarantees.
+    /// The number of correctness violations that the checks found.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first correctness violations that were found.
     pub violations: Vec<String>,
     /// Latencies of all steps.
     pub latency_us: Latency,
-    /// The results of each step.
+    /// The results of each step of the scenario, by step name.
     pub steps: BTreeMap<&'static str, StepReport>,
     /// The results of each [`Span`], such as the time from a release to the next grant.
     pub spans: BTreeMap<&'static str, StepReport>,
-    /// True if tables list each step separately.
+    /// True if the report's tables list each of the scenario's steps separately.
     #[serde(skip)]
     pub told_by_step: bool,
     /// The latency distribution, as pairs of quantile and microseconds.
     pub distribution: Vec<(f64, f64)>,
     /// The best rate and latency that the hardware allows.
     pub floor: Option<Floor>,
-    /// The rate as a fraction of the floor's.
+    /// The measured throughput divided by the highest that the hardware allows (`floor`).
     pub ops_of_floor: Option<f64>,
-    /// The p50 as a multiple of the floor's. The floor's is for one request at a time, so compare it only at 1 x 1.
+    /// The measured p50 divided by that of `floor`. The floor is measured with one request at a time, so the ratio is
+    /// meaningful only for one connection at depth 1.
     pub p50_of_floor: Option<f64>,
     /// The fraction of reads that near caches answered.
     pub hit_rate: Option<f64>,
     /// The highest possible hit rate, given that each write invalidates its key in every near cache.
     pub hit_rate_max: Option<f64>,
-    /// Rate, as a multiple of that without near caches in the same run.
+    /// The throughput divided by that of the same load without near caches, in the same run.
     pub ops_of_off: Option<f64>,
-    /// p99 of the dwell, as a multiple of that without the noisy tenant in the same run.
+    /// The p99 time from send to delivery, divided by that of the same load without the noisy tenant, in the same run.
     pub p99_of_alone: Option<f64>,
-    /// A released JSON key. It is always null, which means that the scenario has no goal.
+    /// A key that is kept for compatibility with the released JSON format. It is always null, which means that the
+    /// scenario has no goal.
     pub target: (),
     /// CPU seconds of all nodes per 1,000 operations.
     pub node_cpu_s_per_1000: f64,
@@ -202,17 +208,18 @@ pub struct ScenarioReport {
     pub node_switches_per_op: f64,
     /// Bytes that all nodes wrote to the disk per operation.
     pub node_write_bytes_per_op: f64,
-    /// The longest time without one success, in milliseconds.
+    /// The longest interval in which no operation succeeded, in milliseconds.
     pub silence_ms_max: f64,
-    /// Requests that were sent more than once and then succeeded.
+    /// The number of requests that succeeded after a retry.
     pub retries: u64,
     /// The number of reconnects.
     pub reconnects: u64,
-    /// Messages that were delivered more than once.
+    /// The number of message redeliveries.
     pub redelivered: u64,
-    /// Messages left at the end, drained.
+    /// The number of messages that were left in the queues and drained at the end.
     pub drained: u64,
-    /// Arrivals of an open loop that found no free slot before the end.
+    /// The number of requests that an open loop scheduled but never started, because no slot became free before the
+    /// end.
     pub unserved: u64,
     /// The number of deadlock cycles that were created on purpose.
     pub circles: u64,
@@ -221,7 +228,7 @@ pub struct ScenarioReport {
 }
 
 impl Latency {
-    /// Reads a histogram of nanoseconds.
+    /// Summarizes a histogram of latencies in nanoseconds.
     pub fn of(histogram: &Histogram<u64>) -> Latency {
         let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
         Latency {
@@ -249,8 +256,7 @@ impl StepReport {
 }
 
 impl ScenarioReport {
-    /// Returns the scenario's name, with the number of contended locks or the queue's payload size if that is not the
-    /// default.
+    /// Returns the scenario's name. A non-default number of contended locks or queue payload size is appended.
     pub fn label(&self) -> String {
         match self.names.filter(|names| *names != CONTENDED_NAMES) {
             Some(names) => format!("{} on {names}", self.name),
@@ -261,8 +267,11 @@ impl ScenarioReport {
         }
     }
 
-    /// Returns the table rows of the steps and spans, each with a name, figures and a comparison. A span's p50 is
-    /// compared with the floor's, which is one commit and its round trip. Reads show the hit rate of near caches.
+    /// Returns a table row for each step and span of the scenario: its name, its rate and latencies, and a remark.
+    /// Returns no rows unless `told_by_step` is set.
+    ///
+    /// A span's remark is its p50 as a multiple of the floor's p50, which is the time of one commit and its round trip.
+    /// The remark of the `get` step is the hit rate of the near caches, if there are any.
     pub fn parts(&self) -> Vec<(&'static str, &StepReport, String)> {
         if !self.told_by_step {
             return Vec::new();
@@ -279,13 +288,16 @@ impl ScenarioReport {
                 |(rate, most)| format!("hits {} of at most {}", percent(rate), percent(most));
             both.map_or_else(String::new, text)
         };
-        // A single step's figures are the scenario's own.
+        // Omit the step rows if there is only one step, because its figures equal the scenario's.
         let steps = self.steps.iter().filter(|_| self.steps.len() > 1);
         let steps = steps.map(|(name, it)| (*name, it, hits(name)));
         steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
     }
 
-    /// Computes the ratio to the baseline `off`: the same load without near caches, or without the noisy tenant.
+    /// Records how this load compares with its baseline `off`.
+    ///
+    /// If the baseline has send-to-delivery times, it is the same load without the noisy tenant, and `p99_of_alone` is
+    /// set. Otherwise it is the same load without near caches, and `ops_of_off` is set.
     pub fn compare(&mut self, off: &ScenarioReport) {
         let dwell = |it: &Self| Some(it.spans.get(Span::Dwell.name())?.latency_us.p99);
         match dwell(off) {
@@ -294,7 +306,8 @@ impl ScenarioReport {
         }
     }
 
-    /// Builds the report from a load's results, the nodes' resource usage, and the floor.
+    /// Builds the report from a load's results, the nodes' resource usage, and `floor`, the best performance that the
+    /// hardware allows.
     pub fn of(
         config: &LoadConfig,
         load: &LoadReport,
@@ -382,7 +395,7 @@ pub fn grouped(number: f64) -> String {
     out
 }
 
-/// A number in three figures or so: `940`, `70 k`, `1.20 M`.
+/// Formats a number with about three significant digits: `940`, `70 k`, `1.20 M`.
 pub fn short(number: f64) -> String {
     match number {
         n if n < 1_000.0 => format!("{n:.0}"),
@@ -391,12 +404,12 @@ pub fn short(number: f64) -> String {
     }
 }
 
-/// A share: `54.3 %`.
+/// Formats a fraction as a percentage: `54.3 %`.
 pub fn percent(share: f64) -> String {
     format!("{:.1} %", 100.0 * share)
 }
 
-/// A latency in the unit that suits it: `140 ns`, `87 us`, `1.24 ms`, `2.10 s`.
+/// Formats a latency, given in microseconds, in a suitable unit: `140 ns`, `87 us`, `1.24 ms`, `2.10 s`.
 pub fn time(us: f64) -> String {
     match us {
         us if us > 0.0 && us < 1.0 => format!("{:.0} ns", us * 1e3),

@@ -1,4 +1,4 @@
-//! The pictures of a report, as SVG.
+//! Draws a report's charts as SVG.
 
 use super::sweep::Sweep;
 use super::{Latency, ScenarioReport};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The picture's size, in pixels.
 const SIZE: (u32, u32) = (1100, 520);
-/// The end of the percentile axis: the slowest operation in this many.
+/// The right end of the percentile axis, as `1 / (1 - quantile)`. It corresponds to the 99.999th percentile.
 const RAREST: f64 = 100_000.0;
 
 /// A colour-blind-safe palette (Okabe and Ito, 2008).
@@ -141,7 +141,8 @@ pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
     Ok(svg)
 }
 
-/// A trace's name, and for each policy its name and its pairs of capacity and hit rate in percent.
+/// One chart panel: a trace's name, and one curve per policy. A curve has the policy's name and its (capacity, hit rate
+/// in percent) points.
 pub type RatesPanel<'a> = (&'a str, Vec<(&'a str, Vec<(f64, f64)>)>);
 
 /// Draws hit rate against capacity into an SVG file, with a panel for each trace.
@@ -166,7 +167,7 @@ pub fn draw_rates(path: &Path, panels: &[RatesPanel<'_>]) -> Result<(), String> 
             .map_err(text)?;
         chart
             .configure_mesh()
-            .x_desc("room, in lines")
+            .x_desc("capacity, in entries")
             .y_desc("% hits")
             .x_labels(4)
             .y_labels(5)
@@ -198,7 +199,7 @@ fn label(it: &ScenarioReport) -> String {
     format!("{} {} x {}", it.label(), it.connections, it.depth)
 }
 
-/// Returns the points of a distribution, as `1 / (1 - quantile)` and microseconds.
+/// Converts a latency distribution to plot points: x is `1 / (1 - quantile)`, and y is the latency in microseconds.
 fn points(it: &ScenarioReport) -> Vec<(f64, f64)> {
     let rare = |share: f64| (1.0 / (1.0 - share).max(1.0 / RAREST)).min(RAREST);
     // Omit the quantiles for which there are too few operations.

@@ -1,10 +1,11 @@
-//! The table of comparisons by paired rounds.
+//! Renders the table of ratios between two variants that were measured in paired rounds.
 
 use super::grouped;
 use super::table::Grid;
 use paired::{Comparison, Goal};
 
-/// Renders one line for each side. `details` names the figures that follow the first one in each sample.
+/// Renders a table with one line for each side of each comparison. A sample's first value is the main result. `details`
+/// has the column headings for its further values, such as CPU time.
 pub fn render(comparisons: &[Comparison], details: &[&'static str]) -> String {
     let head = [&["row", "side", "median", "ratio", "range", "goal"], details].concat();
     let rows = comparisons.iter().flat_map(|it| (0..it.sides().len()).map(|side| row(it, side)));

@@ -1,24 +1,27 @@
-//! Combining the rounds of one load into one result.
+//! Combines the rounds of one benchmark scenario into one result.
 
 use super::{Latency, ScenarioReport};
 use crate::floor::Floor;
 use paired::Spread;
 use serde::Serialize;
 
-/// The main figures of one round.
+/// The throughput and latencies of one round.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Round {
-    /// Successes a second.
+    /// The number of successful operations per second.
     pub ops_per_s: f64,
-    /// Their latencies.
+    /// The latencies of the successful operations.
     pub latency_us: Latency,
 }
 
 impl ScenarioReport {
-    /// Combines at least one measurement of the same load.
+    /// Combines the rounds of one load into one report. `rounds` must not be empty.
     ///
-    /// Rates, percentiles and floors are medians. A ratio to a floor is the median of the rounds' own ratios. Counts are sums,
-    /// so that no error is hidden. The remaining details are those of the round with the median rate.
+    /// - Rates, percentiles and floors are the medians over the rounds.
+    /// - A ratio to a floor is computed in each round, and the median is taken.
+    /// - The maximum latency and the longest pause are those of the worst round.
+    /// - Counts are summed, so that no error is hidden.
+    /// - All other fields come from the round with the median rate.
     pub fn of_rounds(rounds: &[ScenarioReport]) -> ScenarioReport {
         let optional = |part: fn(&ScenarioReport) -> Option<f64>| {
             rounds.iter().find_map(part).map(|_| Spread::of(rounds.iter().filter_map(part)).median)

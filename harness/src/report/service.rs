@@ -1,4 +1,4 @@
-//! The service-level targets, which any modern machine must meet. A miss fails the suite.
+//! The service-level targets, which any modern machine must meet. Missing a target fails the benchmark suite.
 
 use super::targets::Targets;
 use super::{Report, ScenarioReport, grouped, time};
@@ -6,13 +6,13 @@ use crate::load::Via;
 use crate::scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
-/// The scenarios that stand for the services.
+/// The scenarios on which the targets for locks, queues and the cache are judged.
 pub const SERVICES: [Scenario; 4] =
     [Scenario::Locks, Scenario::Queue, Scenario::CachePut, Scenario::CacheGet];
-/// The connections and depth at which the services are judged.
+/// The number of connections and the pipeline depth at which the services are checked against their targets.
 pub const SHAPE: (usize, usize) = (64, 1);
 
-/// The limits, as `targets.toml` describes them.
+/// The performance targets, as read from `targets.toml`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Limits {
@@ -37,8 +37,8 @@ pub struct Check {
     pub met: bool,
 }
 
-/// Judges the report of a suite. A target without a measurement is missed. The exceptions are those that the cluster's size
-/// rules out: an election needs at least 3 nodes, and the memory limit is for at most 3.
+/// Checks a suite's report against each target. A target without a measurement counts as missed, unless it does not
+/// apply to the cluster's size: the election target needs at least 3 nodes, and the memory target at most 3.
 pub fn judge(report: &Report) -> Vec<Check> {
     let (limits, cluster) = (&Targets::known().service_level, &report.cluster);
     let rows = |scenarios: &[Scenario]| -> Vec<&ScenarioReport> {
@@ -69,7 +69,8 @@ pub fn judge(report: &Report) -> Vec<Check> {
 }
 
 impl Check {
-    /// `outcome` is the measurement in words and the verdict, if there is a measurement.
+    /// Creates the check for `target`. `outcome` has the measurement as text and whether the target was met, or is
+    /// `None` if nothing was measured.
     fn new(target: String, outcome: Option<(String, bool)>) -> Check {
         let (measured, met) = outcome.unwrap_or_else(|| ("not measured".into(), false));
         Check { target, measured, met }
@@ -93,7 +94,7 @@ fn p95(subject: &str, rows: &[&ScenarioReport], limit_us: f64) -> Check {
     Check::new(format!("{subject}: p95 under {} ms", limit_us / 1e3), outcome)
 }
 
-/// A failed request has no latency, so the other targets would not notice it.
+/// Checks that no request failed. A failed request has no latency, so the other targets would not notice it.
 fn errors(report: &Report) -> Check {
     let failed = report.scenarios.iter().filter(|it| !it.rounds.is_empty() && it.errors_total > 0);
     let failed: Vec<_> =

@@ -1,47 +1,50 @@
-//! The latency of puts against offered load, in an open loop.
+//! The latency of puts against offered load.
 //!
-//! Each round offers shares of the saturation rate that the same round measured in a closed loop. Latency counts from the time
-//! at which a request was due, so a stall is charged to every request that it delayed.
+//! Each round first measures the saturation rate, which is the throughput of a closed loop. It then sends puts in an
+//! open loop, at fixed fractions of that rate. Latency counts from the time at which a request was due, so a stall is
+//! charged to every request that it delayed.
 
 use super::{ScenarioReport, time};
 use paired::Spread;
 use serde::Serialize;
 use std::fmt;
 
-/// The offered loads, as shares of the saturation rate.
+/// The offered request rates, as fractions of the saturation rate.
 pub const SHARES: [f64; 5] = [0.1, 0.25, 0.5, 0.75, 0.9];
-/// The index of half of saturation.
+/// The index in `SHARES` of the load at half of the saturation rate.
 const HALF: usize = 2;
 
 const _: () = assert!(SHARES[HALF] == 0.5);
 
 /// The measurements of one round.
 pub struct SweepRound {
-    /// The p50 of one put at a time, in microseconds.
+    /// The median put latency with one request in flight, in microseconds.
     pub lone_p50_us: f64,
-    /// The rate of puts in a closed loop.
+    /// The saturation rate: the puts per second that a closed loop achieves.
     pub saturation_per_s: f64,
-    /// One open loop for each of [`SHARES`].
+    /// The results of the open-loop loads, one for each rate in [`SHARES`].
     pub points: Vec<ScenarioReport>,
 }
 
-/// The result of all rounds.
+/// The combined results of all rounds of a sweep over request rates.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sweep {
-    /// The p50 of one put at a time, in microseconds.
+    /// The median put latency with one request in flight, in microseconds.
     pub lone_p50_us: Spread,
-    /// The rate of puts in a closed loop.
+    /// The saturation rate: the puts per second that a closed loop achieves.
     pub saturation_per_s: Spread,
-    /// The p99 at half of saturation, as a multiple of the same round's p50 of one put at a time.
+    /// The p99 latency at half the saturation rate, divided by the same round's median put latency with one request in
+    /// flight.
     pub half_p99_of_lone_p50: Spread,
-    /// True if that multiple is at most 5. It is a released JSON key, which no report shows.
+    /// True if `half_p99_of_lone_p50` is at most 5. No report shows this field; it is kept for compatibility with the
+    /// released JSON format.
     pub met: bool,
-    /// The open loops, by rising rate.
+    /// The results of the open-loop loads, in order of increasing rate.
     pub points: Vec<ScenarioReport>,
 }
 
 impl Sweep {
-    /// Combines at least one round.
+    /// Combines the measurements of all rounds. `rounds` must not be empty.
     pub fn of(rounds: &[SweepRound]) -> Sweep {
         let ratio = |it: &SweepRound| it.points[HALF].latency_us.p99 / it.lone_p50_us.max(1e-9);
         let ratio = Spread::of(rounds.iter().map(ratio));

@@ -14,7 +14,7 @@ pub(super) struct Grid {
     pub rows: Vec<Vec<String>>,
 }
 
-/// The meaning of a cell that begins with a verdict.
+/// The severity of the verdict with which a table cell begins. It selects the cell's color.
 #[derive(Clone, Copy)]
 pub(super) enum Tone {
     Good,
@@ -22,13 +22,14 @@ pub(super) enum Tone {
     Bad,
 }
 
-/// The explanation of [`summary`].
+/// The legend that is printed with the [`summary`] table.
 pub(super) const LEGEND: &str = "\
 An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connections or threads with 16 requests in flight on each.
 Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
 append without Tercet; at 1x1 it compares the p50, otherwise the rate.";
 
-/// Renders the parts that a report has: the rows measured in rounds, those measured once, and the verdicts.
+/// Renders a report as text: the scenarios measured once, those measured in rounds, and the results of the checks.
+/// Empty sections are omitted.
 pub fn render(report: &Report) -> String {
     let mut parts = Vec::new();
     let (once, in_rounds) = (details(report), summary(report));
@@ -48,7 +49,7 @@ pub fn render(report: &Report) -> String {
     parts.join("\n\n")
 }
 
-/// Returns the table of the loads that were measured in rounds.
+/// Builds the summary table, with one row for each benchmark scenario that was measured in rounds.
 pub(super) fn summary(report: &Report) -> Grid {
     let row = |it: &ScenarioReport| {
         let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
@@ -67,7 +68,8 @@ pub(super) fn summary(report: &Report) -> Grid {
     }
 }
 
-/// Returns the table of the loads that were measured once, with a further row for each step or span that is reported by itself.
+/// Returns the table of scenarios that were measured only once. Each separately timed part of a scenario gets an extra
+/// row.
 pub(super) fn details(report: &Report) -> Grid {
     let mut rows = Vec::new();
     for it in report.scenarios.iter().filter(|it| it.rounds.is_empty()) {
@@ -169,8 +171,9 @@ fn checks(it: &ScenarioReport) -> String {
     }
 }
 
-/// Returns the ratio to the floor: of the p50 for one request at a time, and otherwise of the rate. A scenario with a baseline
-/// is compared with that instead.
+/// Formats the "of floor" cell, which compares a result with the hardware's limit. It compares the p50 if one request
+/// is in flight at a time, and otherwise the throughput. A scenario that has a baseline scenario is compared with that
+/// baseline instead.
 fn floor(scenario: &ScenarioReport) -> String {
     if let Some(over) = scenario.ops_of_off {
         return format!("{over:.2} x without near caches");

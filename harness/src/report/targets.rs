@@ -16,7 +16,7 @@ pub struct Targets {
 }
 
 impl Targets {
-    /// Returns the targets of this project.
+    /// Returns the service-level targets from `targets.toml`.
     pub fn known() -> &'static Targets {
         &KNOWN
     }

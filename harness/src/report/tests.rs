@@ -76,7 +76,7 @@ fn texts(report: &Report) -> [String; 2] {
     [table::render(report), html::render(report).unwrap()]
 }
 
-/// One round at 64 x 1.
+/// Returns the report of one round, with 64 connections at depth 1.
 fn round(scenario: Scenario, via: Via, count: u64, latency_ns: u64) -> ScenarioReport {
     let load = LoadReport { via, ..load(Step::Put, count, latency_ns) };
     ScenarioReport::of(&config(scenario, 64, 1), &load, &[], Some(floor()))
@@ -96,7 +96,7 @@ fn rounds_give_medians_and_hide_no_error() {
     }
 }
 
-/// The report of a suite that meets every service-level target.
+/// Builds the report of a suite that meets every service-level target.
 fn passing() -> Report {
     let scenarios = service::SERVICES.into_iter().chain([Scenario::QueuePush]);
     let rows = scenarios

@@ -1,4 +1,5 @@
-//! A checked background load, light enough to leave most of the CPU time to the test.
+//! A background load that checks its results for violations. It is light enough to leave most of the CPU time to the
+//! test.
 
 use harness::cluster::Cluster;
 use harness::load::{self, Go, LoadConfig, LoadReport, Owners};
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// One short load after the other in the background.
+/// A background thread that runs the load generator repeatedly, a few seconds at a time.
 pub struct BackgroundLoad {
     over: Arc<AtomicBool>,
     loads: JoinHandle<Vec<LoadReport>>,
@@ -53,7 +54,7 @@ impl BackgroundLoad {
             assert_eq!(report.violations.total, 0, "{:?}", report.violations.first);
         }
         let operations: u64 = reports.iter().map(|report| report.record.all().len()).sum();
-        // A busy host serves only a few hundred operations.
+        // The threshold is low, because a busy host serves only a few hundred operations.
         assert!(operations > 100, "the cluster served meanwhile: {operations}");
     }
 }

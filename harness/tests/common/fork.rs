@@ -1,4 +1,4 @@
-//! A real `fork`, for which there is no safe wrapper.
+//! Calls the real `fork` system call, which has no safe wrapper.
 
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::ffi::c_int;
@@ -11,7 +11,7 @@ unsafe extern "C" {
 /// Evaluates a condition in a forked child. The closure must not panic, or wait for a lock that another thread may have
 /// held.
 pub fn holds_in_child(holds: impl FnOnce() -> bool) -> bool {
-    // SAFETY: the child runs `holds` and ends without running a destructor. The system's allocator is made to be used there.
+    // SAFETY: the child runs `holds` and exits without running a destructor. The system allocator is fork-safe.
     let child = unsafe { fork() };
     assert!(child >= 0, "a process can be made");
     if child == 0 {

@@ -7,7 +7,7 @@ pub mod written;
 use harness::cluster::{Cluster, ClusterConfig, Keep};
 use std::path::PathBuf;
 
-/// A program of this workspace, built with the profile of this test.
+/// Returns the path of a workspace binary that was built with the same profile as this test.
 pub fn program(name: &str) -> PathBuf {
     let this = std::env::current_exe().expect("a process knows its program");
     let built = this.parent().and_then(|deps| deps.parent()).expect("target/PROFILE/deps/TEST");
@@ -16,10 +16,11 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-/// Three nodes with one core and one shard each, in an empty directory of the test's own.
+/// Returns the configuration of three nodes with one core and one shard each, in an empty directory that is private to
+/// the test.
 pub fn three_nodes(test: &str) -> ClusterConfig {
     let data_dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
-    // The directory exists only after a failed run.
+    // Remove any directory that a failed run left behind.
     let _ = std::fs::remove_dir_all(&data_dir);
     ClusterConfig {
         nodes: 3,

@@ -1,4 +1,4 @@
-//! Headless Chromium, driven by WebDriver. It ends with the test.
+//! A headless Chromium, driven through WebDriver. The browser is stopped when the test ends.
 
 use base64::Engine;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub const LONG: Duration = Duration::from_secs(60);
-/// WebDriver's names for keys.
+/// WebDriver's codes for special keyboard keys.
 pub const TAB: &str = "\u{e004}";
 pub const ENTER: &str = "\u{e007}";
 pub const ESCAPE: &str = "\u{e00c}";
@@ -17,7 +17,7 @@ pub const ESCAPE: &str = "\u{e00c}";
 pub struct Browser {
     driver: Child,
     port: u16,
-    /// The path of its session.
+    /// The URL path of the WebDriver session.
     session: String,
 }
 
@@ -78,7 +78,7 @@ impl Browser {
         text.as_str().expect("it is text").into()
     }
 
-    /// Clicks with the mouse.
+    /// Clicks the element that matches `selector` with the mouse.
     pub fn click(&self, selector: &str) {
         self.until(&format!("document.querySelector({})", json!(selector)));
         let found = self.post("/element", json!({ "using": "css selector", "value": selector }));

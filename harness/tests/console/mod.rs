@@ -1,4 +1,4 @@
-//! The console of three real nodes, in a real browser. With TERCET_PICTURES=DIR the pages' pictures are written there.
+//! Tests the web console of three real nodes in a real browser. Set TERCET_PICTURES=DIR to save screenshots in DIR.
 
 mod browser;
 mod proxy;
@@ -19,7 +19,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Each page, with selectors and the text that they must show for the example shop.
+/// Each console page, with CSS selectors and the text expected in each selected element under the example shop
+/// workload.
 const PAGES: [(&str, &[(&str, &str)]); 10] = [
     (
         "locks",
@@ -99,7 +100,8 @@ impl Scene {
         if std::env::var_os("TERCET_PICTURES").is_some() {
             config.data_dir = std::env::temp_dir().join(format!("{test}-{}", std::process::id()));
         }
-        // One setting comes from a file, and one from the environment.
+        // Start the nodes through a script that passes one setting in a file and one in the environment, so that the
+        // node page shows both sources.
         let [file, starter] = ["toml", "sh"].map(|it| config.data_dir.with_extension(it));
         let script = format!(
             "#!/bin/sh\nTERCET_READS=lease exec '{}' --config '{}' \"$@\"",
@@ -122,7 +124,7 @@ impl Scene {
         self.browser.open(&format!("http://{}/console/{page}", self.cluster.nodes()[0].http));
     }
 
-    /// Writes the picture of a whole page, if pictures are asked for.
+    /// Saves a screenshot of the whole page, if `TERCET_PICTURES` is set.
     fn picture(&self, name: &str, width: u64) {
         let Some(dir) = std::env::var_os("TERCET_PICTURES") else { return };
         self.browser.resize(width, 400);
@@ -140,7 +142,8 @@ impl Scene {
         self.browser.resize(1280, 800);
     }
 
-    /// Confirms an action. Gives the command that was shown.
+    /// Clicks the action whose label starts with `verb`, and confirms it. Returns the CLI command that the dialog
+    /// showed.
     fn confirm(&self, verb: &str) -> String {
         self.browser.click(&format!("[aria-label^='{verb}']"));
         let [title, command] =
@@ -297,7 +300,7 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     let leads = "document.querySelector('.map tbody tr:nth-child(2) .is-leader')";
     scene.browser.until(leads);
     scene.browser.until_shown("#health", "Healthy");
-    // Take the time in the browser, because polling through the driver adds delay.
+    // Record the timestamp in the browser, because polling through the browser driver adds delay.
     let is_shown = format!("!{leads} && health.innerText.includes('Node 2 at')");
     scene.browser.eval(&format!(
         "new MutationObserver(() => {is_shown} && (window.shown ??= Date.now()))\
@@ -312,7 +315,7 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     assert!(shown < Duration::from_secs(2));
     scene.picture("failover", 1280);
 
-    // A paused node does not refuse connections, so only a timeout detects it.
+    // Pause a node to test detection by timeout. Unlike a dead node, a paused one does not refuse connections.
     scene.cluster.signal(3, Signal::STOP).unwrap();
     let stopped = Instant::now();
     scene.browser.until_shown("#health", "Node 3 at");

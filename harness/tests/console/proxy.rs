@@ -1,4 +1,5 @@
-//! A reverse proxy that serves one node under a path prefix. It handles requests without a body, as the console sends.
+//! A reverse proxy that serves one node under a path prefix. It supports only requests without a body, which is what
+//! the console sends.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -24,7 +25,8 @@ impl Proxy {
         Proxy { url, unprefixed }
     }
 
-    /// The requests that lacked the prefix, except the one for an icon that browsers make by themselves.
+    /// Returns the requests that lacked the proxy's path prefix, except browsers' automatic requests for
+    /// `/favicon.ico`.
     pub fn unprefixed(&self) -> Vec<String> {
         self.unprefixed.try_iter().filter(|line| !line.contains("/favicon.ico")).collect()
     }

@@ -1,4 +1,4 @@
-//! A small shop at work, so that every page has something to show.
+//! An example workload that imitates an online shop, so that every console page has data to show.
 
 use super::browser::LONG;
 use client::namespaces::{NearCacheMode, Policy as Namespace};
@@ -13,7 +13,8 @@ use std::time::Duration;
 const WARES: [&str; 8] = ["cups", "honey", "jam", "kettle", "milk", "scones", "sugar", "tea"];
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The running shop. Its locks and waits last until it is dropped.
+/// A sample online-shop workload that gives the console something to show. Its locks and waits last until it is
+/// dropped.
 pub struct Shop {
     _kept: Vec<Box<dyn Any>>,
     closes: Arc<AtomicBool>,
@@ -52,12 +53,12 @@ impl Drop for Shop {
     }
 }
 
-/// A client whose session and calls outlast a busy machine.
+/// Connects a client whose session TTL and call deadline are long enough for a busy host.
 pub fn connect(servers: &[String]) -> Result<Client, Error> {
     Config::new(servers).session_ttl(LONG).deadline(LONG / 3).connect()
 }
 
-/// Two transactions want each other's locks, and one is refused.
+/// Creates a deadlock between two transactions, one of which is refused as the victim.
 pub fn deadlock(client: &Client, locks: [&[u8]; 2]) -> Result<(), Error> {
     let (older, younger) = (client.transaction(), client.transaction());
     let _first = older.lock(locks[0]).acquire().wait()?;
@@ -69,7 +70,7 @@ pub fn deadlock(client: &Client, locks: [&[u8]; 2]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Two clients wait for each other, and the others behind them.
+/// Makes two clients wait for each other's locks, and queues the other clients behind them.
 fn locks(clients: &[Client], kept: &mut Vec<Box<dyn Any>>) -> Result<(), Error> {
     let notes = ["billing", "ledger", "reports", "export"];
     let lock = |who: usize, name: &str| clients[who].lock(name).note(notes[who]).wait(HOUR / 6);

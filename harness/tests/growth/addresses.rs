@@ -1,10 +1,11 @@
-//! A single node that clients reach at an address other than the advertised one, and its growth to two nodes.
+//! Tests in which clients reach a one-node cluster at an address that it does not advertise, and the cluster grows to
+//! two nodes.
 
 use super::start;
 use crate::common::program;
 use std::process::Command;
 
-/// Runs the tool, checks its exit status, and returns its output.
+/// Runs the `tercet` command-line tool, checks its exit status, and returns its output.
 #[track_caller]
 fn tool(servers: &str, line: &str, status: i32) -> String {
     let mut command = Command::new(program("tercet"));

@@ -1,4 +1,4 @@
-//! Changes of the cluster that wait for nodes which are lost for good.
+//! Tests of cluster changes that are blocked by permanently lost nodes.
 
 use super::{await_healthy, await_status, connect, fail, rows, start, succeed};
 use crate::common::written::WrittenKeys;
@@ -17,14 +17,15 @@ fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
     cluster.kill(spares[1]).unwrap();
     await_healthy(&cluster);
     cluster.kill(second).unwrap();
-    // The only place for the first node's replica is the second node.
+    // The replica on `first` can move only to `second`, which is dead. The removal must therefore time out, and suggest
+    // removing `second` too.
     fail(
         &cluster,
         &format!("remove-node {first} --timeout 5s"),
         6,
         &format!("remove-node {second}`"),
     );
-    // A node that is gone already does not stop the removal of the others.
+    // Also name `spares[1]`, which was removed above. That must not prevent the removal of `first` and `second`.
     succeed(&cluster, &format!("remove-node {first} {second} {} --timeout 60s", spares[1]));
     cluster.kill(first).unwrap();
     assert_eq!(rows(&await_healthy(&cluster), "nodes").len(), 2);

@@ -1,4 +1,4 @@
-//! Settings, plans and zones as an operator sees them, and the refusal of bad input.
+//! Tests how settings, plans and zones appear to an operator, and that invalid input is refused.
 
 use super::{
     TIMEOUT, add, await_healthy, await_node, await_status, connect, fail, rows, run, start, succeed,
@@ -10,7 +10,8 @@ use harness::cluster::resp::{Reply, Resp};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::{Value, json};
 
-/// The settings, and the parts of the status that a change would affect.
+/// Returns the cluster's settings, topology epoch, shard count and split progress. A refused command must change none
+/// of them.
 fn shape(cluster: &Cluster) -> [Value; 4] {
     let status = await_status(cluster, Value::is_object);
     let [epoch, shards, split] = ["epoch", "shards", "split"].map(|key| status[key].clone());
@@ -67,7 +68,7 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
     let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
-    // An emptied database, and another namespace with keys.
+    // Neither an emptied Redis database nor keys in another namespace may cause the warning.
     assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
     assert_eq!(redis.call(&["DEL", "a"]).unwrap(), Reply::Integer(1));
     let policy = Policy { bytes_max: 1 << 20, ..Policy::DEFAULT };

@@ -1,4 +1,5 @@
-//! Locks, a topic and near caches in the background, through the client library. Any failed call or violation fails the test.
+//! A background workload that uses locks, a topic and near caches through the client library. The test fails if any
+//! call fails or any consistency check is violated.
 
 use super::{TIMEOUT, connect, name_in};
 use client::topic::{ConsumerOptions, Outgoing, Policy};
@@ -16,27 +17,27 @@ const TOPIC: &str = "growth/topic";
 /// The pause between the steps of a worker, which leaves most of the CPU time to the nodes.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// The running workers. Dropping it stops them.
+/// The running workers. They stop when this value is dropped.
 pub struct Load {
     client: Client,
     history: Arc<History>,
     /// Each worker, and the number of steps that it has finished.
     workers: Vec<(JoinHandle<()>, Arc<AtomicU64>)>,
-    /// Locks that are held from the beginning to the end.
+    /// Locks that stay held for the whole test.
     held: Vec<LockGuard>,
 }
 
 #[derive(Default)]
 struct History {
     is_over: AtomicBool,
-    /// By lock: whether a worker holds it, and its last fencing token.
+    /// For each lock, a flag that is true while a worker holds it, and its last fencing token.
     locks: [Mutex<(bool, u64)>; NAMES],
-    /// By lock: the number of increments under it.
+    /// For each lock, the number of counter increments made while holding it.
     increments: [AtomicU64; NAMES],
-    /// By message group: the number of acknowledged sends, and of consumed messages.
+    /// For each message group, the number of acknowledged sends. `consumed` counts the group's consumed messages.
     sent: [AtomicU64; NAMES],
     consumed: [AtomicU64; NAMES],
-    /// The state of the [`RisingCheck`] of the keys.
+    /// The counters with which [`RisingCheck`] detects a stale read of a key.
     keys: [AtomicU64; 2 * NAMES],
     reads_from_memory: AtomicU64,
 }
@@ -77,12 +78,13 @@ impl Load {
         load
     }
 
-    /// Moves message groups between shards.
+    /// Adds partitions to the topic, which moves message groups between shards.
     pub fn add_partitions(&self) {
         self.client.topic(TOPIC).grow(NAMES as u32).wait().expect("the topic grows");
     }
 
-    /// Waits until each worker has used all names again.
+    /// Waits until each worker has finished `NAMES` more steps, which is one full cycle over the locks, keys or message
+    /// groups.
     pub fn await_progress(&mut self) {
         let since = Instant::now();
         let before: Vec<u64> = self.workers.iter().map(|(_, steps)| steps.load(SeqCst)).collect();
@@ -147,7 +149,8 @@ impl Drop for Load {
 }
 
 impl History {
-    /// Checks that the lock is exclusive, that its tokens rise, and that an increment is applied once.
+    /// Increments a counter under a lock. Checks that the lock is exclusive, that its fencing tokens increase, and that
+    /// the increment is applied once.
     fn increment_under_lock(&self, client: &Client, at: usize) -> Result<(), Error> {
         let guard = client.lock(name("lock", at)).wait(TIMEOUT).acquire().wait()?;
         let state = || self.locks[at].lock().expect("no other worker has failed");
@@ -156,7 +159,7 @@ impl History {
         assert!(guard.fence() > fence, "lock {at}: token {} after {fence}", guard.fence());
         let counted = client.cache().increment(name("counter", at), 1, None).wait()?;
         assert_eq!(counted as u64, self.increments[at].fetch_add(1, SeqCst) + 1, "counter {at}");
-        // The other worker catches up, and waits for this lock.
+        // Hold the lock long enough for the other worker to catch up and wait for it.
         sleep(PAUSE);
         state().0 = false;
         guard.release().wait()
@@ -183,7 +186,8 @@ impl History {
         Ok(())
     }
 
-    /// No consumer dies and no delivery times out, so each message comes exactly once, in the order of its group.
+    /// Counts a consumed message, and asserts that it is the next one of its group. Redeliveries are not expected,
+    /// because no consumer dies and no delivery times out.
     fn consume(&self, group: usize, number: u64) {
         assert_eq!(number, self.consumed[group].fetch_add(1, SeqCst), "group {group}");
     }

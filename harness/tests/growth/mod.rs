@@ -1,4 +1,4 @@
-//! Growth on real processes: more shards, nodes and engines, changed by `tercet cluster`.
+//! Tests, on real processes, of adding shards, nodes and engines with `tercet cluster`.
 
 mod addresses;
 mod crash;
@@ -19,7 +19,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use wire::layout::Layout;
 
-/// How long a step may take on a busy machine.
+/// The time limit for one step of a test, on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TWO_CORES: [&str; 4] = ["--cores", "2", "--engines", "2"];
 
@@ -62,9 +62,9 @@ fn one_node_with_3_shards_grows_to_five_nodes_with_12_and_no_call_fails() {
     assert_eq!(cluster.stop().unwrap(), [0_u32; 0]);
 }
 
-/// Starts nodes with one core each, and waits for the feature level that allows growth.
+/// Starts nodes with one core each, and waits until the cluster reaches the feature level that allows it to grow.
 fn start(test: &str, nodes: u32, shards: u32) -> Cluster {
-    // Up to ten unoptimised engines share the machine with other tests.
+    // Use long election timeouts, because up to ten unoptimised engines share the host with other tests.
     let flags =
         "--election-timeout-min-ms 600 --election-timeout-max-ms 1200 --state-check-ms 2000";
     let flags = flags.split(' ').chain(["--segment-size", "20MiB"]).map(String::from).collect();
@@ -85,7 +85,7 @@ fn add(cluster: &mut Cluster, flags: &[&str]) -> Value {
     succeed(cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]))
 }
 
-/// Runs `tercet cluster`. Returns its exit status and all its output.
+/// Runs `tercet cluster` with the arguments in `line`. Returns its exit status, standard output and standard error.
 fn run(cluster: &Cluster, line: &str) -> (i32, String, String) {
     let mut command = Command::new(program("tercet"));
     command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(line.split(' '));
@@ -105,14 +105,14 @@ fn succeed(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&out).expect("the result is JSON")
 }
 
-/// Runs `tercet cluster`, which must fail with this exit status and name this reason.
+/// Runs `tercet cluster`, and asserts that it fails with exit status `status` and a message that contains `reason`.
 #[track_caller]
 fn fail(cluster: &Cluster, line: &str, status: i32, reason: &str) {
     let (actual, out, error) = run(cluster, line);
     assert!(actual == status && error.contains(reason), "{line}: exit {actual}: {out}{error}");
 }
 
-/// Waits until the result of `tercet cluster status` satisfies a condition, and returns it.
+/// Polls `tercet cluster status` until its result satisfies `holds`, and returns that result.
 #[track_caller]
 fn await_status(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Value {
     let since = Instant::now();
@@ -132,7 +132,7 @@ fn await_healthy(cluster: &Cluster) -> Value {
     await_status(cluster, |status| status["settled"] == true)
 }
 
-/// Waits until every data replica has taken part in a state check. None may have diverged.
+/// Waits until every data replica has taken part in a state check, and asserts that none has diverged.
 fn assert_replicas_agree(cluster: &Cluster) {
     let is_checked = |group: &Value| group["group"] == 0 || group["checked_index"] != 0;
     for node in cluster.nodes() {
@@ -143,7 +143,7 @@ fn assert_replicas_agree(cluster: &Cluster) {
     }
 }
 
-/// Waits until a node's `/status` satisfies a condition, and returns it.
+/// Polls a node's `/status` until it satisfies `holds`, and returns that status document.
 #[track_caller]
 fn await_node(cluster: &Cluster, node: u32, holds: impl Fn(&Value) -> bool) -> Value {
     let since = Instant::now();

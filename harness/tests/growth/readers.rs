@@ -1,4 +1,5 @@
-//! Readers that span a split: watches, listings, backups, and a session of a client that cannot follow.
+//! Readers that span a shard split: watches, listings, backups, and the session of a client that does not support
+//! splits.
 
 use super::{TIMEOUT, add, connect, name_in, start, succeed};
 use crate::common::servers;
@@ -10,7 +11,7 @@ use wire::{Code, Header};
 
 const KEYS: usize = 3 * wire::limits::CACHE_ROWS_MAX as usize;
 
-/// Reads `count` changes, and returns the numbers of each key's changes in order.
+/// Reads `count` changes, and asserts that no more follow. Returns each key's change numbers in the order of arrival.
 fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for _ in 0..count {
@@ -48,7 +49,8 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
     for ((prefix, watch), stored) in watches.iter_mut().zip(stored) {
         let mut expected = written.clone();
         expected.retain(|key, _| key.starts_with(prefix.as_bytes()));
-        // The first is from before the splits. The second is from after them, of a watch that has not noticed them.
+        // Resume from two positions: one saved before the splits, and one taken after them from a watch that has not
+        // noticed them yet.
         for position in [stored.parse::<Position>().unwrap(), Watch::position(watch)] {
             let mut resumed = cache.watch_from(*prefix, &position).wait().unwrap();
             assert_eq!(changes(&mut resumed, 3 * expected.len()), expected, "from {position}");
@@ -60,7 +62,8 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
 #[test]
 fn a_watch_goes_on_at_a_replica_that_began_with_a_snapshot() {
     let mut cluster = start("growth-watch-move", 1, 1);
-    // A child's log begins with a snapshot, so a new replica cannot replay it.
+    // Split first. The new shard's log begins with a snapshot, so the replica added below must install a snapshot
+    // instead of replaying the log from its start.
     succeed(&cluster, "split");
     let (cache, key) = (connect(&cluster).cache(), name_in(1, 2, "key"));
     let position = Watch::position(&cache.watch("").wait().unwrap());
@@ -78,7 +81,7 @@ fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
     let cache = connect(&cluster).cache();
     let puts: Vec<_> = (0..KEYS).map(|number| cache.put(format!("key-{number}"), "v")).collect();
     puts.into_iter().for_each(|put| _ = put.wait().unwrap());
-    // Shard 0 is listed completely, and shard 1 in part.
+    // Before the split, list all of shard 0 and part of shard 1.
     let (mut list, mut before) = (cache.list(), Vec::new());
     while list.cursor().shard == 0 || list.cursor().place == 0 {
         let page = list.page().wait().unwrap();

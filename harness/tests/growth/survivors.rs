@@ -1,4 +1,4 @@
-//! Clients from before a split: one that cannot follow it, and HTTP callers with tokens.
+//! Clients that started before a shard split: one that does not support splits, and HTTP callers that hold tokens.
 
 use super::{TIMEOUT, fail, name_in, start, succeed};
 use harness::cluster::Cluster;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use wire::message::{CacheGet, CachePut, Expect, SessionOpen, Value};
 use wire::{Call, Code};
 
-/// A client of a release without splits. It uses the shard count of its welcome for as long as it runs.
+/// A client of a release that predates splits. It keeps using the shard count that it received in the handshake.
 struct OldClient {
     ask: Ask,
     shards: u32,
@@ -46,7 +46,8 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
     let (stays, moves) = (name_in(0, 2, "key"), name_in(1, 2, "key"));
     let mut old = OldClient::start(&cluster, [1; 16]);
     old.put(&moves).unwrap();
-    // A node's status lists a new connection only after its next refresh.
+    // Wait until `/status` lists the old client, so that `split` can detect it. A new connection appears there only
+    // after the node refreshes its status.
     let (mut http, since) =
         (Http::connect(cluster.nodes()[0].http, TIMEOUT).unwrap(), Instant::now());
     while !String::from_utf8_lossy(&http.ask("GET /status", b"").unwrap().body)
@@ -85,7 +86,7 @@ fn http_tokens_receipts_sessions_and_idempotency_keys_survive_a_split() {
         answer
     };
     let session = ask(0, 201, "POST /v1/sessions?ttl=5m").text("/session");
-    // Shard 1 keeps the first name, and shard 3 gets the second.
+    // Both names start in shard 1. The split leaves the first there, and moves the second to shard 3.
     let names = [1, 3].map(|shard| name_in(shard, 4, "name"));
     let increment = |name| format!("POST /v1/cache/{name}/increment\nIdempotency-Key: once");
     let before = names.each_ref().map(|name| {

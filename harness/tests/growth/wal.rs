@@ -1,4 +1,4 @@
-//! The disk space of a new node: small at the first start, and growing under load.
+//! Tests that a new node uses little disk space at its first start, and that its WAL grows under load.
 
 use crate::common::written::WrittenKeys;
 use crate::common::{servers, three_nodes};
@@ -28,7 +28,7 @@ fn a_first_start_takes_little_space_and_the_wal_grows_under_load() {
         let bytes = allocated(&dir);
         assert!(bytes <= FIRST_START_BYTES_MAX, "{bytes} bytes after the first start");
 
-        // This exceeds the zero-filled start of the first segment.
+        // Write more than the part of the first WAL segment that was zero-filled in advance.
         (0..100).for_each(|key| written_keys.put(&client, key, vec![key as u8; 200_000]));
         let since = Instant::now();
         while !continues_in_a_filled_segment(&dir.join("engine-00/wal/0002.seg")) {
@@ -59,7 +59,7 @@ fn continues_in_a_filled_segment(path: &Path) -> bool {
 fn allocated(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| allocated(&entry.path())).sum(),
-        // A temporary file may be gone by now.
+        // Count a missing file as 0 bytes, because a temporary file may have been removed since it was listed.
         Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512),
     }
 }

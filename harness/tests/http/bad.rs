@@ -1,4 +1,4 @@
-//! Requests that are wrong, by accident or by design.
+//! Tests of invalid HTTP requests, both accidental and malicious.
 
 use super::Balancer;
 use wire::random::Random;
@@ -79,7 +79,8 @@ fn a_foreign_page_changes_nothing_unless_its_origin_is_named(any: &Balancer) {
     any.is(200, "POST /v1/cache/page/increment\nOrigin: http://node", "");
 }
 
-/// Checks that no response is a 5xx, and that each refusal is a problem document.
+/// Sends `count` randomly corrupted requests. Checks that no response is a 5xx, and that each 4xx has a JSON problem
+/// document as its body.
 pub fn mangled_requests_end_no_node(any: &Balancer, count: u64) {
     const SESSION: &str = "6874747089abcdef0123456789abcdef";
     let good = [

@@ -1,4 +1,4 @@
-//! The cache.
+//! Tests of the HTTP API's cache operations.
 
 use super::{Balancer, event};
 use serde_json::{Value, json};
@@ -34,13 +34,13 @@ fn left_ms(any: &Balancer, key: &str) -> Option<u64> {
     left_ms
 }
 
-/// The value of each key, or null.
+/// Reads `keys`, and returns the value of each, or null for a missing key.
 fn values(any: &Balancer, keys: &[&str]) -> Value {
     let read = any.is(200, "POST /v1/cache/-/get", &json!({ "keys": keys }).to_string()).json();
     read["lines"].as_array().into_iter().flatten().map(|line| line["value"].clone()).collect()
 }
 
-/// Deletes the keys that the scan has written.
+/// Deletes the keys that `a_scan_gives_every_key_over_its_pages` has written.
 fn a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any: &Balancer) {
     any.is(200, "PUT /v1/cache/man", "kept");
     let (mut count, mut requests, mut from) = (0, 0, Some(String::new()));
@@ -282,7 +282,7 @@ fn a_watch_that_cannot_be_resumed_is_refused(any: &Balancer) {
     assert!(ended.starts_with("event: problem\n") && id_of(&ended).is_empty(), "{ended}");
 }
 
-/// The writes are pipelined on one connection.
+/// Writes enough keys for two pages, pipelined over 10 connections at a time, and then lists them.
 fn a_scan_gives_every_key_over_its_pages(any: &Balancer) {
     const KEYS: usize = 1_800;
     for first in (0..KEYS).step_by(100) {

@@ -1,9 +1,9 @@
-//! Preconditions and fences.
+//! Tests of HTTP requests with preconditions and fencing tokens.
 
 use super::Balancer;
 use serde_json::Value;
 
-/// The name that the walk over all operations gives to every lock, queue and key.
+/// The name of every lock, queue and key in `no_operation_ignores_a_false_condition`, percent-encoded.
 const NAME: &str = "%7Bwalk%7D";
 
 pub fn follow_rfc_9110(any: &Balancer) {
@@ -69,7 +69,8 @@ fn a_current_fence_is_accepted_by_reads_and_by_its_own_release(any: &Balancer) {
     any.fails(412, "guard-stale", &format!("GET /v1/cache/fenced{guard}"), "");
 }
 
-/// Sends each false condition to every operation of the OpenAPI document, so that a new route is covered too.
+/// Sends a failing `If-Match`, a failing `If-None-Match` and a stale fencing token to every operation, and checks that
+/// none succeeds. The operations come from the OpenAPI document, so new routes are covered automatically.
 pub fn no_operation_ignores_a_false_condition(any: &Balancer) {
     let version = any.is(200, &format!("PUT /v1/cache/{NAME}"), "1").text("/version");
     any.is(200, &format!("PUT /v1/queues/{NAME}"), r#"{"partitions": 1}"#);
@@ -86,11 +87,11 @@ pub fn no_operation_ignores_a_false_condition(any: &Balancer) {
                     format!("{method} {target}\nContent-Type: application/json\n{condition}");
                 let mut http = any.connect();
                 http.send(&line, body.as_bytes()).expect("the node reads");
-                // The body of a stream that was wrongly opened would not end.
+                // Read only the head, because the body of a wrongly opened event stream would never end.
                 let status = http.head().expect("the node answers").status;
                 let header = condition.split(':').next().expect("it has a name");
                 let expected: &[u16] = match method.as_str() {
-                    // The previous backup may still be ending.
+                    // Allow 429, because the previous backup may still be finishing.
                     "GET" if operation["operationId"] == "backup" => &[304, 412, 429],
                     "GET" => &[304, 412],
                     _ if parameters(operation).any(|it| it["name"] == header) => &[412, 422],

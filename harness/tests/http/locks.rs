@@ -1,4 +1,4 @@
-//! Locks and sessions.
+//! Tests of locks and sessions over HTTP.
 
 use super::{Balancer, event};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ pub fn check_guarantees(any: &Balancer) {
 fn a_refusal_names_the_holder(any: &Balancer) {
     let fence = any.is(200, "POST /v1/locks/owned?note=host-7", "").text("/fence");
     for (code, query) in [("lock-held", ""), ("lock-timeout", "?wait=10ms")] {
-        // A slow node leaves the holder out.
+        // Retry, because a slow node omits the holder from its refusal.
         let line = format!("POST /v1/locks/owned{query}");
         let refused = any.until(&line, |answer| answer.text("/holder/fence") == fence);
         assert_eq!((refused.status, &*refused.text("/title")), (409, code));

@@ -30,7 +30,7 @@ fn pop(any: &Balancer, topic: &str, count: usize) -> Vec<String> {
     receipts
 }
 
-/// One member of each message of a document.
+/// Returns the string field `name` of each message in a JSON response.
 fn member(document: &Value, name: &str) -> Vec<String> {
     let messages = document["messages"].as_array().expect("it has messages");
     messages.iter().map(|it| it[name].as_str().expect("it is text").to_string()).collect()

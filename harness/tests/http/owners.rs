@@ -1,4 +1,5 @@
-//! A caller's locks, waits and retries stay correct when any gateway may serve them or die.
+//! Tests that a caller's locks, waits and retries stay correct when requests go to different gateways, or a gateway
+//! dies.
 
 use super::locks::waiters;
 use super::{Balancer, start};
@@ -47,7 +48,7 @@ fn a_session_finds_a_grant_whose_response_was_lost(any: &Balancer) {
     let acquire = |name: &str| format!("POST /v1/locks/{name}?session={session}");
     let mut tokens: Vec<_> =
         (0..9).map(|n| any.is(200, &acquire(&format!("own-{n}")), "").text("/token")).collect();
-    // A slow node leaves the token out.
+    // Retry, because a slow node omits the token from its refusal.
     any.until(&acquire("own-0"), |refused| refused.text("/token") == tokens[0]);
     let list = format!("GET /v1/sessions/{session}/locks");
     let page = any.is(200, &list, "");

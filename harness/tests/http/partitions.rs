@@ -1,4 +1,4 @@
-//! Pops and keyed pushes on topics with several partitions.
+//! Tests of pops and keyed pushes on topics with several partitions.
 
 use super::{Balancer, TIMEOUT, start_at_level};
 use serde_json::{Value, json};
@@ -27,13 +27,13 @@ fn configure(any: &Balancer, topic: &str, partitions: u32) {
     any.is(200, &format!("PUT /v1/queues/{topic}"), &policy);
 }
 
-/// Labels that select partition `wanted` out of `partitions`, as a group or as a deduplication id.
+/// Returns strings that hash to partition `wanted` out of `partitions`, for use as group names or deduplication ids.
 fn keys(wanted: u32, partitions: u32) -> impl Iterator<Item = String> {
     let all = (0..).map(|it: u32| it.to_string());
     all.filter(move |it| partition::of(it.as_bytes(), partitions) == wanted)
 }
 
-/// `count` ungrouped messages for each partition.
+/// Builds `count` ungrouped messages for each partition. A message's deduplication id selects its partition.
 fn spread(partitions: u32, count: usize, priority: u8) -> Vec<Value> {
     let draft = |key| json!({ "payload": key, "dedup": key, "priority": priority });
     (0..partitions).flat_map(|it| keys(it, partitions).take(count)).map(draft).collect()
@@ -130,7 +130,8 @@ fn a_node_follows_a_topic_that_changed_through_another(any: &Balancer) {
     configure(&other, "changing", 9);
     let id = each(&push(&other, "changing", "", &last(9)), "id");
     assert_eq!(each(&messages(&poll.answer().expect("it is answered").json()), "id"), id);
-    // Pushes follow a deletion, and then a creation.
+    // The node `stale` last saw 9 partitions. Its pushes must use the current count after another node deletes the
+    // topic, and again after that node recreates it.
     other.is(204, "DELETE /v1/queues/changing", "");
     assert_eq!(partitions(&push(&stale, "changing", "", &last(9))), [0].into());
     configure(&other, "changing", 3);
@@ -181,7 +182,8 @@ fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
         cluster.restart(node, &["--level-max", "15"]).expect("it starts");
         cluster.wait_leaders().expect("each shard has a leader");
     }
-    // Every shard is at level 15 once new batches stay together wherever they go.
+    // Wait until every shard is at feature level 15. From that level on, a batch with an `Idempotency-Key` goes to a
+    // single partition.
     let (until, mut keys) = (Instant::now() + TIMEOUT, 0..);
     while !keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1) {
         assert!(Instant::now() < until, "the level does not rise");

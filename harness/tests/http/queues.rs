@@ -1,4 +1,4 @@
-//! Queues and topics.
+//! Tests of queues and topics over HTTP.
 
 use super::Balancer;
 use client::topic::{Policy, Quota};
@@ -64,7 +64,7 @@ fn a_json_job_is_queued_as_its_refusal_advises(any: &Balancer) {
     assert_eq!(any.is(200, "POST /v1/queues/json/pop", "").text("/messages/0/payload"), job);
 }
 
-/// The pushes are pipelined on 20 connections.
+/// Creates 1,003 queues, which is 3 more than fit on one page, and then lists them.
 fn a_list_of_queues_continues_at_its_cursor(any: &Balancer) {
     let mut many: Vec<_> = (0..20).map(|_| any.connect()).collect();
     for queue in 0..1_003 {

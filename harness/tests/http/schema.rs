@@ -14,7 +14,7 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
     let examples = std::env::var("TERCET_EXAMPLES").expect("make api-test says how many");
     let (mut cluster, any) = start("http-schema", &[]);
-    // The coverage phase is the same at each node.
+    // Run schemathesis's coverage phase only once, because it would send the same requests to every node.
     run(
         &mut cluster,
         1,
@@ -90,7 +90,7 @@ fn schemathesis(cluster: &Cluster, node: u32, examples: &str, flags: &[&str]) ->
         .expect("schemathesis starts")
 }
 
-/// Kills and restarts a leader other than the node `asked`. Returns false if that node leads all shards.
+/// Kills and restarts a node that leads a shard, sparing the node `asked`. Returns false if no other node leads one.
 fn kill_a_leader(cluster: &mut Cluster, asked: u32) -> bool {
     let leader = (0..3).filter_map(|shard| cluster.leader_of(shard)).find(|node| *node != asked);
     leader.is_some_and(|leader| {

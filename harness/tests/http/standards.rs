@@ -1,4 +1,4 @@
-//! The behaviour that generic HTTP tools and generated clients rely on.
+//! Tests the standard HTTP behaviour that generic tools and generated clients rely on.
 
 use super::{Balancer, TIMEOUT};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The gateway threads of a node: their number, and the limits that they share.
+//! Tests the number of a node's gateway threads, and the limits that the threads share.
 
 use super::TIMEOUT;
 use crate::common::three_nodes;
@@ -13,13 +13,14 @@ fn start(test: &str, nodes: u32) -> Cluster {
     Cluster::start(config).expect("the nodes start")
 }
 
-/// Connections to node 1, which are open together and so are spread over its gateway threads.
+/// Opens `count` connections to node 1. They are all open at once, so the node spreads them over its gateway threads.
 fn connect(cluster: &Cluster, count: usize) -> Vec<Http> {
     let connect = |_| Http::connect(cluster.nodes()[0].http, TIMEOUT).expect("the node listens");
     (0..count).map(connect).collect()
 }
 
-/// The sorted names of node 1's threads, after each gateway has used every shard.
+/// Starts a cluster, makes each of node 1's gateways use every shard, and returns the sorted names of that node's
+/// threads.
 fn threads_under_load(nodes: u32) -> Vec<String> {
     let cluster = start(&format!("http-threads-{nodes}"), nodes);
     for http in &mut connect(&cluster, 2 * CORES) {
@@ -28,7 +29,7 @@ fn threads_under_load(nodes: u32) -> Vec<String> {
     let tasks = format!("/proc/{}/task", cluster.pid(1).expect("it runs"));
     let tasks = std::fs::read_dir(tasks).expect("it has threads").flatten();
     let names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
-    // The kernel starts and ends io_uring's workers as it likes.
+    // Ignore io_uring's worker threads, which the kernel starts and ends at any time.
     let mut names: Vec<_> = names.filter(|it| !it.starts_with("iou-")).collect();
     names.sort();
     names
@@ -45,13 +46,14 @@ fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluste
 #[test]
 fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
     let cluster = start("http-bodies", 1);
-    // 80 MiB are more than the node's limit, and each thread gets less than that limit.
+    // The uploads total 80 MiB, which exceeds the node's limit for request bodies. Each gateway thread receives only
+    // about half, so the same limit applied per thread would refuse nothing.
     let head = format!("PUT /v1/cache/big HTTP/1.1\r\nContent-Length: {}\r\n\r\n", 2 << 20);
     let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
     let mut uploads = connect(&cluster, 80);
     let mut probe = connect(&cluster, 1).remove(0);
     let until = std::time::Instant::now() + TIMEOUT / 6;
-    // The node refuses some uploads, and may close their connections before all is sent.
+    // Ignore write errors, because the node may close a refused upload's connection while it is still being sent.
     uploads.iter_mut().for_each(|http| drop(http.write(&unfinished)));
     let refused = std::thread::scope(|scope| {
         let (found, refusals) = std::sync::mpsc::channel();

@@ -13,7 +13,8 @@ use std::process::Command;
 /// The initial members, by host name.
 const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
 
-/// Node 1 moves. It only accepts peer connections, so the other nodes must learn its new address.
+/// The test moves node 1, because that node accepts peer connections and never opens them. Its links therefore recover
+/// only if the other nodes learn its new address.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
@@ -28,11 +29,11 @@ fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients
     done(&cluster, &["move-node", "1", &address]);
     wait_linked(&cluster);
 
-    // The client knew the old address, and now needs the new one.
+    // Make node 1 the leader, so that the client, which connected before the move, must learn the new address to write.
     wait("node 1 leads", TIMEOUT, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
     written_keys.put(&client, 20, b"moved".into());
 
-    // The --peers of node 3 still name the old address, and without node 2 it needs node 1.
+    // Node 3's --peers still has node 1's old address. With node 2 down, node 3 must find node 1 to form a majority.
     cluster.kill(2).expect("a node dies");
     cluster.kill(3).expect("a node dies");
     cluster.restart(3, &[]).expect("it finds node 1");
@@ -58,14 +59,15 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     written_keys.assert_present(&connect(&cluster));
 }
 
-/// The first address refuses connections, and the second drops all packets.
+/// Each host name resolves to three addresses. The first refuses connections, the second drops all packets, and only
+/// the third reaches the node.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
     let network = network(3);
     let hosts = Hosts::new("several");
-    // The resolver sorts by the longest prefix in common with the caller's address. These two differ only in the last
-    // bit, so they keep their order.
+    // The resolver sorts addresses by the longest prefix in common with the caller's address. The second and third
+    // addresses differ only in the last bit, so that this sorting keeps their order.
     hosts.write(|node| {
         vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
     });
@@ -157,7 +159,7 @@ fn initial_members_with_other_core_counts_form_one_cluster() {
     WrittenKeys::put_many(&client, 20).assert_present(&client);
 }
 
-/// Stops a node, and starts it with another last byte of its address. Gives that address.
+/// Restarts a node at the IP address whose last byte is `host`. Returns the node's new client address.
 fn start_elsewhere(network: &Network, cluster: &mut Cluster, node: u32, host: u8) -> String {
     cluster.stop_node(node).expect("a node stops");
     readdress(network, cluster, node, host);
@@ -191,14 +193,14 @@ impl Hosts {
         std::fs::write(&self.file, String::from_iter((1..=3).flat_map(of))).expect("it is written");
     }
 
-    /// Returns the command prefix that runs a program with this file.
+    /// Returns the command prefix that runs a program with this file mounted over `/etc/hosts`.
     fn enter(&self) -> [String; 7] {
         let script = "mount --bind \"$0\" /etc/hosts && RESOLV_MULTI=on exec \"$@\"";
         ["unshare", "--mount", "--", "sh", "-c", script, &self.file.to_string_lossy()]
             .map(String::from)
     }
 
-    /// Three nodes that know each other by name alone.
+    /// Returns the configuration of three nodes that know each other only by host name.
     fn named(&self, network: &Network) -> ClusterConfig {
         let mut config = three_in(network, self.test);
         config.homes.iter_mut().for_each(|Home { enter, .. }| enter.extend(self.enter()));

@@ -1,4 +1,4 @@
-//! More clients than a node has descriptors.
+//! Tests a node that receives more client connections than it has file descriptors.
 
 use super::{TIMEOUT, links, log, wait, wait_answer};
 use crate::common::three_nodes;
@@ -6,10 +6,10 @@ use harness::cluster::ask::Ask;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::net::TcpStream;
 
-/// How many files each node may open.
+/// Each node's limit on open files.
 const FILES_MAX: u64 = 400;
 
-/// The test fills node 1, to which both other nodes must connect.
+/// The test exhausts the connections of node 1, because both other nodes must connect to that node.
 #[test]
 fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logged_once() {
     let config = ClusterConfig { files_max: Some(FILES_MAX), ..three_nodes("seats") };
@@ -37,6 +37,7 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
     wait_answer(&cluster, 1, "/readyz", 503, "no free client connections");
     let log = log(&cluster, 1);
     assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
-    // The kernel may accept a whole burst before the node has closed its first connection.
+    // Allow one warning about failed accepts. The kernel may accept a whole burst of connections, and so exhaust the
+    // descriptors, before the node has closed any of them.
     assert!(log.matches("connections are not accepted").count() <= 1, "{log}");
 }

@@ -6,9 +6,9 @@ use harness::chaos::namespaces::Impairment;
 use harness::cluster::Cluster;
 use std::time::{Duration, Instant};
 
-/// The log text that precedes the flags that a node recommends.
+/// The text in a node's log that comes just before its recommended flags.
 const ADVICE: &str = "Start every node with ";
-/// For how long no leader may change.
+/// The period during which no leader may change.
 const STABLE_FOR: Duration = Duration::from_secs(60);
 
 #[test]
@@ -43,7 +43,8 @@ fn assert_advice_holds(test: &str, way: Impairment) {
     (1..=3).for_each(|node| cluster.spawn(node, &flags).expect("it starts"));
     wait_linked(&cluster);
 
-    // Until the preferred nodes lead, a leader may transfer its leadership voluntarily.
+    // Wait until each Raft group has its preferred leader. Until then, a voluntary leadership transfer could change the
+    // terms that are compared below.
     let is_placed =
         |node| rows(&cluster, node, "groups").iter().all(|it| it["leader"] == it["preferred"]);
     wait("the preferred nodes lead", TIMEOUT, || (1..=3).all(is_placed));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const FAR: u32 = 4;
 const WAY: Impairment = Impairment { delay_ms: 100.0, jitter_ms: 0.0, loss_percent: 0.0 };
-/// The round trip to the distant region.
+/// The round-trip time to the distant region.
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 /// The staleness that the distant reader accepts.
 const AGE_MAX: Duration = Duration::from_secs(2);
@@ -57,14 +57,15 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     let advises = |node| log(&cluster, node).contains("Start every node with");
     assert!(!advises(FAR), "the distance needs no longer election timeout");
 
-    // Two of four replicas are a majority, because only three vote.
+    // Writes must continue with only nodes 1 and 2. The distant node does not vote, so they are a majority of the three
+    // voters.
     network.link(FAR, Link::Down).unwrap();
     cluster.kill(3).unwrap();
     assert!(write("alone") < ROUND_TRIP / 2);
     written_keys.assert_present(&client);
 }
 
-/// Whether node 1 leads the shard, with three voters and a learner in the distant region that keeps up.
+/// Returns true if node 1 leads the shard, which has three voters and an up-to-date learner in the distant region.
 fn is_observed(cluster: &Cluster) -> bool {
     rows(cluster, 1, "groups").iter().filter(|group| group["group"] == 1).any(|group| {
         let list = |key: &str| group[key].as_array().cloned().unwrap_or_default();

@@ -9,8 +9,8 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// A script that takes a file lease on each WAL file of a data directory, reports that, and holds the leases until its
-/// input closes.
+/// A Python script that takes a Linux file lease on each WAL file of a data directory, which blocks other processes
+/// from opening the files. It then prints an empty line, and holds the leases until its stdin closes.
 const LEASE: &str = "
 import fcntl, glob, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
@@ -22,8 +22,9 @@ print(flush=True)
 sys.stdin.read()
 ";
 
-/// Election timeouts are so long here that a busy host cannot be mistaken for an election. `make measure WHAT=restarts`
-/// measures the real pause.
+/// The test detects an election by the pause that it causes in writes. It uses election timeouts of 3 to 4 s, so that a
+/// delay on a busy host cannot be mistaken for such a pause. `make measure WHAT=restarts` measures how long a restart
+/// really pauses writes.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {
@@ -48,7 +49,7 @@ fn an_initial_member_is_live_before_bootstrap_and_names_the_missing_nodes() {
         cluster.spawn(node, &[]).expect("a node starts");
         assert_lives_and_lacks(&cluster, node, &format!("node 3 at {}", cluster.addresses()[2]));
     }
-    cluster.restart(3, &[]).expect("the cluster is born");
+    cluster.restart(3, &[]).expect("the cluster is bootstrapped");
     (1..=2).for_each(|node| wait_answer(&cluster, node, "/readyz", 200, ""));
 }
 
@@ -76,10 +77,11 @@ fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
     wait_answer(&cluster, 3, "/readyz", 200, "");
 }
 
-/// The test controls the length of the WAL replay: opening a file blocks while another process has a lease on it.
+/// The test stalls the node's WAL replay with the `LEASE` script. The node blocks on opening a WAL file until the
+/// script releases its file lease.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
-fn a_node_lives_while_it_reads_its_wal_and_says_so() {
+fn a_node_is_live_while_it_reads_its_wal_and_says_so() {
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "replay")).expect("three nodes start");
     cluster.stop_node(3).expect("a node stops");
@@ -94,7 +96,7 @@ fn a_node_lives_while_it_reads_its_wal_and_says_so() {
     wait("it waits for a file", TIMEOUT, || {
         std::fs::read_to_string("/proc/locks").expect("the kernel tells").lines().any(is_held_up)
     });
-    assert_lives_and_lacks(&cluster, 3, "it reads its journals");
+    assert_lives_and_lacks(&cluster, 3, "it reads its write-ahead logs");
     // `wait` closes the script's input, which releases the leases.
     holder.wait().expect("it ends");
     cluster.wait_ready(3).expect("the node serves");

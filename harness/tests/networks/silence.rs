@@ -1,4 +1,4 @@
-//! Hosts that go silent without warning, and leave their connections half open.
+//! Tests with hosts that stop responding without warning, and leave their connections half open.
 
 use super::{TIMEOUT, connect, links, network, rows, three_in, wait, wait_linked};
 use crate::common::written::WrittenKeys;
@@ -19,7 +19,7 @@ fn a_client_whose_machine_vanished_is_let_go_after_a_minute_and_an_idle_one_is_n
     let (mut idle, _vanishing) = (visit(), machine.within(visit).expect("it connects from there"));
     wait("both are counted", TIMEOUT, || connections() == Some(2));
     drop(machine);
-    // The kernel's timers may be an eighth late.
+    // Allow 70 s for the 60 s TCP timeout, because a kernel timer may fire late by an eighth of its duration.
     let took = wait("one is let go", Duration::from_secs(70), || connections() == Some(1));
     println!("a vanished client was let go after {took:.1?}");
     assert!(took > Duration::from_secs(45), "it did not say that it ends: {took:?}");
@@ -55,7 +55,8 @@ fn a_leader_whose_machine_vanished_is_given_up_by_peers_and_clients_within_secon
     written_keys.assert_present(&client);
 }
 
-/// Node 2 connects to one peer, and is connected to by the other.
+/// The test cuts off node 2, because it opens one of its peer connections and accepts the other. That covers
+/// reconnecting in both directions.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_whose_packets_were_dropped_for_90_seconds_catches_up_within_two() {

@@ -1,4 +1,5 @@
-//! The proxies in front of mock nodes, which show what a real node cannot: how often, and over which connection, a request arrives.
+//! Tests nginx and HAProxy in front of mock nodes. Unlike a real node, a mock records how often each request arrives,
+//! and over which connection.
 
 use super::proxy::{Kind, Proxy};
 use super::until;
@@ -7,10 +8,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// Each request other than a health check: its first line, and the proxy's end of its connection.
+/// The requests that the mock nodes received, except health checks, as (request line, the proxy's source address).
 type Seen = Arc<Mutex<Vec<(String, SocketAddr)>>>;
 
-/// Starts three mock nodes, of which the first `unready` fail `/readyz`. They end with the test program.
+/// Starts three mock nodes behind a proxy. The first `unready` nodes fail `/readyz`. All run until the test process
+/// exits.
 fn start(kind: Kind, test: &str, unready: usize) -> (Proxy, Seen) {
     let seen = Seen::default();
     let nodes = [0, 1, 2].map(|node| {
@@ -27,7 +29,7 @@ fn start(kind: Kind, test: &str, unready: usize) -> (Proxy, Seen) {
     (Proxy::start(kind, &format!("{test}-{}", kind.program()), &nodes), seen)
 }
 
-/// Answers requests without a body, but closes the connection at `/dies`.
+/// Serves requests that have no body. A request for `/dies` closes the connection without a response.
 fn serve(mut stream: &TcpStream, is_ready: bool, seen: &Seen) -> Option<()> {
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     loop {

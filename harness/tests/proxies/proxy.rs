@@ -1,4 +1,4 @@
-//! Runs a proxy with its file from `deploy/proxy`. Only the addresses are replaced.
+//! Runs a proxy with its configuration file from `deploy/proxy`, changing only the addresses in that file.
 
 use super::{ROOT, TIMEOUT};
 use crate::common::program;
@@ -12,11 +12,13 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-/// The addresses in the files: the proxy's, then the nodes'.
+/// The addresses that the tests replace in the `deploy/proxy` files: the proxy's listen address, then those of the
+/// three nodes.
 const ADDRESSES: [&str; 4] =
     ["127.0.0.1:8480", "127.0.0.1:7480", "127.0.0.1:7481", "127.0.0.1:7482"];
 
-/// Takes the place of `/etc/nginx/nginx.conf`: one process that keeps its user and writes only to its own directory.
+/// The main nginx configuration, used instead of `/etc/nginx/nginx.conf`. It makes nginx run as a single process under
+/// the current user, and write only to the test's directory.
 const NGINX_MAIN: &str = "daemon off; master_process off; pid nginx.pid; events {}
 http {
     access_log off;
@@ -39,7 +41,8 @@ impl Kind {
         }
     }
 
-    /// Debian installs both in `/usr/sbin`, which an ordinary user's `PATH` lacks.
+    /// Finds the proxy's executable. Debian installs nginx and HAProxy in `/usr/sbin`, which an ordinary user's `PATH`
+    /// lacks.
     fn path(self) -> PathBuf {
         let dirs = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
         let mut paths = std::env::split_paths(&dirs).map(|dir| dir.join(self.program()));
@@ -58,7 +61,7 @@ pub struct Proxy {
 impl Proxy {
     pub fn start(kind: Kind, test: &str, nodes: &[SocketAddr]) -> Proxy {
         let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
-        // It exists only after a run that was killed.
+        // Remove any directory left by a killed run. There is usually none, so ignore errors.
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).expect("the directory is made");
         let write = |name: &str, text: &str| {
@@ -100,7 +103,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // The test runner shows this only if the test fails.
+        // Print the proxy's log. The test runner shows it only if the test fails.
         println!("{}", fs::read_to_string(self.dir.join("log")).unwrap_or_default());
         let _ = fs::remove_dir_all(&self.dir);
     }
@@ -115,7 +118,8 @@ fn configuration(file: &str, addresses: &[SocketAddr]) -> String {
     })
 }
 
-/// Binds a port without listening. The proxy can listen there, but no other test is given the port.
+/// Reserves a port by binding it without listening. The kernel then gives the port to no other test, but `SO_REUSEADDR`
+/// still lets the proxy listen on it.
 fn reserve_port() -> (OwnedFd, SocketAddr) {
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None);

@@ -1,4 +1,4 @@
-//! The records of the audit log, and the absence of secrets from all output.
+//! Tests the audit log's records, and that no output contains a secret.
 
 use super::secure::{Secure, hash, printed, tercet, until};
 use crate::common::program;
@@ -7,15 +7,16 @@ use std::fs;
 use std::process::Command;
 use wire::auth::{Permission, Quota, Verb};
 
-/// The number of denied requests, of which the log must have only a sample.
+/// The number of denied requests that the test sends. The audit log must record only a sample of them.
 const DENIALS: usize = 300;
 
-/// All nodes append to this file.
+/// Returns the text of the audit log, to which all nodes append.
 fn audit_log(secure: &Secure) -> String {
     fs::read_to_string(secure.dir.join("audit.jsonl")).expect("the audit log exists")
 }
 
-/// Waits for a record whose object contains `object`.
+/// Waits for an audit record with this principal, action and outcome, whose `object` field contains the given
+/// substring.
 #[track_caller]
 fn await_record(secure: &Secure, [principal, action, object, outcome]: [&str; 4]) {
     let matches = |line: &str| {
@@ -60,7 +61,7 @@ pub fn records_what_matters(secure: &Secure) {
     for _ in 0..DENIALS {
         client.cache().get("audit/denied").wait().expect_err("the operator may not read");
     }
-    // Denials are sampled, and other tests cause some too.
+    // Retry, because only a sample of denials is logged, and other tests cause denials too.
     until("a denial is recorded", || {
         client.cache().get("audit/denied").wait().is_err()
             && audit_log(secure).contains("audit/denied")

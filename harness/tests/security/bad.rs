@@ -1,4 +1,5 @@
-//! Mistakes with TLS. Each gets a clear message on the side that can act, and affects only its own connection.
+//! Tests TLS misconfigurations and bad handshakes. The error must be reported clearly on the side that can fix it,
+//! client or node. Other connections must be unaffected.
 
 use super::secure::{Secure, TIMEOUT, nodes, printed, replace, tercet, until, within, write_pair};
 use super::steady::Steady;
@@ -67,12 +68,12 @@ fn assert_closed_after(port: SocketAddr, bytes: &[u8]) {
 }
 
 fn a_slow_handshake_is_closed(port: SocketAddr) {
-    // The header of a handshake record of 512 bytes, which never follow.
+    // Send a TLS record header that announces 512 bytes of handshake data, and never send the data.
     assert_closed_after(port, &[0x16, 3, 1, 2, 0]);
 }
 
 fn an_oversized_handshake_is_closed(port: SocketAddr) {
-    // Full records of a ClientHello that claims to have 16 MiB.
+    // Send maximum-size TLS records of a ClientHello whose header claims a length of 16 MiB.
     let record = [&[0x16, 3, 1, 0x40, 0][..], &[1, 0xff, 0xff, 0xff].repeat(0x1000)].concat();
     assert_closed_after(port, &record.repeat(8));
 }
@@ -116,7 +117,7 @@ fn a_file_that_cannot_be_used_is_named() {
         write_pair(&dir, "two", ca.issue("tercet", &["localhost"], 3_600));
         let pem = std::fs::read(&secret.file).expect("it is readable");
         replace(&dir.join("truncated.pem"), &pem[..pem.len() / 2]);
-        // Root may read every file, but not a directory.
+        // Use a directory as the unreadable file, because file permissions do not stop root.
         std::fs::create_dir(dir.join("unreadable.key")).expect("it is created");
         for (flags, file) in [
             ("--node-secret absent.pem", "absent.pem"),

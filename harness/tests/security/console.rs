@@ -4,7 +4,7 @@ use super::secure::{Secure, until};
 use harness::cluster::http::Answer;
 use wire::auth::{Permission, Quota, Verb};
 
-/// The origin of the console itself: the harness sends `Host: node`.
+/// The `Origin` header of a same-origin request. It matches the `Host: node` header that the harness sends.
 const OWN: &str = "Origin: https://node";
 const FOREIGN: &str = "Origin: https://other.example";
 

@@ -1,4 +1,4 @@
-//! Standard tools against a secure node.
+//! Tests that run standard third-party tools against a secure node.
 
 use super::secure::{Secure, printed, within};
 use std::process::{Command, Output, Stdio};

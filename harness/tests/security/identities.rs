@@ -31,7 +31,7 @@ fn certificates_and_jwts_identify_principals() {
     });
 }
 
-/// Checks that the credentials have exactly the rights of the principal `app`, on both ports.
+/// Checks that the credentials have exactly the rights of the principal `app`, on the client port and the HTTP port.
 #[track_caller]
 fn assert_is_app(secure: &Secure, credentials: &Credentials) {
     let cache = secure.client(credentials).cache();
@@ -51,7 +51,8 @@ fn assert_refused(secure: &Secure, credentials: &Credentials, code: Code) {
     );
 }
 
-/// Replaces a file of the node, and checks that connections which were open before are refused on both ports.
+/// Checks that writing `content` to `file`, the node's client CA or JWT keys, revokes `credentials`. Connections that
+/// are already open must be refused, on both the client port and the HTTP port.
 #[track_caller]
 fn assert_withdrawn_by(secure: &Secure, credentials: &Credentials, file: &str, content: &[u8]) {
     let mut wire = secure.hello(1, credentials).expect("the credential is still valid");

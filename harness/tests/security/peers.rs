@@ -1,4 +1,4 @@
-//! Only a node with a certificate of the cluster's CA, for its own id, is treated as a peer.
+//! Checks that a node is treated as a peer only if the cluster's CA issued its certificate for that node's id.
 
 use super::requests::Examples;
 use super::secure::{Secure, TIMEOUT, replace, until, within};
@@ -67,7 +67,8 @@ fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
     }
     target.set_nonblocking(true).expect("it is open");
     assert!(target.accept().is_err(), "the node followed a `Reach` without a credential");
-    // Only a gateway may act for a principal.
+    // A token of the form `principal:ID` asks to act on behalf of that principal. Only a node's gateway may do so, so
+    // an ordinary client must be refused.
     assert_eq!(secure.refusal(&secure.admin().with_token("principal:1")), Some(Code::NotAllowed));
 }
 
@@ -99,7 +100,8 @@ fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {
     assert!(is_answered(own, 2));
     assert!(!is_answered(own, 3), "the certificate is for another id");
 
-    // This secret trusts the cluster's CA, but issues certificates with one that the cluster does not know.
+    // Build a node secret that trusts the cluster's CA, but issues its own certificate from a new CA that the cluster
+    // does not trust.
     let mut secret = tls::NodeSecret::from_bytes(&std::fs::read(own).expect("it is readable"))
         .expect("it is valid");
     secret.add_ca();

@@ -1,4 +1,5 @@
-//! The names that the library makes stay under the prefix of a tenant.
+//! The client library creates auxiliary keys and queues, for example for cache fills and replies. Their names must stay
+//! under the prefix on which the tenant has permissions.
 
 use super::secure::{Secure, TIMEOUT, everything_under, within};
 use client::topic::ConsumerOptions;

@@ -1,4 +1,4 @@
-//! Each kind of quota refuses its tenant with `busy`, and nobody else.
+//! Tests that each kind of quota refuses the tenant that exceeds it with `busy`, and affects no other tenant.
 
 use super::secure::{Secure, code_of, everything_under, until, within};
 use harness::cluster::Credentials;
@@ -72,7 +72,8 @@ fn requests(secure: &Secure) {
         served.expect("the other tenant is served");
         flood.join().expect("it does not panic").expect("its connection stays open")
     });
-    // A tenant may save up one second of its quota.
+    // Allow 1.5 extra seconds of requests, because a tenant can accumulate one second of unused quota and spend it in a
+    // burst.
     let most = f64::from(RATE) * (flood.seconds + 1.5);
     assert!(
         flood.served > 0 && (flood.served as f64) < most && flood.refused > flood.served,
@@ -99,7 +100,7 @@ fn locks(secure: &Secure) {
         code_of(ask.receive())
     });
     assert_eq!(codes, [None, None, Some(Code::Busy)]);
-    // The quota is the principal's, so a second session does not add to it.
+    // The quota applies per principal, so a second session gets no additional allowance.
     let mut ask = with_session(secure, &limited, [2; 16]);
     send_acquire(&mut ask, [2; 16], 1, "quota/3", 0);
     assert_eq!(code_of(ask.receive()), Some(Code::Busy));

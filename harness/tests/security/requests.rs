@@ -1,7 +1,10 @@
-//! Every kind of request in the catalog, sent without a credential, with another tenant's, and with the right one.
+//! Tests the authorization of every request kind in the protocol catalog.
 //!
-//! Each request is the catalog's example, with its names moved under `a/`. The right principal has only the verbs that
-//! [`expectation`] lists, on that prefix. The other tenant has every verb on `b/`.
+//! Each request is the catalog's example, with its lock, queue and key names moved under `a/`. It is sent by:
+//! - a caller without a credential;
+//! - a principal without permissions;
+//! - another tenant, which has every verb on `b/`;
+//! - an authorized principal, which has only the verbs that [`expectation`] lists, on `a/`.
 
 use super::secure::{Secure, TIMEOUT, code_of, within};
 use harness::cluster::Credentials;
@@ -15,18 +18,19 @@ use wire::message::{CachePut, SessionOpen};
 use wire::queues::{Draft, Row};
 use wire::{Code, batch};
 
-/// The callers that may make a request.
+/// The access rule that the test expects for a kind of request: which callers may send it.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Expectation {
-    /// Every principal.
+    /// Any authenticated principal.
     Anyone,
     /// The principal that owns the session that the request names.
     Owner,
-    /// A principal with these verbs.
+    /// A principal that has these permissions.
     Needs(&'static [Verb]),
-    /// A principal with these verbs on any name. The request names nothing, and its reply is filtered.
+    /// A principal with these verbs on at least one prefix. The request names no key, and the reply omits whatever the
+    /// principal may not read.
     Filtered(&'static [Verb]),
-    /// No client.
+    /// No client may make the request.
     Nobody,
 }
 
@@ -66,9 +70,9 @@ fn expectation(name: &str) -> Expectation {
 pub struct Examples {
     /// The session that makes the calls.
     pub caller: [u8; 16],
-    /// The session that the other session fields name.
+    /// The session id for all fields that do not identify the caller, such as `owner`, or the `session` of a heartbeat.
     pub named: [u8; 16],
-    /// The value of address fields. A node may connect to it.
+    /// The value to use for address fields. A node may really connect to this address.
     pub address: String,
 }
 
@@ -110,7 +114,7 @@ impl Examples {
         [strings, fixed].concat()
     }
 
-    /// Returns the replacement for a byte string of an example, if it needs one.
+    /// Returns the value to use for a byte string field of an example message, or `None` to keep the example's value.
     fn bytes(&self, message: &str, field: &str) -> Option<Vec<u8>> {
         let enclosed =
             |name| self.body(catalog::all().find(|it| it.name == name).expect("it is declared"));
@@ -149,12 +153,12 @@ struct Trials {
     other: Credentials,
     principals: BTreeMap<&'static [Verb], Credentials>,
     sessions: u128,
-    /// A port that the examples name instead of their made-up address.
+    /// A local listener whose address replaces the made-up address in the examples, because a node may connect to it.
     listener: TcpListener,
 }
 
 impl Trials {
-    /// Returns the principal that has exactly these verbs on `a/`.
+    /// Returns the credentials of a principal whose only permissions are `verbs` on the name prefix `a/`.
     fn principal(&mut self, verbs: &'static [Verb]) -> Credentials {
         let name = format!("right-{}", self.principals.len());
         let on_a =
@@ -165,7 +169,7 @@ impl Trials {
         self.principals.entry(verbs).or_insert_with(add).clone()
     }
 
-    /// Returns a connection and a new session of its principal.
+    /// Connects with `credentials` and opens a new session. Returns the connection and the session id.
     fn session(&mut self, credentials: &Credentials) -> (Ask, [u8; 16]) {
         self.sessions += 1;
         let open = SessionOpen { session: self.sessions.to_le_bytes(), ttl_ms: 60_000 };
@@ -179,7 +183,8 @@ impl Trials {
         Examples { caller, named, address }.body(message)
     }
 
-    /// Returns the ways in which a kind of request differs from its expectation.
+    /// Sends one kind of request as each type of caller. Returns a description of each outcome that contradicts
+    /// `expectation`.
     fn mismatches(&mut self, message: &'static Message) -> Vec<String> {
         use Expectation::*;
         let expected = expectation(message.name);
@@ -202,7 +207,7 @@ impl Trials {
             code_of(ask.call(message.kind, 0, |out| out.extend(body)))
         };
 
-        // A hello without a credential is refused, so the request is sent in its place.
+        // Skip the hello, which would be refused without a credential, and send the request as the first frame.
         let address = self.secure.cluster.addresses()[0];
         for (who, credentials) in
             [("in plain text", Credentials::none()), ("without a token", &right.with_token(""))]
@@ -241,10 +246,12 @@ impl Trials {
     }
 }
 
-/// Whether a request got past the checks of its form and its rights. It may still fail: the example's lock is not held.
+/// Returns true if a request passed validation and authorization. It may still have failed, for example because its
+/// lock is not held.
 fn is_admitted(message: &Message, code: Option<Code>) -> bool {
     use Code::*;
-    // The example names a subscription that does not exist.
+    // The `PushesRead` example names a subscription that does not exist, so even an authorized caller gets
+    // `BadMessage`.
     if message.name == "PushesRead" {
         return code == Some(BadMessage);
     }

@@ -1,7 +1,9 @@
-//! Every HTTP operation, sent without a credential, with another tenant's, and with the right one.
+//! Tests the authorization of every HTTP operation. Each is sent without a credential, with another tenant's
+//! credential, and with an authorized one.
 //!
-//! The operations are those of the node's OpenAPI document, and the other paths that it lists. Each gets names of its own
-//! under `alpha/`, on which the right tenant has every verb. The other tenant has every verb on `beta/`.
+//! The tables here must cover the node's OpenAPI document, including the non-API paths in `x-other-paths`. Each
+//! operation uses its own lock, queue or key under `alpha/`. The authorized tenant has every verb on `alpha/`, and the
+//! other tenant has every verb on `beta/`.
 
 use super::secure::{Secure, within};
 use harness::cluster::Credentials;
@@ -12,15 +14,15 @@ use wire::auth::{Permission, Quota, Verb};
 /// The callers that may use an operation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Access {
-    /// Everybody, without a credential.
+    /// Any caller. No credential is needed.
     Public,
-    /// Every principal.
+    /// Any authenticated principal.
     Anyone,
-    /// The tenant whose names or session the request contains.
+    /// Only the tenant that owns the names or the session in the request.
     Tenant,
-    /// Every tenant, which sees only its own names.
+    /// Any tenant. The response contains only that tenant's own names.
     Filtered,
-    /// A principal with this verb.
+    /// A principal that has this cluster permission.
     Cluster(Verb),
 }
 
@@ -97,7 +99,8 @@ const OPERATIONS: &[Operation] = {
     ]
 };
 
-/// For each path outside the API, as the document's `x-other-paths` lists it: who may get it, and examples.
+/// The pages outside the API, as (path in the OpenAPI document's `x-other-paths`, permitted callers, paths that the
+/// test requests).
 #[rustfmt::skip]
 const PAGES: &[(&str, Access, &[&str])] = &[
     ("/livez", Access::Public, &["/livez"]),
@@ -118,13 +121,14 @@ struct Trials {
     secure: Secure,
     alpha: Credentials,
     beta: Credentials,
-    /// A principal for each verb on the cluster.
+    /// For each cluster-wide verb, the credentials of a principal that has it.
     operators: [(Verb, Credentials); 3],
     mismatches: Vec<String>,
 }
 
 impl Trials {
-    /// Creates what the operation refers to, and returns its request line and its body.
+    /// Creates the session, lock, queue or key that the operation needs. Returns the request line and the body, with
+    /// their placeholders filled in.
     fn prepare(&self, number: usize, &(operation, _, query, body): &Operation) -> (String, String) {
         let (name, plain) = (format!("alpha%2F{number}"), format!("alpha/{number}"));
         let make = |line: String, body| {
@@ -162,7 +166,8 @@ impl Trials {
         texts.into()
     }
 
-    /// Returns the answer, without the body of an event stream.
+    /// Sends a request to node 1, and returns the response. For an event stream, reads only the head, because the body
+    /// never ends.
     fn ask(&self, credentials: &Credentials, line: &str, body: &str) -> Answer {
         let mut http = self.secure.http(1, credentials);
         http.send(line, body.as_bytes()).expect("the node reads");
@@ -202,7 +207,8 @@ impl Trials {
             let shows_alpha = text.contains("alpha");
             let is_filtered = match who {
                 "of another tenant" if access == Filtered => !shows_alpha,
-                // No lock has a waiter, so the graph is empty.
+                // The tenant must see its own names. The wait-for graph is exempt: no lock has a waiter, so the graph
+                // is empty.
                 "with the right token" if access == Filtered => {
                     shows_alpha || line.ends_with("graph")
                 }

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant, SystemTime};
 use wire::Code;
 use wire::auth::{Permission, Quota, Token, TokenHash, Verb};
 
-/// The limit for one wait, on a machine that other tests keep busy.
+/// The time limit for one wait, on a host that other tests keep busy.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The limit for a whole test.
+/// The time limit for a whole test.
 const TEST_MAX: Duration = Duration::from_secs(180);
 
-/// Runs a test on a thread of its own, and fails if it takes too long.
+/// Runs a test on a new thread, and fails if the test exceeds its time limit.
 pub fn within(test: impl FnOnce() + Send + 'static) {
     let (done, ended) = channel::<()>();
     let thread = std::thread::spawn(move || {
@@ -87,7 +87,7 @@ pub fn tercet(dir: &Path, servers: &str, line: &str) -> Output {
     command.output().expect("tercet starts")
 }
 
-/// Like [`tercet`], for a command that succeeds. Returns its standard output.
+/// Like [`tercet`], but asserts that the command succeeds. Returns its standard output.
 #[track_caller]
 pub fn tercet_ok(dir: &Path, servers: &str, line: &str) -> String {
     let output = tercet(dir, servers, line);
@@ -95,14 +95,14 @@ pub fn tercet_ok(dir: &Path, servers: &str, line: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().into()
 }
 
-/// Returns the configuration of open nodes, whose directory exists and is empty.
+/// Returns the configuration of nodes without security, and creates their empty data directory.
 pub fn nodes(test: &str, nodes: u32) -> ClusterConfig {
     let config = ClusterConfig { nodes, ..three_nodes(test) };
     std::fs::create_dir_all(&config.data_dir).expect("the directory is created");
     config
 }
 
-/// Returns the files that `tercet init` has written into `dir`.
+/// Returns the node secret's path and the admin credentials that `tercet init` has written into `dir`.
 pub fn secret_in(dir: &Path) -> Secret {
     let admin = credentials(&format!("@{}", dir.join("admin.tercet").display()));
     Secret { file: dir.join("node-secret.pem"), admin }
@@ -111,14 +111,14 @@ pub fn secret_in(dir: &Path) -> Secret {
 /// A cluster that requires TLS and credentials, and was set up with `tercet init`.
 pub struct Secure {
     pub cluster: Cluster,
-    /// The directory of the files of `tercet init`, and of the nodes' logs.
+    /// The directory that contains the files written by `tercet init`, and the nodes' logs.
     pub dir: PathBuf,
     /// The tokens that were given to tenants.
     pub tokens: Mutex<Vec<String>>,
 }
 
 impl Secure {
-    /// Starts nodes with further flags, in which `{dir}` is replaced by [`Secure::dir`].
+    /// Starts `count` nodes with additional `flags`. In each flag, `{dir}` is replaced by [`Secure::dir`].
     pub fn start(test: &str, count: u32, flags: &[&str]) -> Secure {
         Secure::start_with(nodes(test, count), flags)
     }
@@ -131,7 +131,7 @@ impl Secure {
         Secure::of(Cluster::start(config).expect("the nodes start"))
     }
 
-    /// Waits until all nodes are at the newest feature level.
+    /// Wraps a running cluster, after waiting until all its nodes are at the newest feature level.
     pub fn of(cluster: Cluster) -> Secure {
         let level = engine::level::Level::NEWEST.0;
         let has_level = |node| cluster.status(node).is_some_and(|it| it["level"] == level);
@@ -165,7 +165,7 @@ impl Secure {
         self.admin().with_token(&token)
     }
 
-    /// Revokes a token with the tool.
+    /// Revokes a token by running `tercet auth token revoke`.
     pub fn revoke(&self, credentials: &Credentials) {
         self.tool(&format!("auth token revoke {}", hash(credentials.token())));
     }
@@ -179,7 +179,7 @@ impl Secure {
         self.servers(credentials).config().deadline(TIMEOUT).connect().expect("a client connects")
     }
 
-    /// Runs the tool as the administrator. The command must succeed.
+    /// Runs `tercet` as the administrator. The command must succeed.
     #[track_caller]
     pub fn tool(&self, line: &str) -> String {
         tercet_ok(&self.dir, &self.cluster.servers().connection_string(), line)
@@ -192,7 +192,8 @@ impl Secure {
         ask.greet(credentials, 0, [0; 16], wire::header::PROTOCOL_MAX).map(|_| ask)
     }
 
-    /// Returns the code with which node 1 refuses a hello, or `None` if it accepts it.
+    /// Connects to node 1 with these credentials. Returns the error code if the node refuses the hello, or `None` if it
+    /// accepts.
     #[track_caller]
     pub fn refusal(&self, credentials: &Credentials) -> Option<Code> {
         code_of(self.hello(1, credentials))
@@ -209,7 +210,7 @@ impl Secure {
         self.http(1, credentials).ask(line, body.as_bytes()).expect("the node answers")
     }
 
-    /// Like [`Secure::ask`], for an answer that must have this status.
+    /// Like [`Secure::ask`], but asserts that the response has this status.
     #[track_caller]
     pub fn is(&self, status: u16, credentials: &Credentials, line: &str, body: &str) -> Answer {
         let answer = self.ask(credentials, line, body);
@@ -217,7 +218,7 @@ impl Secure {
         answer
     }
 
-    /// Writes a CA file, and returns credentials that trust it and present the token of `credentials`.
+    /// Writes a CA file, and returns credentials that trust that CA and use the same token as `credentials`.
     pub fn trusting(&self, name: &str, ca_pem: &[u8], credentials: &Credentials) -> Credentials {
         let file = self.dir.join(name);
         replace(&file, ca_pem);

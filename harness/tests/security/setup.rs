@@ -1,4 +1,4 @@
-//! Setting up a secure cluster, getting back into it, and restoring it.
+//! Tests of setting up a secure cluster, regaining access to it, and restoring it.
 
 use super::secure::{Secure, nodes, printed, secret_in, tercet, tercet_ok, until, within};
 use super::steady::assert_held;
@@ -13,7 +13,7 @@ use wire::Code;
 #[test]
 fn three_commands_give_a_secure_cluster() {
     within(|| {
-        // The nodes start once only to find their ports.
+        // Start and stop the nodes once, only to learn their ports, which `tercet init --servers` needs.
         let mut cluster = Cluster::start(nodes("security-setup", 3)).expect("the nodes start");
         cluster.stop().expect("the nodes stop");
         let (dir, addresses) = (cluster.data_dir().to_owned(), servers(&cluster).join(","));

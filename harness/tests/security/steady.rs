@@ -1,4 +1,5 @@
-//! An application that must not notice a change: it holds a lock, and makes calls without a pause.
+//! A background client that continuously uses a lock, a key and a queue. Tests run it while they change the security
+//! configuration, to check that no call fails.
 
 use super::secure::{TIMEOUT, until};
 use client::{Client, Error, LockGuard};
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A thread that calls each service in turn, with names under `app/`, and ends at the first failure.
+/// A background thread that calls each service in turn, using names under `app/`. It stops at the first failed call.
 pub struct Steady {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<Result<(), Error>>>,
@@ -38,7 +39,7 @@ impl Steady {
         Steady { shared, thread: Some(thread) }
     }
 
-    /// Waits until a whole further round has succeeded.
+    /// Waits until the thread has completed another full round of calls.
     #[track_caller]
     pub fn assert_goes_on(&mut self) {
         let before = self.shared.rounds.load(Ordering::Relaxed);
@@ -78,7 +79,7 @@ fn round(client: &Client, name: &str, number: u64) -> Result<(), Error> {
     guard.release().wait()
 }
 
-/// Checks that the guard's grant is the lock's only one, and that its holder knows that.
+/// Asserts that the client still considers `guard` held, and that the cluster lists it as the lock's only holder.
 #[track_caller]
 pub fn assert_held(client: &Client, guard: &LockGuard) {
     assert!(guard.lost().is_none(), "{:?}", guard.lost());

@@ -1,4 +1,4 @@
-//! Very many TLS handshakes at once, as after a network outage.
+//! Tests a burst of simultaneous TLS handshakes, such as follows a network outage.
 
 use super::secure::{Secure, TIMEOUT, within};
 use super::steady::{Steady, assert_held};
@@ -15,7 +15,8 @@ use wire::message::{Hello, Welcome};
 
 const CLIENTS: usize = 10_000;
 const THREADS: usize = 4;
-/// The TTL of the session that must survive. It is shorter than the storm.
+/// The session TTL of the client that must keep its lock. It is shorter than the burst of handshakes, so the session
+/// survives only if its heartbeats are served meanwhile.
 const TTL: Duration = Duration::from_secs(2);
 
 #[test]
@@ -30,7 +31,8 @@ fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
         let steady = Steady::begin(&secure.servers(&app), "steady");
         let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
         let guard = holder.lock("app/held").acquire().wait().expect("the lock is free");
-        // Leadership moves to the preferred replicas in a cluster's first seconds.
+        // In a cluster's first seconds, leadership moves to the preferred replicas. Wait for that, so that those
+        // elections are not counted below.
         std::thread::sleep(Duration::from_secs(5));
         let leader =
             secure.cluster.wait_leaders().expect("it has one").leader_of(0).expect("it has one");
@@ -63,8 +65,11 @@ fn campaigns(secure: &Secure, node: u32) -> f64 {
     values.reduce(|sum, value| sum + value).expect("the metric exists")
 }
 
-/// Sends all ClientHellos of one thread to the first node before it finishes any handshake. A client that is turned away tries
-/// each node in turn, because the limit on open files may leave one node too few connections.
+/// Opens one thread's share of the `CLIENTS` connections. It sends every ClientHello to the first node before it
+/// completes any handshake.
+///
+/// A refused connection is retried at each node in turn, because the limit on open files may keep one node from
+/// accepting them all.
 fn storm(
     nodes: &[SocketAddr],
     connector: &Connector,

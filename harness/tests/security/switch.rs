@@ -1,4 +1,4 @@
-//! Turning security on in a cluster that serves.
+//! Tests of enabling security in a cluster while it serves requests.
 
 use super::secure::{Secure, TIMEOUT, nodes, secret_in, tercet_ok, within};
 use super::steady::{Steady, assert_held, fences};
@@ -62,7 +62,8 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
     });
 }
 
-/// Each gateway must reach the leaders of all shards, whichever mode their nodes are in.
+/// Writes several keys through each node's HTTP port. Each node must reach every shard's leader, even one that runs in
+/// a different security mode.
 #[track_caller]
 fn assert_every_gateway_serves(secure: &Secure, credentials: &Credentials) {
     for node in 1..=3 {

@@ -1,4 +1,4 @@
-//! The rotation, revocation and expiry of tokens, and the ownership of sessions.
+//! Tests the rotation, revocation and expiry of tokens, and the ownership of sessions.
 
 use super::secure::{Secure, TIMEOUT, code_of, credentials, replace, tercet_ok, unix_ms, until};
 use super::steady::{assert_held, fences};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::auth::{Permission, Verb};
 
-/// The TTL of sessions whose end a test waits for.
+/// The session TTL in tests that wait for a session to expire.
 const TTL: Duration = Duration::from_secs(5);
 
 pub fn are_rotated_and_revoked(secure: &Secure) {
@@ -86,7 +86,8 @@ fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
     secure.revoke(&tenant);
     let revoked = Instant::now();
     let failure = wait.wait().expect_err("the wait fails");
-    // The lock may have been granted just before the connection was closed, so the outcome is unknown.
+    // The client must report an unknown outcome, because it cannot tell whether the lock was granted just before the
+    // node closed its connection.
     assert!(failure.is_outcome_unknown() && failure.to_string().contains("revoked"), "{failure}");
     let answer = http_wait.answer().expect("the node answers");
     assert_eq!((answer.status, &*answer.text("/title")), (401, "credential-revoked"));
@@ -103,7 +104,8 @@ fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
     let token = secure.is(200, &tenant, "POST /v1/locks/holding%2Flease?ttl=5m", "").text("/token");
     let next = admin.lock("holding/lock").wait(TIMEOUT).acquire();
 
-    // A client that gives up reports the loss at once, so the time that the holder was promised is taken before.
+    // Read the guard's remaining time before revoking the token. Once the client stops retrying with the revoked token,
+    // it reports the lock as lost, although the lease still runs.
     let promised_until = Instant::now() + guard.remaining();
     secure.revoke(&tenant);
     let next = next.wait().expect("the lock is free once the session has expired");

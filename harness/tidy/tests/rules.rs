@@ -6,26 +6,26 @@ use super::source::{Source, partner};
 const FILE_LINES_MAX: usize = 800;
 /// The maximum number of lines in a function.
 const FUNCTION_LINES_MAX: usize = 70;
-/// The maximum number of lines in a test. It is higher, because a scenario reads best in one piece.
+/// The maximum number of lines in a test. It is higher than the limit for other functions, because a scenario reads
+/// best in one piece.
 const TEST_LINES_MAX: usize = 120;
-/// The functions that are longer, and how long each may be.
+/// The exceptions to `FUNCTION_LINES_MAX`, as (file, function name, maximum lines).
 const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("server/src/control/mod.rs", "run", 80),
-    ("harness/src/chaos/run.rs", "stage", 72),
     ("harness/load/src/load/core.rs", "new", 82),
     ("harness/sim/src/world/nodes.rs", "turn", 90),
     ("harness/sim/src/world/mod.rs", "new", 85),
     ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
 ];
 
-/// The files that may encode integers by hand: the shared reader and writer, and the message layout, where those would
-/// cost a call per field.
+/// The files that may encode integers by hand: `wire::bytes` itself, and the message layout, where using `wire::bytes`
+/// would cost a function call per field.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
 /// The paths that may use `unsafe`: the `node` crate, and the one test that forks.
 const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
 
-/// The files that may name glommio, so that the runtime can be replaced.
+/// The only files that may use glommio. Keeping the list short makes the runtime easy to replace.
 const GLOMMIO_MAY: &[&str] = &[
     // The data plane's executors.
     "node/src/data_plane/mod.rs",
@@ -60,7 +60,7 @@ pub const RULES: &[Rule] = &[
     ("limits", limits_documented),
 ];
 
-/// Whether the file is in the engine's pure part.
+/// Returns true if the file belongs to the engine, which must be deterministic and free of I/O.
 fn is_pure(path: &str) -> bool {
     path.starts_with("engine/src/")
 }
@@ -129,8 +129,8 @@ pub fn layers(source: &Source) -> Vec<String> {
 /// The isolated modules of the state machine: each service, the cross-shard outbox, and the sessions that they share.
 const WALLED: [&str; 5] = ["cache", "sessions", "locks", "outbox", "queues"];
 
-/// A service may import the session registry, but neither another service nor the whole state machine. The compiler
-/// already keeps its fields private.
+/// Keeps the modules in `WALLED` independent. Each may import `sessions`, but no other module of that list, and not
+/// `Machine`. Field access needs no check, because the compiler enforces privacy.
 pub fn machine_walls(source: &Source) -> Vec<String> {
     let Some(own) = WALLED.iter().find(|own| under(&source.path, &format!("machine/{own}"))) else {
         return Vec::new();
@@ -169,7 +169,7 @@ pub fn one_codec(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Restricts `unsafe` to [`UNSAFE_MAY`].
+/// Reports any use of `unsafe` outside the paths in [`UNSAFE_MAY`].
 pub fn unsafe_only_in_node(source: &Source) -> Vec<String> {
     if UNSAFE_MAY.iter().any(|p| source.path.starts_with(p)) {
         return Vec::new();
@@ -178,7 +178,7 @@ pub fn unsafe_only_in_node(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "`unsafe` stands only in the `node` crate")).collect()
 }
 
-/// Restricts glommio to [`GLOMMIO_MAY`].
+/// Reports any use of glommio outside the paths in [`GLOMMIO_MAY`].
 pub fn glommio_only_where_listed(source: &Source) -> Vec<String> {
     if GLOMMIO_MAY.iter().any(|p| source.path.starts_with(p)) {
         return Vec::new();
@@ -187,7 +187,7 @@ pub fn glommio_only_where_listed(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "this file may not name glommio; see GLOMMIO_MAY")).collect()
 }
 
-/// Limits the length of a file.
+/// Reports a file that has more than `FILE_LINES_MAX` lines.
 pub fn file_size(source: &Source) -> Vec<String> {
     let lines = source.text.lines().count();
     if lines <= FILE_LINES_MAX {
@@ -196,7 +196,7 @@ pub fn file_size(source: &Source) -> Vec<String> {
     vec![format!("{}: {lines} lines; split it (at most {FILE_LINES_MAX})", source.path)]
 }
 
-/// Limits the length of a function.
+/// Reports each function that exceeds its line limit.
 pub fn function_size(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for f in functions(source) {
@@ -241,7 +241,7 @@ pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<S
     left.map(|path| format!("{path}:1: no `mod` names this file, so it is not compiled")).collect()
 }
 
-/// Finds tests in targets with `test = false`, which would never run.
+/// Reports tests that would never run because their Cargo target sets `test = false`.
 pub fn not_run(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {
     let mut found = Vec::new();
     for (manifest, text) in manifests {
@@ -258,7 +258,7 @@ pub fn not_run(sources: &[Source], manifests: &[(String, String)]) -> Vec<String
     found
 }
 
-/// A function with a body.
+/// A function definition found in a source file. Declarations without a body are excluded.
 struct Function {
     name: String,
     /// The byte offset of the keyword `fn`.
@@ -266,7 +266,7 @@ struct Function {
     lines: usize,
 }
 
-/// Every function of the file that has a body, those inside others too.
+/// Returns every function in the file that has a body, including nested functions.
 fn functions(source: &Source) -> Vec<Function> {
     let mut found = Vec::new();
     for at in source.find("fn") {
@@ -320,7 +320,8 @@ pub fn unfinished(source: &Source) -> Vec<String> {
         let hits = source.find(word).into_iter();
         found.extend(hits.map(|b| at(source, b, &format!("`{what}` is left"))));
     }
-    // Comments are checked too, except in this crate, which has to spell the markers.
+    // Search the unblanked text, so that markers in comments are found. Skip this crate, because the rule and its tests
+    // contain the markers.
     if source.path.starts_with("harness/tidy") {
         return found;
     }
@@ -340,7 +341,7 @@ pub fn unwrap_only_in_tests(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "`unwrap` outside tests: say why it holds with `expect`")).collect()
 }
 
-/// These crates are built without debug assertions in every profile.
+/// Forbids debug assertions in the crates that are built without them in every profile, where they would never run.
 pub fn no_dead_debug_assert(source: &Source) -> Vec<String> {
     if !["engine/", "wire/", "harness/sim/"].iter().any(|it| source.path.starts_with(it)) {
         return Vec::new();
@@ -389,7 +390,7 @@ pub fn no_machine(path: &str, text: &str) -> Vec<String> {
                 found.push(format!("{path}:{}: names {needle}", number + 1));
             }
         }
-        // The lock file names one registry, the public one, for each package.
+        // Every package source in `Cargo.lock` must be crates.io.
         let public = "\"registry+https://github.com/rust-lang/crates.io-index\"";
         let source = line.strip_prefix("source = ");
         if path.ends_with("Cargo.lock") && source.is_some_and(|s| s != public) {

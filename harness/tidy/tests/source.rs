@@ -1,18 +1,19 @@
 //! A source file, and the same text with comments and literals blanked out.
 //!
-//! Both have the same bytes per line, so that a line number means the same in either.
+//! Blanking replaces each byte with a space and keeps newlines, so byte offsets and line numbers are the same in both
+//! texts.
 
 use std::ops::Range;
 
 /// A Rust file.
 pub struct Source {
-    /// Its path from the root of the workspace, with slashes.
+    /// The file's path relative to the workspace root, with forward slashes.
     pub path: String,
-    /// Its text.
+    /// The file's unmodified text.
     pub text: String,
-    /// Its text with comments, strings and character literals replaced by blanks.
+    /// The file's text with comments, strings and character literals replaced by blanks.
     pub code: String,
-    /// The parts that only tests compile, as ranges of bytes.
+    /// The byte ranges of the code that is compiled only for tests.
     tests: Vec<Range<usize>>,
 }
 
@@ -23,12 +24,12 @@ impl Source {
         Source { path: path.to_string(), text: text.to_string(), code, tests }
     }
 
-    /// The line of a byte, from 1.
+    /// Returns the 1-based line number of the byte at offset `at`.
     pub fn line(&self, at: usize) -> usize {
         self.text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count() + 1
     }
 
-    /// Whether only tests compile the byte.
+    /// Returns true if the byte at offset `at` is in code that is compiled only for tests.
     pub fn in_test(&self, at: usize) -> bool {
         self.tests.iter().any(|r| r.contains(&at))
     }
@@ -48,7 +49,8 @@ impl Source {
     }
 }
 
-/// Blanks out comments and literals, byte by byte; newlines stay.
+/// Returns `text` with each byte of its comments and literals blanked out. Newlines are kept, so offsets and line
+/// numbers do not change.
 fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut code = bytes.to_vec();
@@ -65,7 +67,7 @@ fn blank(text: &str) -> String {
     String::from_utf8_lossy(&code).into_owned()
 }
 
-/// The end of the comment or literal that begins at `at`; `at` itself when none does.
+/// Returns the end offset of the comment or literal that begins at `at`, or `at` if none begins there.
 fn literal_end(bytes: &[u8], at: usize) -> usize {
     let rest = &bytes[at..];
     let touches = at > 0 && (bytes[at - 1].is_ascii_alphanumeric() || bytes[at - 1] == b'_');
@@ -80,7 +82,7 @@ fn literal_end(bytes: &[u8], at: usize) -> usize {
     }
     match rest[0] {
         b'"' => quoted_end(bytes, at, b'"'),
-        // A lifetime has no closing quote where a character literal has one.
+        // `'` starts a character literal (`'a'`) or a lifetime (`'a`). Only the literal has a closing quote.
         b'\'' if rest.get(1) == Some(&b'\\') => quoted_end(bytes, at, b'\''),
         b'\'' => {
             let long = std::str::from_utf8(&rest[1..rest.len().min(5)]);
@@ -114,7 +116,7 @@ fn block_end(bytes: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// The end of a raw string (`r"`, `r#"`, `br"`, ...) that begins at `at`.
+/// Returns the end offset of the raw string (`r"`, `r#"`, `br"`, ...) that begins at `at`, if one does.
 fn raw_end(bytes: &[u8], at: usize) -> Option<usize> {
     let mut i = at;
     if matches!(bytes.get(i), Some(b'b' | b'c')) {
@@ -165,7 +167,8 @@ pub fn partner(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Whole files of tests, and items under `#[cfg(test)]`, `#[cfg(all(test, ...))]` or `#[test]`.
+/// Returns the byte ranges of test-only code: a whole test file, or the items under `#[cfg(test)]`, `#[cfg(all(test,
+/// ...))]` or `#[test]`.
 fn test_ranges(path: &str, code: &str) -> Vec<Range<usize>> {
     let parts: Vec<&str> = path.split('/').collect();
     let file = parts.last().copied().unwrap_or_default();
@@ -176,7 +179,7 @@ fn test_ranges(path: &str, code: &str) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for mark in ["#[cfg(test)]", "#[cfg(all(test", "#[test]"] {
         for (at, _) in code.match_indices(mark) {
-            // The item ends with its body, or with a semicolon where it has none.
+            // The item ends at the end of its body, or at a semicolon if it has no body.
             let after = partner(code, at + 1);
             let body = code[after..].find(['{', ';']).map_or(code.len(), |i| after + i);
             let is_body = code.as_bytes().get(body) == Some(&b'{');

@@ -3,16 +3,18 @@
 use super::source::{Source, partner};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most Rust files directly in one folder.
+/// The maximum number of Rust files directly in one folder.
 pub const FOLDER_FILES_MAX: usize = 21;
 
-/// The folders in which no two files may be in an import cycle, at any depth.
+/// The folders with a stricter import rule: no cycle is allowed even between individual files, including those in
+/// subfolders.
 const LAYERED: &[&str] = &["client/src/runtime"];
 
 /// A path of modules or items. The first segment is the crate's source folder.
 type ItemPath = Vec<String>;
 
-/// For each module, the siblings that it imports, with the place of one such import.
+/// The import graph. Maps each module to the sibling modules that it imports, each with the file and line of one such
+/// import.
 type Imports = BTreeMap<ItemPath, BTreeMap<ItemPath, String>>;
 
 /// Reports source folders that need subfolders.
@@ -27,9 +29,12 @@ pub fn crowded_folders(sources: &[Source]) -> Vec<String> {
         .collect()
 }
 
-/// Reports import cycles between sibling modules of which at least one is a folder. A folder counts as one module
-/// with everything in it. Files of one folder may import each other, and any module may use the items of its
-/// ancestors, except in a [`LAYERED`] folder. Tests are ignored.
+/// Reports import cycles between sibling modules, if at least one module in the cycle is a folder. A folder and all its
+/// contents count as one module. Test code is ignored.
+///
+/// Two things are allowed, except in a [`LAYERED`] folder:
+/// - a cycle that consists only of files in the same folder;
+/// - a module's use of items that its ancestor modules define.
 pub fn import_cycles(sources: &[Source]) -> Vec<String> {
     let sources = sources.iter().filter(|source| !source.in_test(0));
     let modules: BTreeMap<_, _> = sources.filter_map(|it| Some((module(&it.path)?, it))).collect();
@@ -60,7 +65,8 @@ fn module(path: &str) -> Option<ItemPath> {
 
 fn imports(modules: &BTreeMap<ItemPath, &Source>) -> Imports {
     let paths: Vec<_> = modules.iter().flat_map(|(it, source)| paths_in(it, source)).collect();
-    // An import through a parent's `use` is an import of the module that defines the item.
+    // Record the name that each `use` binds, so that an import of a re-exported item can be traced to the module that
+    // defines it.
     let mut aliases = BTreeMap::new();
     for used in &paths {
         aliases.extend(used.binds.clone().map(|name| ([used.from, &[name]].concat(), &used.to)));
@@ -88,16 +94,17 @@ fn imports(modules: &BTreeMap<ItemPath, &Source>) -> Imports {
     imports
 }
 
-/// A path that a file names.
+/// A reference from a file to a module or item.
 struct Used<'a> {
     from: &'a [String],
     to: ItemPath,
-    /// The name that a `use` declaration gives it.
+    /// The local name that a `use` declaration binds to the path.
     binds: Option<String>,
     place: String,
 }
 
-/// The paths of a file's `use` declarations, and those in its code that start with `crate` or `super`.
+/// Returns the paths in a file's `use` declarations, and any other paths in the file that start with `crate` or
+/// `super`.
 fn paths_in<'a>(module: &'a [String], source: &Source) -> Vec<Used<'a>> {
     let mut found = Vec::new();
     let mut starts = [source.find("use"), source.find("crate::"), source.find("super::")].concat();
@@ -140,7 +147,8 @@ fn leaves(tree: &str) -> Vec<String> {
     found
 }
 
-/// Resolves a path from `module`. A path into another crate becomes one that names no module.
+/// Converts `path`, as written in `module`, to an absolute path. A path into another crate is treated as relative to
+/// `module`, so the result matches no module and adds no import.
 fn absolute(module: &[String], path: &str) -> ItemPath {
     let mut absolute = module.to_vec();
     for name in path.split("::").map(str::trim) {
@@ -154,7 +162,7 @@ fn absolute(module: &[String], path: &str) -> ItemPath {
     absolute
 }
 
-/// The imports that lead from `start` back to it, by breadth-first search.
+/// Finds the shortest import cycle through `start`, by breadth-first search.
 fn shortest_cycle(imports: &Imports, start: &ItemPath) -> Option<Vec<String>> {
     let mut seen = BTreeSet::new();
     let mut waiting = std::collections::VecDeque::from([(start, Vec::new())]);

@@ -1,4 +1,4 @@
-//! The rules over the whole tree.
+//! Checks every file in the source tree against the tidy rules.
 
 use super::rules::RULES;
 use super::rules::{no_machine, not_compiled, not_run};
@@ -12,7 +12,7 @@ const ROOTS: &[&str] = &[
     "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
     ".ci", ".cargo", ".config", "tls",
 ];
-/// Directories among them whose contents are generated or recorded.
+/// The directories under `ROOTS` that are skipped, because their contents are generated or recorded.
 const GENERATED: &[&str] = &["harness/compat/releases", "harness/fuzz/corpus"];
 /// The top-level files that are checked.
 const FILES: &[&str] = &[
@@ -40,7 +40,7 @@ fn workspace() -> PathBuf {
     tidy.ancestors().nth(2).expect("this crate is two levels below the root").to_path_buf()
 }
 
-/// Every file of the tree that is text, with its path from the workspace.
+/// Reads every text file in the source tree, with its path relative to the workspace root.
 fn files() -> Vec<(String, String)> {
     let root = workspace();
     let mut waiting: Vec<PathBuf> = ROOTS.iter().chain(FILES).map(|r| root.join(r)).collect();
@@ -103,7 +103,8 @@ fn the_tree_names_no_machine() {
     report(&found);
 }
 
-/// An empty script passes, whatever its name claims. `py.typed` is a marker, which needs no contents.
+/// Catches files that were emptied by accident: an empty CI script, for example, would succeed without checking
+/// anything. Python's marker file `py.typed` is meant to be empty.
 #[test]
 fn no_file_is_empty() {
     let empty = files().into_iter().filter(|(_, text)| text.trim().is_empty());
@@ -130,7 +131,8 @@ fn links(package: &str) -> String {
 #[test]
 fn the_pure_engine_and_the_simulator_link_nothing_of_the_world() {
     let runtime = &["glommio-ng", "io-uring", "memmap2"][..];
-    // foldhash is hashbrown's default hasher, which draws its seed from addresses.
+    // foldhash, hashbrown's default hasher, is forbidden because it seeds itself from memory addresses, which is
+    // nondeterministic.
     let world = &["glommio-ng", "io-uring", "memmap2", "crossbeam", "getrandom", "foldhash"][..];
     for (package, refused) in [("engine", world), ("simulator", runtime)] {
         let tree = links(package);

@@ -15,11 +15,11 @@ use wire::bytes::put_u64_at;
 
 /// The size of the segment, which is overwritten repeatedly.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// How long one append may take.
+/// The timeout of one append.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
-/// Appends `bytes` bytes (rounded up to whole pages) for as long as `length`, each after a `pause`, and gives how long each
-/// append took. The segment is made in `dir` and left there.
+/// Measures durable appends for the duration `length`, and returns the latency of each. Each append follows a sleep of
+/// `pause`, and writes `bytes` bytes, rounded up to whole pages. The WAL segment is created in `dir` and left there.
 ///
 /// # Errors
 /// When the disk or the ring fails, or `bytes` is more than a segment.
@@ -62,8 +62,8 @@ pub fn measure(
 }
 
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::Result<()> {
-    // SAFETY: `page` is not touched before the completion below; when that never comes, `cancel_all`
-    // has waited before the error leaves.
+    // SAFETY: `page` is not touched before the completion below. If the completion never arrives, `cancel_all` waits
+    // for the write before the error is returned.
     unsafe { wal.start(ring, write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);

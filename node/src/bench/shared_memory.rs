@@ -32,7 +32,7 @@ impl SharedNumbers {
     /// # Errors
     /// When the file was not created by [`SharedNumbers::new`].
     pub fn open(file: File) -> io::Result<SharedNumbers> {
-        // Truncating the file would invalidate memory that a reader has mapped.
+        // Require the seal against shrinking, because truncating the file would invalidate the mapped memory.
         if !rustix::fs::fcntl_get_seals(&file)?.contains(SealFlags::SHRINK) {
             return Err(io::Error::other("the shared-memory file is not sealed against shrinking"));
         }
@@ -40,7 +40,7 @@ impl SharedNumbers {
         Ok(SharedNumbers { file, map })
     }
 
-    /// The file to pass to [`SharedNumbers::open`] in another process.
+    /// Duplicates the file descriptor, for another process to pass to [`SharedNumbers::open`].
     ///
     /// # Errors
     /// When this process may open no more files.

@@ -37,9 +37,9 @@ const OPERATION: u64 = !0 << 32;
 pub enum Event<'a> {
     /// Bytes arrived.
     Received(&'a [u8]),
-    /// The last send is done; the next may go.
+    /// The previous send has completed, so the next one can start.
     Sent,
-    /// The socket is closed, by whichever side, and the slot is free.
+    /// The socket has been closed by either side, and its slot is free again.
     Closed,
 }
 
@@ -53,19 +53,19 @@ struct Stream {
     closing: bool,
 }
 
-/// Connections on a ring of their own. Belongs to the thread that made it.
+/// A set of connections with its own ring. Only the thread that created the set may use it.
 pub struct Streams {
     ring: Ring,
     buffers: BufferRing,
     streams: Vec<Stream>,
     completions: Vec<Completion>,
-    /// The number of sends queued since the last wait. `sends` counts all that are in flight.
+    /// The number of sends queued since the last wait on the ring. `sends` counts all sends in flight.
     sends_new: u32,
     sends: u32,
 }
 
 impl Streams {
-    /// Makes a ring with `count` free slots.
+    /// Creates an I/O ring with `count` free slots for streams.
     ///
     /// # Errors
     /// [`RingError`], which says what the host lacks.
@@ -138,7 +138,8 @@ impl Streams {
         timeout: Duration,
         mut on: impl FnMut(usize, Event<'_>),
     ) -> io::Result<()> {
-        // Expect the new sends to complete during submission, unless earlier sends are still blocked.
+        // A send normally completes during submission. Pass the number of new sends to `wait`, so that their
+        // completions alone do not end the wait. Pass 0 if an earlier send is still blocked.
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 use tls::{Remote, Security, Session};
 
-/// A connection on which every read ends by one deadline, however slowly the other side sends.
+/// A blocking connection whose reads all share one deadline, so that a slow sender cannot prolong the exchange.
 pub struct Channel {
     stream: TcpStream,
     tls: Option<Session>,
@@ -14,8 +14,8 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Connects to a node. Connecting, the handshake and what follows get `time` each. In optional mode a node that answers
-    /// the handshake in plain text is dialled again without TLS.
+    /// Connects to a node. The connect, the TLS handshake and the subsequent exchange each time out after `time`. If
+    /// TLS is optional, a node that answers the handshake in plain text is dialled again without TLS.
     pub fn dial(
         security: Option<&Security>,
         address: impl ToSocketAddrs,
@@ -46,7 +46,8 @@ impl Channel {
         Ok(Channel { stream, tls, until: Instant::now() + time })
     }
 
-    /// Waits for the first byte of an accepted connection, and leaves it unread. Returns whether it starts a handshake.
+    /// Waits for the first byte of an accepted connection, and leaves it unread. Returns true if that byte starts a TLS
+    /// handshake.
     pub fn starts_tls(&mut self) -> io::Result<bool> {
         self.arm_timeout()?;
         let mut first = [0];
@@ -56,7 +57,7 @@ impl Channel {
         }
     }
 
-    /// Runs the rest of the connection over `session`.
+    /// Encrypts all further traffic on the connection with the TLS `session`.
     pub fn secure(&mut self, session: Session) {
         self.tls = Some(session);
     }
@@ -78,7 +79,7 @@ impl Channel {
         self.stream.write_all(&ciphertext)
     }
 
-    /// Reads once, and appends the plaintext that this brings, which may be none.
+    /// Reads from the socket once, and appends any resulting plaintext.
     pub fn read(&mut self, plaintext: &mut Vec<u8>) -> io::Result<()> {
         self.arm_timeout()?;
         let mut piece = [0; 4096];
@@ -91,13 +92,15 @@ impl Channel {
             return Ok(());
         };
         let received = session.receive(piece, plaintext);
-        // This sends handshake messages, or the alert of a failure.
+        // Flush the TLS session's output before returning any error. The output may be handshake messages, or the alert
+        // that reports the error to the other side.
         let written = self.write(&[]);
         received?;
         written
     }
 
-    /// A node says nothing before it is asked, so the handshake brings no plaintext.
+    /// Completes the TLS handshake. No plaintext can arrive during it, because a node sends data only in reply to a
+    /// request.
     fn handshake(&mut self) -> io::Result<()> {
         self.write(&[])?;
         while self.tls.as_ref().is_some_and(Session::is_handshaking) {
@@ -124,7 +127,7 @@ fn connect(address: impl ToSocketAddrs, time: Duration) -> io::Result<(TcpStream
     let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     let addresses = Vec::from_iter(address.to_socket_addrs()?);
     for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
-        // Split the time among the addresses, so that one that never answers leaves time for the next.
+        // Split the remaining time among the addresses, so that an unresponsive address cannot use all of it.
         let left = until.saturating_duration_since(Instant::now()) / untried;
         if left.is_zero() {
             break;

@@ -1,5 +1,5 @@
-//! A request-response exchange between nodes that have no link: whole frames over a blocking socket, with a timeout on every
-//! operation.
+//! Request-response exchanges between nodes that have no established peer link, as during bootstrap. An exchange sends
+//! whole frames over its own blocking socket, with a timeout on every operation.
 
 use super::Driver;
 use super::channel::Channel;
@@ -22,11 +22,11 @@ use wire::message::{ClusterRead, ClusterState, Error, Hello, Welcome};
 use wire::peer::{Birth, Nodes, PeerHello, RollCall, RollCallReply};
 use wire::{Code, Header, Kind, WireError};
 
-/// The time that an initial member has to answer during bootstrap.
+/// The time limit for an initial member's reply during bootstrap.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
-/// How long a restarting member waits for each answer of a peer.
+/// The time that a restarting member waits for each reply from a peer.
 const RESTART_ANSWER_WITHIN: Duration = Duration::from_millis(250);
-/// The time that an incoming connection has to send its request.
+/// The time limit for an incoming connection to send its request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 /// The largest frame accepted during bootstrap. The member list of a large cluster must fit.
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +42,7 @@ pub enum ExchangeError {
     /// The node refused the request.
     #[error("{text}")]
     Refused {
-        /// A [`Code`]'s number.
+        /// The numeric value of the error's [`Code`].
         code: u16,
         /// The error's text.
         text: String,
@@ -50,7 +50,7 @@ pub enum ExchangeError {
 }
 
 impl From<io::Error> for ExchangeError {
-    /// A failure of TLS counts as a refusal, so that a node that waits for a peer reports the cause.
+    /// Converts a TLS failure to a refusal, so that a node that is waiting for its peer reports the cause.
     fn from(error: io::Error) -> ExchangeError {
         match tls::Error::of(&error) {
             Some(tls) => {
@@ -67,7 +67,11 @@ impl From<Refusal> for ExchangeError {
     }
 }
 
-/// Puts a question to a peer. An announcement that follows the answer goes to the driver directly.
+/// Sends `question.hello` to a peer, followed by a roll call if `question` includes one. Returns the answer to the
+/// hello, and the reply to the roll call if one arrived.
+///
+/// If the peer has a cluster and this node has none, the peer may follow its hello with an announcement of that
+/// cluster. The announcement is passed directly to `driver`.
 pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option<RollCallReply>) {
     let PeerQuestion { address, hello, .. } = question;
     let has_cluster = hello.cluster != ClusterId::NONE.0;
@@ -78,7 +82,7 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         let answer = exchange.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
             exchange.engines = answer.engines;
-            // An announcement that is missing or cut off comes again in the next round.
+            // Ignore a missing or truncated announcement, because the peer sends it again when this node next asks.
             let _ = exchange.receive_announcement(driver);
         }
         Ok(answer)
@@ -94,19 +98,23 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     (answer, question.call.and_then(|it| call(security, address, &it, time).ok()))
 }
 
-/// The engine count of the member at `address`, unless its cluster is known to allow any count.
+/// Returns the engine count that this node needs in order to join the cluster of the member at `address`. Below feature
+/// level `SCALING`, all nodes need the same count, so this is the member's count.
+///
+/// Returns `None` if the member cannot be queried, or if the cluster's feature level allows any count.
 fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
     let (mut exchange, welcome) = ask_as_client(security, address, time).ok()?;
     let mut level = || {
         exchange.send(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
-        // An older build answers with an error.
+        // An older build answers `ClusterRead` with an error. The level is then `None`, which counts as below
+        // `SCALING`.
         let reply = ClusterState::view(exchange.receive_reply(ClusterState::KIND).ok()?).ok()?;
         Some(Level(State::decode(reply.state).ok()?.level))
     };
     level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
-/// Sends a roll call.
+/// Sends a roll call to the node at `address`, and returns its reply.
 pub fn call(
     security: Option<&Security>,
     address: impl ToSocketAddrs,
@@ -118,7 +126,7 @@ pub fn call(
     RollCallReply::view(exchange.receive_reply(RollCallReply::KIND)?).map_err(malformed)
 }
 
-/// Asks the node at `address` who it is, and waits for at most `time`.
+/// Exchanges hellos with the node at `address`, with a timeout of `time`. Returns that node's hello.
 pub fn ask_within(
     security: Option<&Security>,
     address: &str,
@@ -128,7 +136,7 @@ pub fn ask_within(
     Exchange::open(security, address, time)?.hello(hello)
 }
 
-/// Asks the node at `address` for its identity, without naming this node.
+/// Asks the node at `address` for its identity. The hello that is sent has no node id or cluster id.
 pub fn identify(
     security: Option<&Security>,
     address: &str,
@@ -138,7 +146,8 @@ pub fn identify(
     let nobody =
         PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
     match ask_within(security, address, &nobody, time) {
-        // A member refuses a peer hello from outside its cluster, but its welcome to a client names it too.
+        // A member refuses a peer hello from outside its cluster. Ask as a client instead, because `Welcome` also
+        // identifies the node.
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
@@ -146,7 +155,10 @@ pub fn identify(
     Ok(PeerHello { cluster, node, engines, ..nobody })
 }
 
-/// Sends a client's hello. Over TLS the node certificate lets it act as the built-in administrator, whom every policy knows.
+/// Connects to `address` as a client, and returns the connection and its `Welcome`.
+///
+/// Over TLS, this node's certificate allows it to act for a principal. It acts for the built-in administrator, because
+/// that principal exists in every access policy.
 fn ask_as_client(
     security: Option<&Security>,
     address: &str,
@@ -169,7 +181,8 @@ fn ask_as_client(
     Ok((exchange, welcome))
 }
 
-/// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.
+/// Sends `hello`, and then the encoded cluster announcement `frames`, to the node at `address`. Succeeds only if that
+/// node replies that it now belongs to this node's cluster.
 pub fn announce(
     security: Option<&Security>,
     address: &str,
@@ -189,7 +202,7 @@ pub fn announce(
 pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
     let Ok(channel) = Channel::new(stream, None, REQUEST_WITHIN) else { return };
     let mut exchange = Exchange::new(channel);
-    // An error ends only this connection.
+    // Log TLS errors, and ignore other errors, because they end only this connection.
     if let Err(error) = exchange.answer_all(driver)
         && let Some(error) = tls::Error::of(&error)
     {
@@ -204,12 +217,12 @@ fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Exchan
 /// A blocking connection that sends and receives whole frames.
 pub struct Exchange {
     channel: Channel,
-    /// The bytes read so far. The first `used` belong to the frame that was returned last.
+    /// The bytes read so far. The first `used` bytes belong to the most recently returned frame.
     bytes: Vec<u8>,
     used: usize,
     /// The member list from the last [`Nodes`] frame; empty if none has arrived.
     nodes: Vec<u8>,
-    /// The engine count in the other side's greeting, or zero.
+    /// The engine count in the other side's `PeerHello`, or zero if none was recorded.
     engines: u32,
 }
 
@@ -238,12 +251,13 @@ impl Exchange {
 
     fn receive_hello(&mut self) -> Result<PeerHello, ExchangeError> {
         let hello = PeerHello::view(self.receive_reply(PeerHello::KIND)?).map_err(malformed)?;
-        // `Channel::dial` has applied the mode already.
+        // Check that the node id in the hello matches the peer's certificate. Pass no `Security`, because
+        // `Channel::dial` has already enforced the security mode.
         gate::check_node(gate::admit_peer(None, self.channel.remote())?, hello.node)?;
         Ok(hello)
     }
 
-    /// Waits for an answer of this kind, and gives its body.
+    /// Waits for a reply of the given kind, and returns its body.
     fn receive_reply(&mut self, kind: Kind) -> Result<&[u8], ExchangeError> {
         let (header, body) = self.receive()?.map_err(malformed)?;
         if header.kind == Error::KIND {
@@ -271,8 +285,11 @@ impl Exchange {
         Ok(())
     }
 
-    /// Handles a frame of an announcement, ignoring a malformed body. Returns this node's hello if the frame needs that
-    /// reply.
+    /// Handles one frame of a cluster announcement: `PeerHello`, `Nodes` (the member list) or `Birth` (the bootstrap
+    /// record). A malformed body is ignored.
+    ///
+    /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other frames, or if the
+    /// driver has stopped.
     fn on_announcement_frame(
         &mut self,
         driver: &Arc<Driver>,
@@ -288,8 +305,8 @@ impl Exchange {
                 self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
                 None
             }
-            // Join and fetch the hello in one `feed`: once the node has joined, the driver may stop before a second
-            // call.
+            // Join and fetch the hello in one `feed` call. Once the node has joined, the driver may stop, so a second
+            // call might not run.
             Birth::KIND => driver.feed(|it, _| {
                 if let Ok(bootstrap) = Birth::view(body) {
                     it.on_announcement(&bootstrap, &self.nodes, self.engines);
@@ -312,7 +329,8 @@ impl Exchange {
             (false, _) => None,
         };
         if let Some(refusal) = refusal {
-            // Closing a socket with unread input would reset it, and lose the error frame.
+            // Read the pending input first. Closing a socket with unread input would reset the connection, and the
+            // caller would lose the error frame.
             self.channel.read(&mut Vec::new())?;
             return self.deny(Cause::Mode, &refusal);
         }
@@ -329,7 +347,8 @@ impl Exchange {
         self.refuse_with(0, refusal.code, &refusal.text)
     }
 
-    /// Checks that the connection may send a frame: a peer frame needs a peer, which must name itself.
+    /// Checks that the connection may send a frame. Only a peer may send peer frames, and a node id in the frame must
+    /// match its certificate.
     fn admit(&self, security: Option<&Security>, kind: Kind, body: &[u8]) -> Result<(), Refusal> {
         if !matches!(kind, PeerHello::KIND | Nodes::KIND | Birth::KIND | RollCall::KIND) {
             return Ok(());
@@ -346,7 +365,8 @@ impl Exchange {
         }
     }
 
-    /// Answers a client's first frame. `hello` is that frame, if it is a hello.
+    /// Answers a client that connects during bootstrap, normally with `NotReady`. `hello` is the client's first frame,
+    /// or `None` if that frame was not a valid `Hello`.
     fn answer_client(
         &mut self,
         driver: &Arc<Driver>,
@@ -361,7 +381,8 @@ impl Exchange {
                 Ok(credential) => credential,
                 Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
             };
-            // Without a policy, the administrator is the only principal that can be recognised.
+            // If security is required, reveal the peers that this node waits for only to the built-in administrator. No
+            // other principal can be recognised, because no access policy is loaded yet.
             may_see_peers = !security.is_required()
                 || matches!(
                     credential,
@@ -372,8 +393,9 @@ impl Exchange {
                     return self.refuse(0, Code::BadFrame);
                 };
                 request = question.request;
-                // `add-node` asks a node without a cluster for its id and incarnation. The node cannot check that
-                // administrator's token, and neither value is a secret. The question's body is not parsed.
+                // `tercet cluster add-node` asks the new node for its id and incarnation. A node without a cluster
+                // cannot verify the caller's token. It answers anyway, because neither value is a secret. It does not
+                // parse the request's body.
                 if question.kind == PeerHello::KIND
                     && let Some(own) = driver.feed(|it, _| it.hello())
                     && own.cluster == ClusterId::NONE.0
@@ -431,14 +453,15 @@ impl Exchange {
         Ok(false)
     }
 
-    /// Answers a request with `hello`, which may be another node's.
+    /// Answers a request with a `PeerHello`. That is this node's own hello or, in reply to a probe, the probed node's
+    /// hello.
     pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));
         self.channel.write(&out)
     }
 
-    /// Refuses a request, with the code's own advice.
+    /// Refuses a request, using the code's standard advice as the error text.
     pub fn refuse(&mut self, request: u64, code: Code) -> io::Result<()> {
         self.refuse_with(request, code, code.advice())
     }
@@ -459,7 +482,8 @@ impl Exchange {
         self.channel.write(&out)
     }
 
-    /// Waits for the next frame.
+    /// Waits for the next frame, and returns its header and body. The outer error is an I/O failure, and the inner
+    /// error is an invalid frame.
     fn receive(&mut self) -> io::Result<Result<(Header, &[u8]), WireError>> {
         self.bytes.drain(..self.used);
         self.used = 0;

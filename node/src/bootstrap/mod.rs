@@ -37,15 +37,15 @@ use std::thread::{Builder, JoinHandle};
 use tls::Security;
 use tracing::{info, warn};
 
-/// The longest wait for a connection between two ticks of the state machine.
+/// The listener's poll timeout. The bootstrap state machine ticks at least this often.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
-/// The maximum number of concurrent incoming exchanges.
+/// The maximum number of incoming connections that are served concurrently during bootstrap.
 const EXCHANGES_MAX: usize = 64;
 
 /// The reason why a node failed to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The data directory is refused.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The cluster is at a feature level that this node does not know.
@@ -65,23 +65,23 @@ pub struct JoinPlan<'a> {
     pub listener: &'a TcpListener,
     /// The node's data directory.
     pub dir: Arc<DataDir>,
-    /// The manifest of that directory.
+    /// The manifest of the data directory.
     pub manifest: Manifest,
     /// The initial members and their addresses; empty for a single node.
     pub peers: PeerAddresses,
     /// The address at which others reach this node.
     pub advertised: String,
-    /// The budget of the cache that the configuration asks for; `None` takes the cluster's.
+    /// The configured cache budget in bytes, or `None` to adopt the cluster's budget.
     pub cache_bytes_asked: Option<u64>,
-    /// The number of engines that the configuration asks for; `None` takes the cluster's.
+    /// The configured number of engines, or `None` to adopt the cluster's number.
     pub engines_asked: Option<u32>,
-    /// The newest feature level that this node takes part in.
+    /// The highest feature level that this node accepts.
     pub level_max: Level,
     /// Set when the node is to stop.
     pub stop: &'a AtomicBool,
     /// The startup status, which reports the peers that the node is waiting for.
     pub startup: Startup,
-    /// The node's certificates; `None` for an open node.
+    /// The node's certificates, or `None` if it runs without security.
     pub security: Option<Arc<Security>>,
 }
 
@@ -89,7 +89,8 @@ pub struct JoinPlan<'a> {
 /// node that is already a member only checks that its peers are in the same cluster.
 ///
 /// # Errors
-/// [`JoinError`].
+/// [`JoinError`] if the data directory or the listening socket is unusable, the cluster's feature level is too new, or
+/// the node is asked to stop.
 pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
     let JoinPlan { cache_bytes_asked, engines_asked, startup, security, .. } = plan;
@@ -114,12 +115,13 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let outcome = driver.serve(listener, stop);
     let announcers = {
         let mut state = driver.lock();
-        // An exchange that outlives this call must not keep the directory locked.
+        // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that outlives this call
+        // cannot keep the data directory locked.
         state.running = None;
         std::mem::take(&mut state.announcers)
     };
     for announcer in announcers {
-        // A panic of that thread has been reported already.
+        // Ignore the result, because a thread that panicked has already reported its panic.
         let _ = announcer.join();
     }
     outcome
@@ -129,12 +131,12 @@ struct Driver {
     state: Mutex<State>,
     startup: Startup,
     security: Option<Arc<Security>>,
-    /// The number of incoming exchanges.
+    /// The number of incoming bootstrap exchanges in progress.
     exchanges: AtomicUsize,
 }
 
 struct State {
-    /// `None` after a failure, and once the listening socket is handed on.
+    /// The bootstrap in progress. `None` after a failure, and once the listening socket has passed to the data plane.
     running: Option<Running>,
     outcome: Option<Result<Manifest, JoinError>>,
     announcers: Vec<JoinHandle<()>>,
@@ -143,7 +145,8 @@ struct State {
 struct Running {
     bootstrap: Bootstrap,
     dir: Arc<DataDir>,
-    /// The manifest as read at startup. The state machine has the current version of its record.
+    /// The manifest as read at startup. Its cluster record may be stale, so `with_record` substitutes the record from
+    /// `bootstrap` before the manifest is saved or returned.
     manifest: Manifest,
 }
 
@@ -186,7 +189,10 @@ impl Driver {
         }
     }
 
-    /// Gives the state machine an input and performs its actions. Returns `None` if the node must not answer any more.
+    /// Calls `input` on the bootstrap state machine, performs the resulting actions, and returns the result of `input`.
+    ///
+    /// Returns `None` if an action has failed, now or earlier, or if `join_cluster` has stopped the driver. The caller
+    /// must then not answer its peer.
     fn feed<T>(self: &Arc<Self>, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
         let mut state = self.lock();
         let mut running = state.running.take()?;
@@ -251,7 +257,8 @@ impl Driver {
     }
 }
 
-/// The numbered error for a refusal to start. `engines` is the node's engine count by now.
+/// Converts a bootstrap error to the numbered error that the operator sees. `engines` is the node's current engine
+/// count.
 fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> JoinError {
     let (path, Manifest { node, cluster, .. }) = (dir.path().to_owned(), manifest);
     JoinError::Dir(match error {

@@ -1,7 +1,8 @@
 //! Finds out which node listens at an address, before the cluster records that address ([`wire::peer::Reach`]).
 //!
-//! Resolving and connecting can take seconds, so each probe has its own thread. A probe is anonymous: a hello with this
-//! node's id would replace an established link.
+//! Resolving and connecting can take seconds, so each probe has its own thread. A probe's hello omits this node's id.
+//! Otherwise the probed node would take the connection for a new peer link, and replace its established link to this
+//! node.
 
 use super::exchange::{self, Exchange};
 use crate::mailbox::Question;
@@ -13,18 +14,18 @@ use wire::Code;
 
 /// The maximum number of concurrent probes.
 const PROBES_MAX: usize = 4;
-/// The timeout for connecting to the address, and again for its reply.
+/// The timeout for connecting to the probed address. The wait for the reply has the same timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs each probe on its own thread.
 pub struct Prober {
-    /// Each running probe holds a clone, so the reference count limits their number.
+    /// Counts the running probes: each holds a clone, and `send` compares the reference count with `PROBES_MAX`.
     running: Arc<()>,
     security: Option<Arc<Security>>,
 }
 
 impl Prober {
-    /// A prober that connects with the node's certificate, if it has one.
+    /// Creates a prober, which connects with the node's certificate if the node has one.
     pub fn new(security: Option<Arc<Security>>) -> Prober {
         Prober { running: Arc::default(), security }
     }
@@ -32,7 +33,7 @@ impl Prober {
     /// Starts a probe, and returns at once. The probe's thread replies to `asker`.
     pub fn send(&self, asker: Socket, question: Question) {
         let Question { request, address } = question;
-        // An error ends only the asker's connection.
+        // If the socket cannot be set up, drop the request. That only closes the asker's connection.
         let Ok(mut asker) = Exchange::over(asker, PROBE_TIMEOUT) else { return };
         if Arc::strong_count(&self.running) > PROBES_MAX {
             let _ = asker.refuse(request, Code::Busy);

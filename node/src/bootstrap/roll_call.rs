@@ -1,6 +1,8 @@
-//! The driver of [`Attendance`] in a running node: it answers roll calls, and calls each peer address from its own thread.
+//! The I/O for [`Attendance`] in a running node. It answers incoming roll calls, and sends roll calls to the peers that
+//! have no link. A roll call tells whichever node listens at a peer's address that this cluster expects a member there.
 //!
-//! A name server or a dead host can block a call for a long time, and must not delay the calls to other peers.
+//! Each address is called from its own thread, because a DNS lookup or a dead host can block for a long time, and must
+//! not delay the calls to other peers.
 
 use super::exchange::{self, Exchange, ExchangeError};
 use crate::net::Socket;
@@ -20,19 +22,21 @@ use tracing::warn;
 use wire::Code;
 use wire::peer::{RollCall, RollCallReply};
 
-/// How long a caller uses the result of a name lookup.
+/// The interval between lookups of a peer's host name.
 const RESOLVE_EVERY: Duration = Duration::from_secs(1);
 
-/// The roll call of a running node. Its threads end when it is dropped.
+/// Sends roll calls to the peers that have no link, and answers incoming roll calls. Dropping this value ends its
+/// threads.
 pub struct RollCalls {
     attendance: Attendance,
-    /// The threads, by the id and address that each calls. A thread ends when its sender is dropped.
+    /// Maps a peer's (id, address) to a sender for the thread that calls that peer. Dropping the sender ends the
+    /// thread.
     callers: BTreeMap<(u32, String), Sender<()>>,
     security: Option<Arc<Security>>,
 }
 
 impl RollCalls {
-    /// Starts to call every peer, until it is linked.
+    /// Starts sending roll calls to each peer, until that peer has a link.
     pub fn start(
         dir: &DataDir,
         manifest: &Manifest,
@@ -45,25 +49,25 @@ impl RollCalls {
         calls
     }
 
-    /// Takes a newer list of members.
+    /// Applies a newer member list.
     pub fn on_members(&mut self, members: Meta) {
         self.attendance.on_members(members);
         self.update_callers();
     }
 
-    /// Takes the set of peers that are linked now.
+    /// Updates the set of peers that currently have a link.
     pub fn on_links(&mut self, linked: BTreeSet<NodeId>) {
         self.attendance.on_links(linked);
         self.update_callers();
     }
 
-    /// Answers a call. The reply fits the buffer of a new socket, so this does not block.
+    /// Answers an incoming roll call. The reply fits the send buffer of a new socket, so this does not block.
     ///
     /// # Errors
     /// The [`Halt`] with which the node must stop.
     pub fn on_call(&self, caller: Socket, call: &RollCall) -> Result<(), Halt> {
         let reply = self.attendance.on_call(call)?;
-        // A caller that gets no reply calls again.
+        // Ignore errors, because a peer that gets no reply repeats its roll call.
         let _ = Exchange::over(caller, CALL_TIMEOUT)
             .and_then(|mut exchange| exchange.send(RollCallReply::KIND, |body| reply.encode(body)));
         Ok(())
@@ -96,7 +100,8 @@ fn start_caller(
     started.ok().map(|_| sender)
 }
 
-/// Calls one peer periodically. The first call is delayed, because most links reconnect within one period.
+/// Sends a roll call to one peer every `CALL_EVERY`, until the sender of `ended` is dropped. The first call also waits
+/// one period, because most links reconnect within that time.
 fn call_periodically(
     security: Option<&Security>,
     address: &str,
@@ -125,8 +130,8 @@ fn call_periodically(
     }
 }
 
-/// Whether a node of the manifest's cluster answers at `address`. A node that demands TLS from a caller without it may be
-/// one, so it counts.
+/// True if a node of the manifest's cluster answers at `address`. Also true if that node requires TLS and this one has
+/// none, because membership then cannot be ruled out.
 pub fn is_member_at(
     manifest: &Manifest,
     address: &str,

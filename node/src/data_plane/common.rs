@@ -22,9 +22,10 @@ pub(super) struct Common {
     pub counters: Vec<Arc<Counters>>,
     /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
-    /// The queue of the thread that writes wall-clock stamps.
+    /// The job queue of the thread that writes each engine's `stamp` file, from which outages are measured.
     pub stamps: Sender<stamps::Job>,
-    /// Set once, by [`Common::stop`]: a stop is never lost to a full mailbox.
+    /// True once [`Common::stop`] was called. This is a flag rather than a message, so that a full mailbox cannot lose
+    /// it.
     pub stopping: AtomicBool,
     /// The first fatal error.
     pub broken: Latch,
@@ -39,7 +40,7 @@ impl Common {
         }
     }
 
-    /// Records a fatal error and wakes the control plane. This works even if its mailbox is full.
+    /// Records a fatal error and wakes the control plane. This works even if the control plane's mailbox is full.
     pub fn fail(&self, engine: u32, reason: Fatal) {
         tracing::error!(engine, "{reason}");
         self.broken.set(engine, reason);

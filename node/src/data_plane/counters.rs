@@ -8,7 +8,8 @@ use std::time::Duration;
 use wire::request::Family;
 use wire::{Kind, Request};
 
-/// The number of buckets in a [`Histogram`]. Their bounds are powers of two from 1, and the last is unbounded.
+/// The number of buckets in a [`Histogram`]. Their upper bounds are 1, 2, 4 and so on, and the last bucket is
+/// unbounded.
 pub const BUCKETS: usize = 32;
 /// The length of [`FAMILIES`].
 pub const FAMILY_COUNT: usize = Family::ALL.len() + 1;
@@ -78,11 +79,11 @@ impl Histogram {
 pub struct Counters {
     /// Iterations of the event loop.
     pub turns: Count,
-    /// Completions of the ring.
+    /// Completion events received from the I/O ring.
     pub completions: Count,
-    /// System calls of the ring.
+    /// System calls made by the I/O ring.
     pub enters: Count,
-    /// System calls of the ring that were allowed to block.
+    /// System calls made by the I/O ring that were allowed to block.
     pub sleeps: Count,
     /// Frames that came in, by family.
     pub frames_in: [Count; FAMILY_COUNT],
@@ -100,23 +101,24 @@ pub struct Counters {
     pub connections_opened: Count,
     /// Connections that were refused because too many were open.
     pub connections_refused: Count,
-    /// Accepts that failed: out of descriptors, most likely.
+    /// Failed `accept` calls. The most likely cause is a lack of file descriptors.
     pub accepts_failed: Count,
     /// Clients that were disconnected because they were silent for too long.
     pub connections_idle: Count,
-    /// Peer links that were closed for reconnection because they were silent.
+    /// Peer links that were closed, to be reopened, because the peer was silent.
     pub links_silent: Count,
-    /// Connections that were closed because of what they sent.
+    /// Connections that were closed because they sent invalid data.
     pub connections_bad: Count,
-    /// Connections that were closed because they read too slowly.
+    /// Connections that were closed because the remote end read too slowly.
     pub connections_slow: Count,
     /// TLS handshakes that completed, in either direction.
     pub tls_handshakes: Count,
     /// TLS handshakes that failed or timed out.
     pub tls_handshakes_failed: Count,
-    /// TLS handshakes that wait for their share of the thread's time (a gauge).
+    /// TLS handshakes that are queued for a later loop iteration, because each iteration limits its time for handshakes
+    /// (a gauge).
     pub tls_handshakes_waiting: Count,
-    /// Connections without TLS that were refused because it is required.
+    /// Plain-text connections that were refused because TLS is required.
     pub plain_text_refused: Count,
     /// Connections that were refused for their credential or certificate before they reached an engine.
     pub credentials_refused: Count,
@@ -124,27 +126,27 @@ pub struct Counters {
     pub links_plain: Count,
     /// Peer links that are up (a gauge).
     pub links_up: Count,
-    /// Bytes for peers that were dropped: no link, or one that is too slow.
+    /// Outgoing peer bytes that were dropped because the link was down or too slow.
     pub peer_bytes_dropped: Count,
     /// The durations of WAL syncs, in microseconds.
     pub sync_us: Histogram,
     /// The sizes of WAL writes, in bytes.
     pub write_bytes: Histogram,
-    /// Frames received per loop iteration, not counting iterations without any.
+    /// Frames received per loop iteration. Iterations that received no frames are not recorded.
     pub batch_frames: Histogram,
-    /// The CPU time of each slice of creating, installing or freeing a snapshot, in microseconds.
+    /// The CPU time of each incremental step of creating, installing or freeing a snapshot, in microseconds.
     pub snapshot_us: Histogram,
     /// The largest sample of `snapshot_us` (a gauge).
     pub snapshot_us_max: Count,
-    /// Bytes of snapshots that this thread handed over to be written.
+    /// Snapshot bytes that this thread has passed to the control plane for writing.
     pub snapshot_bytes_sent: Count,
-    /// Bytes of those snapshots that have been written. The control plane owns this counter.
+    /// The part of `snapshot_bytes_sent` that has been written. Only the control plane updates this counter.
     pub snapshot_bytes_written: Count,
-    /// Notes for the control plane that were dropped, because it did not keep up.
+    /// Log and telemetry events (`Note`) that were dropped, because the control plane did not keep up.
     pub notes_dropped: Count,
     /// Audit events that were dropped, because the control plane did not keep up.
     pub audit_dropped: Count,
-    /// Requests that were slow.
+    /// Requests that exceeded the slow-request threshold.
     pub requests_slow: Count,
     /// Spans that were dropped, because the control plane did not keep up.
     pub spans_dropped: Count,
@@ -160,7 +162,7 @@ pub fn family(kind: Kind) -> usize {
     }
 }
 
-/// The number of spans that a request exports: 0 unless it is traced.
+/// Returns the number of trace spans to export for a request, or 0 if the request is not traced.
 pub fn spans_of(timing: &Timing) -> u64 {
     if timing.trace == Trace::None { 0 } else { 1 + timing.parts().count() as u64 }
 }

@@ -7,16 +7,16 @@ use engine::ids::{GroupId, Index};
 use std::io;
 use std::path::PathBuf;
 
-/// Why the data plane did not start.
+/// An error that prevented the data plane from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A ring could not be created.
+    /// An I/O ring could not be created.
     #[error(transparent)]
     Ring(#[from] RingError),
     /// An engine's data is intact, but the engine cannot use it.
     #[error("engine {engine}: {error}")]
     Open {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
         /// The cause.
         error: OpenError,
@@ -26,7 +26,7 @@ pub enum StartError {
         "E107 engine {engine} has no WAL in {dir:?}, although this node has served before, so its votes and acknowledged writes are missing. Put the directory back, or move this node's data directory away and replace the node"
     )]
     Missing {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
         /// The engine's directory.
         dir: PathBuf,
@@ -34,9 +34,9 @@ pub enum StartError {
     /// An engine's data is damaged, and there are too few peers to rebuild it from.
     #[error("engine {engine}: {error}. Move this node's data directory away and replace the node")]
     Damaged {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
-        /// The damage.
+        /// The error that revealed the damage.
         error: OpenError,
     },
     /// An engine's data is damaged, and the engine has been rebuilt too often already.
@@ -44,9 +44,9 @@ pub enum StartError {
         "engine {engine}: {error}. The engine was already rebuilt {DAMAGED_MAX} times (see its *.damaged-N directories). Check the disk. If it is healthy, remove those directories and restart the node; if not, move this node's data directory away and replace the node"
     )]
     DamagedAgain {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
-        /// The damage.
+        /// The error that revealed the damage.
         error: OpenError,
     },
     /// A snapshot that the WAL refers to is intact, but this version cannot read it.
@@ -55,9 +55,9 @@ pub enum StartError {
         .group.shard_name()
     )]
     UnsupportedSnapshot {
-        /// The engine.
+        /// The engine's number.
         engine: u32,
-        /// The group.
+        /// The snapshot's Raft group.
         group: GroupId,
         /// The last log index that the snapshot covers.
         index: Index,
@@ -65,7 +65,7 @@ pub enum StartError {
     /// An operation on a file or a socket failed.
     #[error("E306 {what}: {error}")]
     Io {
-        /// The operation and its object.
+        /// The operation that failed, and the file or socket involved.
         what: String,
         /// The cause.
         error: io::Error,

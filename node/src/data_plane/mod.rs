@@ -1,8 +1,11 @@
 //! The data plane: starting its threads, sending them messages and stopping them.
 //!
-//! Each thread runs the event loop of `worker`, which blocks in its own ring. With io_uring, that loop is the single task of
-//! a glommio executor, and yields to it only after its doorbell has rung. glommio needs io_uring, so with epoll the thread runs
-//! the loop directly. Engine `e` runs on thread `e % threads`, so a node can have fewer CPUs than engines.
+//! Each thread runs the event loop in `worker`, and waits for I/O on its own `Ring`. Engine `e` runs on thread `e %
+//! threads`, so a node can have fewer CPUs than engines.
+//!
+//! With io_uring, the event loop is the only task of a glommio executor. It yields to that executor only after the
+//! thread's doorbell, the eventfd of its mailbox, was signalled. With epoll, the thread runs the loop directly, because
+//! glommio needs io_uring.
 
 mod common;
 pub mod counters;
@@ -35,7 +38,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use worker::{Pause, Worker, WorkerSetup};
 
-/// Entries of glommio's own rings.
+/// The number of entries in each of glommio's own rings.
 const GLOMMIO_RING_DEPTH: usize = 16;
 /// The period of glommio's preemption timer.
 const GLOMMIO_PREEMPT: Duration = Duration::from_secs(1);
@@ -95,7 +98,8 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
         }
     }
     drop(ready);
-    // Ends when every thread has reported and dropped its sender.
+    // Wait until every thread has reported whether its engines opened. A thread that panicked drops its sender without
+    // a report.
     let reports: Vec<Result<(), StartError>> = opened.iter().collect();
     let complete = reports.len() == count;
     let panicked = || (!complete).then(|| StartError::Executor("a thread panicked".into()));
@@ -103,7 +107,7 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
         return Ok(plane);
     };
     plane.stop();
-    // The reason why the start failed matters more than how the other threads ended.
+    // Ignore the threads' exit results, because the startup error is the one to report.
     let _ = plane.join();
     Err(failed)
 }
@@ -111,7 +115,8 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
 /// The channel on which a thread reports whether its engines opened. A failed send means that the node is stopping.
 type Ready = mpsc::Sender<Result<(), StartError>>;
 
-/// Pins the calling thread, and serves its engines: as a glommio task with io_uring, and directly with epoll.
+/// Pins the calling thread to its CPU, and runs the thread's engines. They run in a glommio task under io_uring, and
+/// directly on the thread under epoll.
 fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), Fatal> {
     let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
     let failed = match backend {
@@ -175,7 +180,7 @@ async fn serve<F: Future>(
 }
 
 impl DataPlane {
-    /// How many threads there are.
+    /// The number of data threads.
     pub fn threads(&self) -> usize {
         self.common.posts.len()
     }
@@ -204,7 +209,7 @@ impl DataPlane {
         self.common.fail(engine, reason);
     }
 
-    /// The first fatal error and its engine, if there was one.
+    /// Returns the first fatal error, if any, with the number of the engine that it occurred in.
     pub fn broken(&self) -> Option<(u32, Fatal)> {
         self.common.broken.get().cloned()
     }
@@ -223,7 +228,7 @@ impl DataPlane {
     /// Waits until every thread has ended.
     ///
     /// # Errors
-    /// The reason of the first thread that could not go on.
+    /// The error of the first thread that failed.
     pub fn join(self) -> Result<(), Fatal> {
         let mut result = Ok(());
         for thread in self.threads {
@@ -231,7 +236,8 @@ impl DataPlane {
                 result = result.and(Err(fatal));
             }
         }
-        // The last stamp is saved before the node ends. A panic of that thread has been reported.
+        // `None` tells the stamp-writing thread to exit. Wait for that, so that all queued clock stamps are saved.
+        // Ignore errors, because a panic of that thread was already reported.
         let _ = self.common.stamps.send(None);
         let _ = self.stamper.join();
         result

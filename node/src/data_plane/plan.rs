@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// Makes an engine's configuration.
 pub type MakeConfig = dyn Fn(u32) -> EngineConfig + Send + Sync;
 
-/// Passes the snapshot of an engine's group at an index to a callback, in pieces. Returns false if there is none. It is
-/// called only while an engine opens.
+/// Reads the snapshot identified by (engine, Raft group, log index), and passes its bytes to the callback in pieces.
+/// Returns false if that snapshot does not exist. It is called only while an engine opens.
 pub type LoadSnapshot =
     dyn Fn(u32, GroupId, Index, &mut dyn FnMut(&[u8])) -> Result<bool, LoadError> + Send + Sync;
 
@@ -25,11 +25,11 @@ pub struct Plan {
     pub listener: TcpListener,
     /// The node's data directory, locked by the caller.
     pub data_dir: PathBuf,
-    /// How many engines the data directory has.
+    /// The number of engines in the data directory.
     pub engines: u32,
     /// The number of data threads.
     pub threads: u32,
-    /// The CPU of each thread, or `None` to leave that to the kernel.
+    /// The CPU to pin each data thread to, or `None` to leave the threads unpinned.
     pub cpus: Option<Vec<usize>>,
     /// The method of writing the WAL.
     pub writer: Writer,
@@ -45,8 +45,9 @@ pub struct Plan {
     pub connection_limits: ConnectionLimits,
     /// Reads a snapshot file.
     pub load_snapshot: Box<LoadSnapshot>,
-    /// Resets a damaged engine so that its peers can rebuild it. With `None`, damage prevents the start.
+    /// The hook that resets a damaged engine so that its peers can rebuild it. If `None`, a damaged engine prevents
+    /// startup.
     pub repair: Option<Arc<Repair>>,
-    /// The node's certificates; `None` for an open node.
+    /// The node's certificates, or `None` if it runs without security.
     pub security: Option<Arc<tls::Security>>,
 }

@@ -1,8 +1,11 @@
-//! The driver of [`repair`]: it moves a damaged engine's data aside, so that the engine can be rebuilt from its peers.
+//! Performs the file operations that [`repair`] plans. They move a damaged engine's data aside, so that the engine can
+//! be rebuilt from its peers.
 //!
-//! Only damage is repaired. Data of another version is refused, and so is a file that cannot be opened or has an unexpected
-//! length. An intact WAL that contradicts itself (`E104`) is refused too: that may be a bug of this version, which would hit
-//! every node at once.
+//! Only corrupted data is repaired. The node instead refuses to start if:
+//! - the data has another version's format;
+//! - a file cannot be opened, or has an unexpected length;
+//! - the WAL is intact but contradicts itself (`E104`). The cause may be a bug in this version, which would make every
+//!   node discard its data at once.
 
 pub use engine::cluster::repair::DAMAGED_MAX;
 
@@ -26,7 +29,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Creates the driver for a data directory. `manifest` must equal the one on disk.
+    /// Creates the object that repairs damaged engines in `dir`. `manifest` must equal the manifest on disk.
     pub fn new(dir: Arc<DataDir>, manifest: Manifest) -> Repair {
         Repair { dir, manifest: Mutex::new(manifest) }
     }
@@ -46,13 +49,15 @@ impl Repair {
         repair::may_start_empty(&self.lock().record(), engine)
     }
 
-    /// Moves an engine's data away, so that the engine can be opened empty.
+    /// Moves a damaged engine's directory aside, so that the engine can be opened empty. Calling it again resumes an
+    /// interrupted repair.
     ///
     /// # Errors
-    /// [`StartError::Damaged`] without enough other nodes, [`StartError::DamagedAgain`] after [`DAMAGED_MAX`] repairs,
-    /// or [`StartError::Io`]. Another call resumes an interrupted repair.
+    /// [`StartError::Damaged`] if there are too few other nodes to recover from, [`StartError::DamagedAgain`] after
+    /// [`DAMAGED_MAX`] repairs, or [`StartError::Io`] if a file operation fails.
     pub fn reset(&self, engine: u32, error: OpenError) -> Result<(), StartError> {
-        // Held throughout: another engine's repair must not save a record that lacks this one.
+        // Hold the lock for the whole repair. Otherwise a concurrent repair of another engine could save a manifest
+        // that omits this repair.
         let mut manifest = self.lock();
         let failed = |what| move |error| StartError::Io { what, error };
         let dir = engine_dir(self.dir.path(), engine);
@@ -104,7 +109,7 @@ impl Repair {
         done.map_err(|error| StartError::Io { what, error })
     }
 
-    /// The numbers of an engine's damaged directories.
+    /// The suffixes N of the engine's existing `*.damaged-N` directories.
     fn damaged_numbers(&self, engine: u32) -> io::Result<Vec<u32>> {
         let mut numbers = Vec::new();
         for number in 1..=DAMAGED_MAX {

@@ -1,4 +1,5 @@
-//! The server's allocator, which is mimalloc with one exception, and a thread that returns freed memory to the operating system.
+//! The server's allocator, and a thread that returns freed memory to the operating system (purging). All memory comes
+//! from mimalloc, except glommio's I/O buffer.
 //!
 //! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or allocates
 //! a page. After a state of 1 GB is replaced, that can stall a data thread for 90 ms. Automatic purging is therefore
@@ -11,15 +12,18 @@ use std::io;
 use std::ptr::null_mut;
 use std::time::Duration;
 
-/// The size of the buffer that every glommio executor registers with its three rings. It cannot be smaller, or absent.
+/// The size of the buffer that every glommio executor registers with its three rings. glommio cannot shrink or omit
+/// this buffer.
 pub(crate) const GLOMMIO_BUFFER_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
-/// The purge interval. Under load much of the purged memory is needed again at once, and each page then costs a fault.
+/// The interval between purges. It is long because, under load, much of the purged memory is needed again at once, and
+/// each reused page then costs a page fault.
 const PERIOD: Duration = Duration::from_secs(10);
 /// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged automatically.
 const PURGE_DELAY: c_int = 15;
-/// 24 days, which in practice means never. With purging disabled, mimalloc would not track what to purge.
+/// A purge delay of 24 days, so that mimalloc in practice never purges by itself. Turning purging off would not work,
+/// because mimalloc would then stop tracking the memory that the purging thread must release.
 const NEVER_MS: c_long = i32::MAX as c_long;
 
 unsafe extern "C" {
@@ -28,10 +32,11 @@ unsafe extern "C" {
     fn mi_collect(force: bool);
 }
 
-/// mimalloc, except that glommio's buffer never lies in a huge page.
+/// The global allocator. It uses mimalloc, except that it maps glommio's I/O buffer separately, without huge pages.
 ///
-/// The kernel charges a registered buffer's whole huge page to the locked-memory limit, once for each ring. That would be
-/// 6 MiB for each data thread, of an ordinary user's 8 MiB.
+/// glommio registers that buffer with three io_uring instances. If the buffer were in a 2 MiB huge page, the kernel
+/// would charge the whole page to the locked-memory limit three times. Each data thread would then use 6 MiB of an
+/// ordinary user's 8 MiB limit.
 pub struct Allocator;
 
 fn is_glommio_buffer(size: usize, align: usize) -> bool {
@@ -53,14 +58,14 @@ fn map_small_pages() -> *mut u8 {
     }
 }
 
-// SAFETY: the layout alone decides where memory comes from, so it is returned there. A mapping is page-aligned and zeroed.
+// SAFETY: the layout alone selects the allocator, so `dealloc` uses the same one. A mapping is page-aligned and zeroed.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if is_glommio_buffer(layout.size(), layout.align()) {
             return map_small_pages();
         }
-        // SAFETY: the caller's promises are mimalloc's requirements.
+        // SAFETY: the caller's guarantees are exactly what mimalloc requires.
         unsafe { MiMalloc.alloc(layout) }
     }
 
@@ -102,7 +107,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Starts the purging thread, which runs as long as the process.
+/// Starts the thread that returns freed memory to the operating system. It runs for the life of the process.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -113,7 +118,8 @@ pub fn start() -> io::Result<()> {
         return Ok(()); // Set by hand, or the options of another mimalloc: left as it is.
     }
     let give_back = || {
-        // mimalloc initializes a thread only when that thread first allocates.
+        // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on its first
+        // allocation.
         let mut known = Vec::with_capacity(1);
         loop {
             known.push(0_u8);
@@ -133,7 +139,8 @@ pub fn start() -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// True if the mapping that contains `memory` excludes huge pages. It may have merged with a neighbour.
+    /// True if the mapping that contains `memory` excludes huge pages. The mapping is found by address range, because
+    /// the kernel may have merged it with a neighbour.
     fn has_small_pages(memory: *mut u8) -> bool {
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let range = |line: &str| {
@@ -149,7 +156,7 @@ mod tests {
     fn a_buffer_like_glommios_has_small_pages_and_can_be_resized() {
         let layout = |size| Layout::from_size_align(size, PAGE_BYTES).unwrap();
         let (small, large) = (PAGE_BYTES, 2 * GLOMMIO_BUFFER_BYTES);
-        // SAFETY: each call gets the layout that its memory has at that time.
+        // SAFETY: each call is passed the allocation's current layout.
         unsafe {
             let memory = Allocator.alloc(layout(small));
             memory.write(7);

@@ -16,7 +16,7 @@ pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Raises this process's limits on locked memory and open files as far as it may.
+/// Raises this process's soft limits on locked memory and open files to their hard limits.
 pub fn raise_limits() {
     raise(Resource::Memlock);
     raise(Resource::Nofile);
@@ -43,11 +43,11 @@ pub fn random_secret() -> Secret {
 /// Raises the soft limit to the hard one.
 fn raise(resource: Resource) {
     let Rlimit { maximum, .. } = getrlimit(resource);
-    // A failure is ignored. A limit that is too low is reported where it matters.
+    // Ignore a failure. If the limit stays too low, the code that needs the resource reports that.
     let _ = setrlimit(resource, Rlimit { current: maximum, maximum });
 }
 
-/// The memory that this process may use, in bytes: the machine's, or the lowest limit of its control groups.
+/// The memory that this process may use, in bytes: the lowest of the host's RAM and the limits of its cgroups.
 pub fn memory_max() -> u64 {
     let machine = rustix::system::sysinfo();
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -55,14 +55,15 @@ pub fn memory_max() -> u64 {
         .min(machine.totalram * u64::from(machine.mem_unit))
 }
 
-/// The memory that this process could still take, in bytes: the machine's available memory, or the rest of `memory_max` if that is less.
+/// The memory that this process could still allocate, in bytes: the lower of the host's available memory and the unused
+/// part of `memory_max`.
 pub fn memory_free_bytes(memory_max: u64) -> u64 {
     let read = |path, key| kib_field(&std::fs::read_to_string(path).ok()?, key);
     let own = read("/proc/self/status", "RssAnon:").unwrap_or(0);
     read("/proc/meminfo", "MemAvailable:").unwrap_or(u64::MAX).min(memory_max.saturating_sub(own))
 }
 
-/// The value of a line such as "MemAvailable: 1024 kB", in bytes.
+/// Finds the line that starts with `key`, such as "MemAvailable: 1024 kB", and returns its value in bytes.
 fn kib_field(text: &str, key: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(key))?;
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)

@@ -5,13 +5,14 @@
 use std::ffi::CStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The address at which other hosts most likely reach a listener on `wildcard`, which is 0.0.0.0 or `::`.
+/// Guesses the IP address at which other hosts can reach a listener bound to `wildcard` (0.0.0.0 or `::`).
 pub fn detect(wildcard: IpAddr) -> IpAddr {
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     choose(wildcard, &addresses(), default_interface(&routes))
 }
 
-/// Prefers the interface of the default route, then the listener's address family. Loopback is the last resort.
+/// Chooses one of the host's addresses. Prefers the interface of the default route, then the listener's address family.
+/// Loopback is the last resort.
 fn choose(wildcard: IpAddr, addresses: &[(String, IpAddr)], default: Option<&str>) -> IpAddr {
     let usable = addresses.iter().filter(|(_, ip)| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
@@ -27,7 +28,7 @@ fn choose(wildcard: IpAddr, addresses: &[(String, IpAddr)], default: Option<&str
     }
 }
 
-/// The interface of the default route with the lowest metric, from the text of /proc/net/route.
+/// Parses the text of /proc/net/route, and returns the interface of the default route with the lowest metric.
 fn default_interface(routes: &str) -> Option<&str> {
     let defaults =
         routes.lines().filter_map(|route| match route.split_whitespace().collect::<Vec<_>>()[..] {
@@ -39,7 +40,7 @@ fn default_interface(routes: &str) -> Option<&str> {
     defaults.min().map(|(_, interface)| interface)
 }
 
-/// The addresses of all running interfaces, with the interface's name. Empty if the kernel does not list them.
+/// Returns the name and address of each running network interface, or an empty list if `getifaddrs` fails.
 fn addresses() -> Vec<(String, IpAddr)> {
     let (mut first, mut found) = (std::ptr::null_mut(), Vec::new());
     // SAFETY: `first` is a valid place for the list's head.

@@ -32,7 +32,8 @@ thread_local! {
     static CURRENT: OnceCell<Executor> = const { OnceCell::new() };
 }
 
-/// Starts a thread named `name` that runs the future which `main` creates, and returns that future's output.
+/// Starts a thread named `name`, which calls `main` and runs the resulting future. Joining the thread yields the
+/// future's output.
 ///
 /// # Errors
 /// The operating system's error, if it cannot start a thread.
@@ -43,7 +44,7 @@ pub fn start<F>(
 where
     F: Future<Output: Send> + 'static,
 {
-    // The thread starts now, so that no blocking call can fail later for lack of one.
+    // Start the thread for blocking calls now, so that a later call cannot fail because no thread can be created.
     let (calls, waiting) = mpsc::channel::<Call>();
     let run_calls = move || waiting.into_iter().for_each(|call| call());
     Builder::new().name("tercet-blocking".into()).spawn(run_calls)?;
@@ -52,7 +53,8 @@ where
         let tasks = ManuallyDrop::new(LocalExecutor::new());
         CURRENT.with(|current| {
             let executor = current.get_or_init(|| Executor { tasks, calls, panics });
-            // As a task, `main` takes turns with the others. Otherwise it would be polled only after every 200 of them.
+            // Spawn `main` as a task so that it is scheduled fairly. Otherwise it would be polled only once per 200
+            // polls of other tasks.
             async_io::block_on(executor.tasks.run(spawn(main()).or(resume_first(panicked))))
         })
     })
@@ -65,7 +67,8 @@ where
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     with_current(|executor| {
         let panics = executor.panics.clone();
-        // `LocalExecutor` would discard the panic of a task that nobody awaits.
+        // Catch a panic and pass it to the executor's thread, which resumes it. `LocalExecutor` would discard the panic
+        // of a task that nobody awaits.
         executor.tasks.spawn(async move {
             match AssertUnwindSafe(future).catch_unwind().await {
                 Ok(output) => output,
@@ -85,7 +88,8 @@ pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
 pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     let (reply, replied) = async_channel::bounded(1);
     let call = Box::new(move || drop(reply.try_send(call())));
-    // If the thread is gone, `reply` is dropped here and the wait below fails.
+    // Ignore a send error. If the thread for blocking calls has died, the call and its `reply` sender are dropped, so
+    // the `expect` below panics.
     with_current(|executor| drop(executor.calls.send(call)));
     replied.recv().await.expect("no blocking call panics")
 }
@@ -95,7 +99,8 @@ pub async fn sleep(duration: Duration) {
     Timer::after(duration).await;
 }
 
-/// Returns the output of `future`, or drops it and returns `None` after `duration`. An output that is ready wins.
+/// Returns the output of `future`, or drops it and returns `None` after `duration`. A ready output is returned even if
+/// the time has expired.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let expired = async {
         sleep(duration).await;
@@ -109,7 +114,7 @@ type Panic = Box<dyn Any + Send>;
 
 struct Executor {
     tasks: ManuallyDrop<LocalExecutor<'static>>,
-    /// The queue of blocking calls. Each caller awaits its call, which bounds the queue.
+    /// The queue of blocking calls. It needs no size limit, because each caller waits for its call to finish.
     calls: mpsc::Sender<Call>,
     panics: Sender<Panic>,
 }

@@ -11,16 +11,16 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Lines that wait to be written, at most.
+/// The maximum number of lines that wait to be written.
 const QUEUE_LINES_MAX: usize = 4096;
-/// How long the end of the process waits for queued lines.
+/// The time that an exiting process waits for queued lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
-/// How long the report of a panic may take. A backtrace needs seconds on a busy host.
+/// The time limit for reporting a panic. A backtrace needs seconds on a busy host.
 const PANIC_REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// `None` if the operating system refused the thread. Lines are then written directly.
+/// The queue to the writer thread. `None` if that thread could not be started; lines are then written directly.
 static QUEUE: LazyLock<Option<Sender<Job>>> = LazyLock::new(|| {
     let (sender, jobs) = bounded(QUEUE_LINES_MAX);
     std::thread::Builder::new().name("tercet-log".into()).spawn(move || drain(&jobs)).ok()?;
@@ -31,11 +31,11 @@ static QUEUE: LazyLock<Option<Sender<Job>>> = LazyLock::new(|| {
 
 enum Job {
     Write(Vec<u8>),
-    /// Answered once all earlier lines are written.
+    /// A flush request. The sender is notified once all earlier lines are written.
     Flush(Sender<()>),
 }
 
-/// Takes a whole line with each write, and never blocks or fails.
+/// A writer to standard error that never blocks or fails. Each write must be one whole line.
 pub struct Queued;
 
 impl io::Write for Queued {
@@ -54,12 +54,12 @@ pub fn dropped() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
-/// Writes a line of a process that is about to end, whatever the log's filter and format are.
+/// Writes a final message before the process exits, bypassing the log's filter and format.
 pub fn last_line(line: &str) {
     enqueue(format!("{line}\n").into_bytes(), FLUSH_WITHIN);
 }
 
-/// Reports a panic and aborts, also if the report blocks on a stalled standard error.
+/// Reports a panic and aborts the process, even if the report blocks on a stalled standard error.
 pub fn abort_after(report: impl FnOnce()) -> ! {
     // If this watchdog thread cannot start, report anyway, at the risk of blocking.
     let _ = std::thread::Builder::new().name("tercet-abort".into()).spawn(|| {
@@ -82,7 +82,7 @@ fn enqueue(line: Vec<u8>, timeout: Duration) {
 extern "C" fn flush() {
     let (until, (done, answer)) = (Instant::now() + FLUSH_WITHIN, bounded(1));
     if QUEUE.as_ref().is_some_and(|queue| queue.send_deadline(Job::Flush(done), until).is_ok()) {
-        // The process ends either way.
+        // Ignore a timeout, because the process exits whether or not the lines were written.
         let _ = answer.recv_deadline(until);
     }
 }
@@ -108,7 +108,8 @@ fn drain(jobs: &Receiver<Job>) {
     }
 }
 
-/// Bypasses the lock of [`io::Stderr`], so that a blocked write holds up no other thread.
+/// Writes all of `bytes` to standard error. It bypasses the lock of [`io::Stderr`], so that a blocked write stalls no
+/// other thread.
 fn write(mut bytes: &[u8]) -> Result<(), Errno> {
     let stderr = io::stderr();
     while !bytes.is_empty() {
@@ -116,7 +117,8 @@ fn write(mut bytes: &[u8]) -> Result<(), Errno> {
             Ok(0) => return Err(Errno::IO),
             Ok(written) => bytes = &bytes[written..],
             Err(Errno::INTR) => {}
-            // The parent process may have made the descriptor non-blocking. The next write reports any error.
+            // The parent process may have made the descriptor non-blocking, so wait until it is writable. The result of
+            // `poll` is ignored, because the next write reports any error.
             Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], None),
             Err(other) => return Err(other),
         }

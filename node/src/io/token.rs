@@ -2,25 +2,25 @@
 //!
 //! The top byte is the operation ([`Op`]). The low 32 bits are the index of its connection or engine.
 
-/// The operation of a submission: the top byte of its token.
+/// The kind of I/O operation that was submitted to the ring. It is stored in the top byte of the submission's token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Op {
     /// An operation whose completion is ignored.
     Ignored,
-    /// A read of the mailbox's doorbell.
+    /// A read of the descriptor that signals new messages in the thread's mailbox.
     Bell,
     /// An engine's WAL write.
     Write,
     /// An accept on the listening socket.
     Accept,
-    /// A receive into a small (client) buffer.
+    /// A socket read into one of the small buffers used for client connections.
     Receive,
-    /// A receive into a large (peer) buffer.
+    /// A socket read into one of the large buffers used for peer connections.
     ReceivePeer,
     /// A send on a connection.
     Send,
-    /// A connect to a peer.
+    /// An outgoing connection attempt to a peer.
     Connect,
 }
 

@@ -11,7 +11,8 @@ use tls::Anchor;
 
 /// A client's send buffer that has grown beyond this size is freed after the send.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
-/// The same limit for a peer. It is larger because peer traffic is heavy and steady.
+/// A peer's send buffer that has grown beyond this size is freed after the send. The limit is larger than a client's
+/// because peer traffic is heavy and steady.
 const PEER_KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of one send to a client.
@@ -22,30 +23,30 @@ const CLIENT_SEND_BYTES_MAX: usize = 256 << 10;
 pub enum Role {
     /// The slot is free.
     Free,
-    /// Accepted, or moved from another thread. The first frame decides its role.
+    /// The connection was just accepted, or moved from another thread. Its first frame decides its role.
     Greeting,
-    /// A client of the engine at this local index of the thread.
+    /// A client of one of this thread's engines.
     Client {
-        /// The engine's index among those of its thread.
+        /// The engine's index among the engines on its thread.
         local: usize,
     },
     /// We are connecting to a peer.
     Dialing {
-        /// The link.
+        /// The link's index in `Links`.
         link: usize,
     },
     /// Connected to a peer, whose hello has not arrived yet.
     Dialed {
-        /// The link.
+        /// The link's index in `Links`.
         link: usize,
     },
     /// A peer whose hello has been validated.
     Peer {
-        /// The link.
+        /// The link's index in `Links`.
         link: usize,
-        /// The engine's index among those of its thread.
+        /// The engine's index among the engines on its thread.
         local: usize,
-        /// The node.
+        /// The peer's node id.
         peer: NodeId,
     },
     /// Closing gracefully: the queued output is sent, and the other side has a short time to read it.
@@ -59,9 +60,10 @@ pub(super) struct Conn {
     pub generation: u32,
     pub role: Role,
     pub fd: Option<OwnedFd>,
-    /// `None` for plain text.
+    /// The TLS state, or `None` for a plain-text connection.
     pub tls: Option<Box<Secured>>,
-    /// The entry in the node's security files on which the client's credential depends.
+    /// The admin token, JWT key or CA that validated the client's credential. If that token, key or CA is removed from
+    /// the node's security files, the client is disconnected.
     pub anchor: Option<Box<Anchor>>,
     pub splitter: Splitter,
     /// The buffer that is being sent. It must not be touched while `sending`.
@@ -73,13 +75,13 @@ pub(super) struct Conn {
     pub sending: bool,
     /// True while the connection is in `Net::to_send`.
     pub listed: bool,
-    /// Whether a receive is armed.
+    /// True while a receive is pending in the ring.
     pub receiving: bool,
     /// True once the socket has been shut down for writing.
     pub shut: bool,
-    /// Submissions whose last completion has not come.
+    /// The number of submitted operations whose last completion has not arrived.
     pub ops: u32,
-    /// The time at which the connection is closed if it is still greeting, dialling or lingering.
+    /// The time at which the connection is closed if it is still connecting, in its handshake, or closing gracefully.
     pub deadline: Time,
     /// The time of the last receive.
     pub received_at: Time,
@@ -87,11 +89,11 @@ pub(super) struct Conn {
     pub sends_heartbeats: bool,
     /// The last time at which the queued output made progress.
     pub progressed_at: Time,
-    /// The queued output that counts towards the thread's total for clients.
+    /// The bytes of queued output that this connection contributes to `Net::queued_bytes`.
     pub queued_bytes: usize,
-    /// The memory of the incomplete frame, as counted in the thread's total.
+    /// The bytes of memory that this connection's incomplete frame contributes to `Net::carry_bytes`.
     pub carry_bytes: usize,
-    /// True while the engine has been told that the output buffer is full.
+    /// True from when the engine is told that the output buffer is full until it is told that the buffer has drained.
     pub full: bool,
 }
 
@@ -131,7 +133,7 @@ impl Conn {
         self.fd.as_ref().expect("a connection in use has a descriptor").as_raw_fd()
     }
 
-    /// Whether frames of any kind may still be queued.
+    /// True if output may still be queued on the connection.
     pub fn is_open(&self) -> bool {
         !matches!(self.role, Role::Free | Role::Closing)
     }
@@ -144,7 +146,8 @@ impl Conn {
         )
     }
 
-    /// True if the connection counts against the limit on newcomers.
+    /// True if the connection counts against the limit on newcomers: it has not sent its hello yet, or is closing
+    /// gracefully.
     pub fn is_newcomer(&self) -> bool {
         matches!(self.role, Role::Greeting | Role::Lingering)
     }
@@ -159,7 +162,7 @@ impl Conn {
         matches!(self.role, Role::Peer { .. }) && self.tls.is_none()
     }
 
-    /// True while the connect is in progress.
+    /// True while the outgoing TCP connection is being established.
     pub fn is_unconnected(&self) -> bool {
         matches!(self.role, Role::Dialing { .. })
     }
@@ -195,7 +198,8 @@ impl Conn {
         self.in_flight.len() - self.sent + self.pending.len()
     }
 
-    /// Queues bytes: by swapping buffers where that is possible.
+    /// Moves the contents of `bytes` to the end of the output queue, and leaves `bytes` empty. If one of the two send
+    /// buffers is empty, that buffer is swapped with `bytes` to avoid a copy.
     pub fn queue(&mut self, bytes: &mut Vec<u8>) {
         if self.in_flight.is_empty() {
             debug_assert!(!self.sending && self.pending.is_empty());
@@ -236,7 +240,7 @@ impl Conn {
         !self.in_flight.is_empty()
     }
 
-    /// Frees the slot for reuse, with the next generation.
+    /// Frees the connection's slot for reuse, and increments the slot's generation.
     pub fn release(&mut self) {
         assert!(self.role == Role::Closing, "only a closing connection is released");
         assert_eq!(self.ops, 0, "no operation is outstanding");

@@ -1,12 +1,13 @@
-//! The rules of the security modes for a new connection. The data plane and the bootstrap driver both apply them.
+//! Decides whether a new connection is acceptable under the node's security mode (open, optional TLS or required TLS).
+//! The data plane and the bootstrap driver both apply these rules.
 
 use super::throttle::Throttle;
 use std::net::SocketAddr;
 use tls::{Remote, Security};
 use wire::Code;
 
-/// The client name of a hello whose only purpose is to authenticate the next frame, a probe that has no credential
-/// field.
+/// The client name in the hello that precedes an address probe (`Reach`). The probe has no credential field, so that
+/// hello is sent only to authenticate it.
 pub const QUESTION_NAME: &[u8] = b"reach";
 
 /// The reason for which a connection is refused.
@@ -23,24 +24,25 @@ impl Refusal {
         Refusal { code, text: text.into() }
     }
 
-    /// For a TLS handshake on an open node. It is sent in plain text, which tells a peer in optional mode to fall back.
+    /// The refusal of a TLS handshake by a node without security. It is sent in plain text, which makes a peer with
+    /// optional TLS reconnect without it.
     pub fn unwanted_tls() -> Refusal {
         let text = "a TLS handshake arrived, but this node runs without TLS. Start it with --node-secret, or connect without TLS";
         Refusal::new(Code::BadFrame, text)
     }
 
-    /// For plain text on a node that requires security.
+    /// Returns the refusal that a node sends to a plain-text connection if TLS is required.
     pub fn plain_text() -> Refusal {
         let text = "this node requires TLS. Connect with a tercets:// connection string; a node needs --node-secret";
         Refusal::new(Code::CredentialMissing, text)
     }
 }
 
-/// Decides whether a connection's peer frames may be parsed. `remote` is `None` without TLS. Returns the node id that its
-/// certificate proves, if it has one.
+/// Decides whether a connection may send peer frames. `remote` is `None` without TLS. Returns the node id in the remote
+/// end's certificate, or `None` without TLS.
 ///
 /// # Errors
-/// For TLS without a node certificate, and for plain text if security is required.
+/// If the connection uses TLS without a node certificate, or uses plain text while security is required.
 pub fn admit_peer(
     security: Option<&Security>,
     remote: Option<&Remote>,
@@ -53,10 +55,10 @@ pub fn admit_peer(
     }
 }
 
-/// Compares the node id in a frame with the one that [`admit_peer`] returned.
+/// Checks the node id that a frame claims against the certified id that [`admit_peer`] returned.
 ///
 /// # Errors
-/// When they differ.
+/// If there is a certified id and the claimed id differs from it.
 pub fn check_node(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     match proved {
         Some(proved) if proved != claimed => Err(Refusal::new(
@@ -67,7 +69,8 @@ pub fn check_node(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     }
 }
 
-/// As [`check_node`], for the hello of a caller. A probe names node 0, which is no member.
+/// Like [`check_node`], for the hello of an incoming connection. It also accepts node id 0, which probes use and no
+/// member has.
 ///
 /// # Errors
 /// When the ids differ.
@@ -75,10 +78,11 @@ pub fn check_caller(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     if claimed == 0 { Ok(()) } else { check_node(proved, claimed) }
 }
 
-/// The cause of a refusal. Each has its own limit in the log, so that a flood of one hides no other.
+/// The cause of a refusal. Each cause has its own rate limit in the log, so that a flood of one cause does not hide the
+/// others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// TLS on an open node, or plain text on one that requires TLS.
+    /// The connection uses TLS on a node without TLS, or plain text on a node that requires TLS.
     Mode,
     /// A handshake failed or timed out.
     Handshake,

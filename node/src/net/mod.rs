@@ -57,37 +57,40 @@ use wire::limits::WAIT_MS_MAX;
 
 /// The maximum number of clients per thread, if the descriptor limit allows it.
 pub const CLIENTS_MAX: usize = 10_000;
-/// Further connections of a thread, for operators' tools. Their descriptors come from the thread's reserve.
+/// The number of connections per thread, beyond the client limit, that are kept for operators' tools. They use the
+/// thread's reserved file descriptors.
 const OPERATOR_SLOTS: usize = 4;
 /// The maximum number of newcomers per thread: connections that have not sent a hello, or are closing gracefully.
 pub const NEWCOMERS_MAX: usize = 1024;
-/// How long a connection has for its hello.
+/// The time within which a new connection must send its hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(5);
-/// How long an attempt to connect to a peer may take. The kernel's own pauses between attempts grow to a minute.
+/// The timeout for connecting to a peer. Without it, the kernel's pauses between SYN retries would grow to a minute.
 pub const DIAL_MAX: Duration = Duration::from_secs(1);
-/// How long a peer that we connected to has for its hello.
+/// The time within which a dialled peer must send its hello.
 pub const PEER_HELLO_MAX: Duration = Duration::from_secs(2);
-/// The longest first frame, header included, in bytes.
+/// The maximum size of a connection's first frame, including its header, in bytes.
 pub const HELLO_BYTES_MAX: usize = 8 << 10;
 /// The idle timeout of a client. It exceeds the longest blocking request, so a waiting client is never idle.
 pub const CLIENT_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
-/// The timeout of a peer that has sent a heartbeat before. Peers send ten per second.
+/// The time without input after which a peer's link is closed. It applies only once the peer has sent a heartbeat.
+/// Peers send ten heartbeats per second.
 pub const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
-/// How long a client's frame may take to arrive, from its first byte to its last.
+/// The time limit for receiving a client's frame, from its first byte to its last.
 pub const FRAME_MAX: Duration = Duration::from_secs(20);
 /// The memory limit for all incomplete frames of one thread. Above it, the connections with the oldest frames are
 /// closed.
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
-/// The limit on the output queued for all clients of one thread. Above it, large replies are deferred. Above half of
-/// it, each client's own limit is reduced.
+/// The limit on the total output queued for all clients of one thread. While the total exceeds the limit, large replies
+/// are deferred. While it exceeds half the limit, the per-client output limit is lowered.
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
-/// The time that a client may go without reading while its thread is above [`OUTBOXES_BYTES_MAX`].
+/// The time after which a client that does not read its queued output is disconnected. It applies only under
+/// backpressure, which begins when the thread's total queued output exceeds [`OUTBOXES_BYTES_MAX`].
 pub const STUCK_MAX: Duration = Duration::from_secs(5);
-/// How long the other side has to read the last frame of a connection.
+/// The time that the other side gets to read the last frame during a graceful close.
 const LINGER_MAX: Duration = Duration::from_millis(500);
 /// The interval between checks of the connections that have a deadline.
 const SWEEP: Duration = Duration::from_millis(100);
-/// How long to wait after an accept failed: out of descriptors, most likely.
+/// The delay before retrying a failed accept. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const _: () = assert!(CLIENT_IDLE_MAX.as_millis() > WAIT_MS_MAX as u128);
@@ -100,30 +103,30 @@ const PEER_BUFFERS: (u16, usize) = (64, 64 << 10);
 /// The outcome of a receive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Received {
-    /// Frames, or parts of one.
+    /// Bytes arrived. They may contain whole or partial frames.
     Bytes,
     /// The first bytes of a connection: see [`Net::greeting`].
     Greeting,
     /// Nothing for the caller to do.
     Nothing,
-    /// No buffer was free: the receive is armed again.
+    /// No receive buffer was free, so the receive operation is submitted again.
     Exhausted,
-    /// The other side is gone.
+    /// The remote end has disconnected.
     Gone,
     /// An invalid frame.
     Bad(WireError),
-    /// The connection's TLS has failed; its session has the error.
+    /// TLS failed on the connection. The error is stored in the TLS session.
     TlsFailed,
-    /// A TLS handshake, on a node that has no TLS.
+    /// The other end began a TLS handshake, but this node has no TLS configured.
     UnwantedTls,
 }
 
 /// The buffer pool that a receive fills.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
-    /// The small buffers.
+    /// The small receive buffers, for client connections.
     Clients,
-    /// The large buffers.
+    /// The large receive buffers, for peer links.
     Peers,
 }
 
@@ -137,7 +140,7 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// The highest limits.
+    /// The highest connection limits that a thread can have.
     pub const MOST: ConnectionLimits =
         ConnectionLimits { clients: CLIENTS_MAX, newcomers: NEWCOMERS_MAX };
 }
@@ -151,11 +154,12 @@ pub struct Net {
     limits: ConnectionLimits,
     clients: usize,
     newcomers: usize,
-    /// The newcomers, oldest first. Entries that are no longer newcomers are removed lazily.
+    /// The newcomers (connections that have not sent a hello, or are closing), oldest first. Entries that are no longer
+    /// newcomers are removed lazily.
     arrivals: VecDeque<ConnId>,
     conns: Vec<Conn>,
     free: Vec<u32>,
-    /// Slots freed in this iteration. They become reusable in the next.
+    /// Connection slots freed in this event loop iteration. They become reusable in the next iteration.
     released: Vec<u32>,
     to_send: Vec<u32>,
     to_arm: Vec<u32>,
@@ -167,7 +171,7 @@ pub struct Net {
     bytes_out: u64,
     /// The memory used by the incomplete frames of all clients.
     carry_bytes: usize,
-    /// The output queued for all clients.
+    /// The total size of the output queued for all clients, in bytes.
     queued_bytes: usize,
     /// True while the engines have been told that the queued output exceeds [`OUTBOXES_BYTES_MAX`].
     is_backpressured: bool,
@@ -176,7 +180,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// Makes the buffers and arms the accept. `listener` must stay open.
+    /// Allocates the receive buffers and starts accepting connections. `listener` must stay open.
     ///
     /// # Errors
     /// When there is no memory for the buffers, or the ring is broken.
@@ -214,7 +218,7 @@ impl Net {
         })
     }
 
-    /// The connection at an index.
+    /// The id of the connection at an index.
     pub fn id(&self, index: u32) -> ConnId {
         ConnId { index, generation: self.conns[index as usize].generation }
     }
@@ -236,12 +240,12 @@ impl Net {
         there.is_some_and(|there| there.generation == conn.generation && there.is_open())
     }
 
-    /// How many connections there are.
+    /// The number of connections.
     pub fn count(&self) -> usize {
         self.conns.len() - self.free.len() - self.released.len()
     }
 
-    /// The use of the slots for clients.
+    /// Returns the number of connected clients together with the client limit.
     pub fn client_slots(&self) -> engine::share::Fill {
         engine::share::Fill::of(self.clients, self.limits.clients)
     }
@@ -251,17 +255,17 @@ impl Net {
         self.clients >= self.limits.clients
     }
 
-    /// Whether the few slots beyond the clients' are taken too, which are kept for `tercet status` and `tercet cluster`.
+    /// True if all client slots are taken, including the extra slots reserved for `tercet status` and `tercet cluster`.
     pub fn is_full_for_operators(&self) -> bool {
         self.clients >= self.limits.clients + OPERATOR_SLOTS
     }
 
-    /// Whether at most a sixteenth of the slots for clients is free.
+    /// True if at most a sixteenth of the client slots is free.
     pub fn is_nearly_full(&self) -> bool {
         self.clients + self.limits.clients / 16 >= self.limits.clients
     }
 
-    /// Bytes that went out so far.
+    /// The total number of bytes sent.
     pub fn bytes_out(&self) -> u64 {
         self.bytes_out
     }
@@ -287,9 +291,12 @@ impl Net {
         Ok((completion.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(completion.result) }))
     }
 
-    /// The newcomer to close if their limit is reached. That is the oldest, which spares peers because they send their
-    /// hello at once. A connection whose TLS handshake has been answered is skipped once, or a flood would let no
-    /// handshake finish.
+    /// Selects a newcomer (a connection that has not sent a hello, or is closing) to close, to make room for another.
+    /// Returns `None` while the number of newcomers is below its limit.
+    ///
+    /// The oldest newcomer is selected. That spares peers, because they send their hello at once. A connection in the
+    /// middle of a TLS handshake is skipped once, because otherwise no handshake could finish during a flood of
+    /// connections.
     pub fn newcomer_to_evict(&mut self) -> Option<u32> {
         if self.newcomers < self.limits.newcomers {
             return None;
@@ -305,7 +312,7 @@ impl Net {
         }
     }
 
-    /// Drops entries from the front of `arrivals` that are no longer newcomers.
+    /// Removes connections from the front of `arrivals` until the first one is still a newcomer.
     fn prune_arrivals(&mut self) {
         while let Some(first) = self.arrivals.front() {
             let conn = &self.conns[first.index as usize];
@@ -337,7 +344,7 @@ impl Net {
         index
     }
 
-    /// Changes a connection's role, and updates its deadline and the counts.
+    /// Changes a connection's role, and updates its deadline and the per-role connection counts.
     pub fn set_role(&mut self, now: Time, index: u32, role: Role) {
         let conn = &mut self.conns[index as usize];
         self.with_deadline -= usize::from(conn.has_deadline());
@@ -421,7 +428,7 @@ impl Net {
         received
     }
 
-    /// The frame at `offset` in a connection's first bytes, once it is complete.
+    /// Returns the frame at `offset` in a connection's handshake bytes, or `None` if the frame is incomplete.
     ///
     /// # Errors
     /// [`WireError`] if the frame is invalid, or longer than [`HELLO_BYTES_MAX`].
@@ -429,7 +436,8 @@ impl Net {
         wire::split(&self.conns[index as usize].splitter.held()[offset..], HELLO_BYTES_MAX)
     }
 
-    /// Splits the bytes that follow a hello of `used` bytes. The connection must have its role by now.
+    /// Splits the buffered bytes that follow the hello into frames, and passes each frame to `each`. `used` is the
+    /// length of the hello. Set the connection's role first, because it determines the frame size limit.
     pub fn resume(
         &mut self,
         now: Time,
@@ -444,8 +452,9 @@ impl Net {
         received
     }
 
-    /// Removes a greeting connection so that it can move to another thread, and returns it with the bytes read so far.
-    /// Its one-shot receive has completed, so this ring has no operation on it.
+    /// Removes a connection that is still in its handshake, so that it can move to another thread. Returns the socket
+    /// and the bytes read so far. The connection's one-shot receive has completed, so this ring has no operation
+    /// pending on the socket.
     pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");
@@ -463,12 +472,12 @@ impl Net {
         self.conns[index as usize].splitter.hold(read);
     }
 
-    /// A connect completed.
+    /// Records the completion of a connect.
     pub fn on_connect(&mut self, index: u32) {
         self.conns[index as usize].ops -= 1;
     }
 
-    /// Connects; the completion carries `Op::Connect` and the index.
+    /// Starts connecting to `address`. The completion carries `Op::Connect` and the connection's index.
     ///
     /// # Errors
     /// When the ring is broken.

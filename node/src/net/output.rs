@@ -11,15 +11,16 @@ use std::io;
 use std::net::Shutdown;
 use wire::{Code, Header, WireError};
 
-/// Bytes that were not queued: the other side reads too slowly.
+/// The error for output that was not queued, because the other side reads too slowly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Overflow {
-    /// The number of bytes.
+    /// The number of bytes that were not queued.
     pub bytes: usize,
 }
 
 impl Net {
-    /// Queues bytes for a connection, and leaves the buffer empty. Nothing is queued past `bytes_max`.
+    /// Queues `bytes` for a connection, and leaves the buffer empty. If the connection's unsent output would then
+    /// exceed `bytes_max`, none of the bytes are queued.
     ///
     /// # Errors
     /// [`Overflow`], which says how much was not queued.
@@ -68,7 +69,8 @@ impl Net {
         self.close_gracefully(now, index);
     }
 
-    /// Sends what is queued, gives the other side a moment to read it, and closes.
+    /// Starts to close a connection gracefully: the queued output is still sent, and the other side gets a short time
+    /// to read it.
     pub fn close_gracefully(&mut self, now: Time, index: u32) {
         if matches!(self.role(index), Role::Free | Role::Closing | Role::Lingering) {
             return;
@@ -87,7 +89,7 @@ impl Net {
         }
     }
 
-    /// Closes at once.
+    /// Closes a connection immediately, and cancels its outstanding operations.
     ///
     /// # Errors
     /// When the ring is broken.
@@ -128,8 +130,8 @@ impl Net {
         Received::Nothing
     }
 
-    /// Submits the queued sends and arms the receives, at the end of an iteration. Returns the number of sends that are
-    /// expected to complete inline, for [`Ring::wait`].
+    /// Submits the queued sends and arms the receives, at the end of an event loop iteration. Returns the number of
+    /// sends that are expected to complete inline, for [`Ring::wait`].
     ///
     /// # Errors
     /// When the ring is broken.
@@ -148,8 +150,8 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
         self.free.append(&mut self.released);
-        // A send from an earlier iteration is blocked on its reader. Its completion must end the wait, so expect none
-        // inline.
+        // If `before` is not zero, a send from an earlier iteration is still blocked by a slow reader. Its completion
+        // must wake the thread and not be mistaken for an inline one, so return 0.
         Ok(if before == 0 { self.sends_under_way } else { 0 })
     }
 
@@ -170,7 +172,7 @@ impl Net {
     }
 }
 
-/// Lists a connection among those with something to send, once.
+/// Adds a connection to `to_send`, unless it is already listed.
 fn list(to_send: &mut Vec<u32>, conn: &mut Conn, index: u32) {
     if !conn.listed {
         conn.listed = true;
@@ -178,7 +180,7 @@ fn list(to_send: &mut Vec<u32>, conn: &mut Conn, index: u32) {
     }
 }
 
-/// Appends an error frame about a connection.
+/// Appends an error frame that concerns the whole connection instead of one request.
 pub fn write_error(out: &mut Vec<u8>, code: Code, text: &str) {
     let header = Header::new(wire::message::Error::KIND, 0);
     let text = &text.as_bytes()[..text.len().min(wire::limits::ERROR_TEXT_BYTES_MAX)];
@@ -188,7 +190,7 @@ pub fn write_error(out: &mut Vec<u8>, code: Code, text: &str) {
     });
 }
 
-/// The error code for an invalid frame.
+/// Returns the error code to report for an invalid frame.
 pub fn code_of(error: WireError) -> Code {
     match error {
         WireError::Version { .. } => Code::WrongVersion,

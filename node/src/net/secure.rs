@@ -19,22 +19,23 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tls::{Anchor, Remote, Security, Session};
 
-/// A connection on its way to another thread.
+/// A connection that is being handed over to another thread.
 pub struct Socket {
     /// The descriptor.
     pub fd: OwnedFd,
-    /// Its TLS state, unless it carries plain text.
+    /// The TLS session, or `None` for a plain-text connection.
     pub tls: Option<Box<Session>>,
 }
 
 /// The TLS state of a connection.
 pub(super) struct Secured {
     pub session: Session,
-    /// Ciphertext that has not been processed yet. The connection is in a handshake queue exactly while there is some.
+    /// Ciphertext that has not been processed yet. The connection is in a handshake queue if and only if this buffer is
+    /// not empty.
     waiting: Vec<u8>,
-    /// Whether the thread has answered its ClientHello.
+    /// True once the thread has answered the connection's ClientHello.
     is_answered: bool,
-    /// Whether it has been passed over once as the oldest newcomer.
+    /// True once the connection has been skipped for eviction; see `spare`.
     was_spared: bool,
 }
 
@@ -47,12 +48,13 @@ impl Secured {
         !self.waiting.is_empty()
     }
 
-    /// Whether to pass this newcomer over when one must be closed: once, if work has been spent on its handshake.
+    /// Returns true if this connection should be spared from eviction. A connection is spared at most once, and only
+    /// after its ClientHello has been answered.
     pub fn spare(&mut self) -> bool {
         self.is_answered && !std::mem::replace(&mut self.was_spared, true)
     }
 
-    /// Replaces `bytes` with their ciphertext, after any other output of the session.
+    /// Encrypts `bytes` in place. Any pending output of the TLS session is placed before their ciphertext.
     pub fn seal(&mut self, bytes: &mut Vec<u8>) {
         self.session.send(bytes);
         bytes.clear();
@@ -64,18 +66,18 @@ impl Secured {
 #[derive(Default)]
 pub(super) struct Tls {
     security: Option<Arc<Security>>,
-    /// The plaintext of the receive that is being processed.
+    /// The buffer for the decrypted bytes of the socket read that is being processed.
     plaintext: Vec<u8>,
-    /// Peers, and handshakes that are half done.
+    /// The handshake queue for peers, and for handshakes that are already in progress.
     urgent: VecDeque<ConnId>,
-    /// New clients.
+    /// The handshake queue for new clients.
     fresh: VecDeque<ConnId>,
     served_urgent: bool,
     completed: u64,
 }
 
 impl Tls {
-    /// Takes the first bytes of a connection, which start a handshake.
+    /// Starts a TLS session for a connection whose first bytes begin a handshake, and queues those bytes.
     pub fn accept(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
         let Some(security) = &self.security else { return Received::UnwantedTls };
         conn.tls = Some(Secured::new(security.accept()));
@@ -91,7 +93,7 @@ impl Tls {
         Received::Nothing
     }
 
-    /// Takes the ciphertext of a secured connection.
+    /// Handles ciphertext received on a TLS connection.
     pub fn receive(
         &mut self,
         now: Time,
@@ -114,7 +116,8 @@ impl Tls {
         }
     }
 
-    /// Advances a connection that has not sent its first frame.
+    /// Decrypts input from a connection whose hello has not been accepted yet, and buffers the plaintext for
+    /// `Net::greeting`.
     fn greet(&mut self, conn: &mut Conn, bytes: &[u8]) -> Received {
         match self.decrypt(conn, bytes) {
             Err(_) => Received::TlsFailed,
@@ -126,7 +129,7 @@ impl Tls {
         }
     }
 
-    /// Fills `plaintext`. Returns whether the other side has closed the session.
+    /// Decrypts `bytes` into `self.plaintext`. Returns true if the other side has closed the TLS session.
     fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
         let session = &mut conn.tls.as_mut().expect("the connection is secured").session;
         let was_handshaking = session.is_handshaking();
@@ -136,7 +139,8 @@ impl Tls {
         Ok(session.is_closed())
     }
 
-    /// The reason to close a connection whose identity the node's files no longer back.
+    /// Checks a connection's credential and certificate against the node's current security files. If either is no
+    /// longer trusted, returns the reason for closing the connection.
     pub fn distrusts(&self, conn: &Conn) -> Option<Overdue> {
         let security = self.security.as_ref()?;
         if conn.anchor.as_ref().is_some_and(|anchor| !security.trusts(anchor)) {
@@ -152,12 +156,12 @@ impl Net {
         self.tls.security = security;
     }
 
-    /// Runs a connection over `session`: one that was just dialled, or handed over.
+    /// Attaches a TLS session to a connection that was just dialled, or moved from another thread.
     pub fn secure(&mut self, index: u32, session: Session) {
         self.conns[index as usize].tls = Some(Secured::new(session));
     }
 
-    /// The TLS session of a connection, unless it carries plain text.
+    /// Returns a connection's TLS session, or `None` for a plaintext connection.
     pub fn session(&self, index: u32) -> Option<&Session> {
         self.conns[index as usize].tls.as_ref().map(|secured| &secured.session)
     }
@@ -172,7 +176,8 @@ impl Net {
         rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
     }
 
-    /// Notes the anchor of a client's credential, so that the client is closed when the node's files drop it.
+    /// Records the trust anchor that validated a client's credential, so that the client is disconnected if the anchor
+    /// is removed from the node's security files.
     pub fn set_anchor(&mut self, index: u32, anchor: Option<Anchor>) {
         self.conns[index as usize].anchor = anchor.map(Box::new);
     }
@@ -182,7 +187,7 @@ impl Net {
         self.tls.completed
     }
 
-    /// The number of entries in the handshake queues. Some may be of connections that are gone.
+    /// Returns the number of entries in the handshake queues. Some entries may belong to closed connections.
     pub fn handshakes_waiting(&self) -> usize {
         self.tls.urgent.len() + self.tls.fresh.len()
     }
@@ -192,7 +197,8 @@ impl Net {
         self.plain_peers
     }
 
-    /// Processes the waiting ciphertext of one connection. Returns `None` if no connection waits.
+    /// Processes the buffered ciphertext of the next connection queued for TLS handshake work. Returns `None` if none
+    /// is queued.
     pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
         let Tls { urgent, fresh, served_urgent, .. } = &mut self.tls;
         *served_urgent = fresh.is_empty() || (!*served_urgent && !urgent.is_empty());
@@ -204,7 +210,8 @@ impl Net {
         let conn = &mut self.conns[index as usize];
         let is_sending = conn.waiting() > 0;
         let secured = conn.tls.as_mut().expect("only a secured connection waits");
-        // The first frame may move the connection to another thread, so this ring must be done with its last send.
+        // Requeue the connection until its output is sent. The waiting ciphertext may contain the hello, which can move
+        // the connection to another thread, and no send may be pending in this ring at that point.
         if is_sending {
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
@@ -212,7 +219,8 @@ impl Net {
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
         let secured = conn.tls.as_mut().expect("the connection is still secured");
-        // Output after the handshake stays in the session, and travels with it.
+        // Flush only during the handshake. Later output stays in the session, because the connection may still move to
+        // another thread.
         if secured.session.is_handshaking() && received == Received::Greeting {
             secured.is_answered |= secured.session.wants_write();
             self.flush_session(now, index);
@@ -223,7 +231,7 @@ impl Net {
         Some((index, received))
     }
 
-    /// Queues the output that a connection's session has of its own: handshake messages and alerts.
+    /// Queues the output that the TLS session itself has generated: handshake messages and alerts.
     pub(super) fn flush_session(&mut self, now: Time, index: u32) {
         let conn = &mut self.conns[index as usize];
         let Some(secured) = conn.tls.as_mut().filter(|it| it.session.wants_write()) else { return };

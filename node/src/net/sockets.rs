@@ -16,10 +16,11 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    /// For a client. A vanished host only occupies a connection slot, so a minute is soon enough.
+    /// The timeouts for a client. A vanished host only occupies a connection slot, so detecting it within a minute is
+    /// enough.
     pub const CLIENT: Timeouts =
         Timeouts { idle_s: 30, interval_s: 10, probes: 3, unacknowledged_ms: 60_000 };
-    /// For a peer, which sends ten heartbeats a second.
+    /// The timeouts for a peer. They can be short, because a peer sends ten heartbeats a second.
     pub const PEER: Timeouts =
         Timeouts { idle_s: 3, interval_s: 1, probes: 3, unacknowledged_ms: 5_000 };
 
@@ -71,7 +72,7 @@ mod tests {
 
     fn get(fd: &OwnedFd, level: libc::c_int, name: libc::c_int) -> libc::c_int {
         let (mut value, mut length) = (0, size_of::<libc::c_int>() as libc::socklen_t);
-        // SAFETY: both are alive for the call, and the length is that of the value.
+        // SAFETY: `value` and `length` outlive the call, and `length` is the size of `value`.
         let got = unsafe {
             let value: *mut libc::c_int = &raw mut value;
             libc::getsockopt(fd.as_raw_fd(), level, name, value.cast(), &raw mut length)

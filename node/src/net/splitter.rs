@@ -9,15 +9,16 @@ use wire::{HEADER_BYTES, Header, WireError};
 pub struct FrameLimits {
     /// The maximum size of a frame.
     bytes_max: usize,
-    /// A carry-over that grew past this is given back to the allocator once its frame is done.
+    /// The capacity above which the buffer for an incomplete frame is freed once that frame is complete.
     kept_bytes_max: usize,
 }
 
 impl FrameLimits {
-    /// The limits for a client.
+    /// The frame size limits for a client connection.
     pub const CLIENT: FrameLimits =
         FrameLimits { bytes_max: FRAME_BYTES_MAX, kept_bytes_max: 64 << 10 };
-    /// The limits for a peer. Under load most of its frames span several buffers, so the carry-over is never freed.
+    /// The limits for a peer. Under load most of its frames span several receive buffers, so the buffer for an
+    /// incomplete frame is never freed.
     pub const PEER: FrameLimits =
         FrameLimits { bytes_max: PEER_FRAME_BYTES_MAX, kept_bytes_max: PEER_FRAME_BYTES_MAX };
 }
@@ -32,11 +33,11 @@ pub struct Splitter {
 
 /// A whole frame.
 pub struct CompleteFrame<'a> {
-    /// When its first byte was seen.
+    /// The arrival time of the frame's first byte.
     pub since: Time,
-    /// Its header.
+    /// The frame's header.
     pub header: Header,
-    /// Its body.
+    /// The frame's body.
     pub body: &'a [u8],
 }
 
@@ -47,8 +48,8 @@ impl Default for Splitter {
 }
 
 impl Splitter {
-    /// Splits `bytes`, seen at `now`, which follow what was fed before, and hands every whole frame to `each`. What is
-    /// left is carried over.
+    /// Splits the next `bytes` of the stream, received at `now`, and passes every complete frame to `each`. An
+    /// incomplete frame is carried over to the next call.
     ///
     /// # Errors
     /// [`WireError`] of the first bad frame; the stream can't be followed any further.
@@ -70,7 +71,7 @@ impl Splitter {
                 bytes = &bytes[frame.used..];
                 continue;
             }
-            // Take only what the frame at the front still lacks: the rest is read in place.
+            // Copy only the bytes that complete the partial frame in `carry`. Later frames are parsed in place.
             let missing = self.missing();
             let (more, rest) = bytes.split_at(missing.min(bytes.len()));
             self.make_room(more.len(), missing);
@@ -90,17 +91,17 @@ impl Splitter {
         self.carry.extend_from_slice(bytes);
     }
 
-    /// The bytes that are carried over.
+    /// The received bytes that are buffered because they have not been delivered as a frame yet.
     pub fn held(&self) -> &[u8] {
         &self.carry
     }
 
-    /// Removes and returns the bytes that are carried over.
+    /// Removes and returns the buffered bytes that have not been delivered as a frame yet.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.carry)
     }
 
-    /// How long ago the first byte of the unfinished frame was seen; zero when there is none.
+    /// The time since the first byte of the incomplete frame arrived, or zero if there is no such frame.
     pub fn age(&self, now: Time) -> Duration {
         if self.carry.is_empty() { Duration::ZERO } else { now.since(self.since) }
     }
@@ -136,7 +137,7 @@ impl Splitter {
         let Some(head) = self.carry.first_chunk::<HEADER_BYTES>() else {
             return HEADER_BYTES - self.carry.len();
         };
-        // `feed` validated the header as soon as it was complete.
+        // Parsing cannot fail, because `feed` validated the header as soon as it was complete.
         let length = Header::parse(head).map_or(0, |(_, length)| length);
         HEADER_BYTES + length - self.carry.len()
     }

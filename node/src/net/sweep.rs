@@ -10,11 +10,12 @@ use engine::time::{Duration, Time};
 
 /// The interval between checks of all connections.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A gap this long between checks means that the thread itself was stalled. It must read its input before it times
-/// anything out.
+/// If two connection checks are further apart than this, the thread itself was stalled. The late check is then skipped,
+/// so that the thread reads its pending input before it treats any connection as silent.
 const STALLED_AFTER: Duration = Duration::from_millis(1500);
 
-/// The most newcomers that one iteration closes for being late. Each takes system calls, and thousands can be late together.
+/// The maximum number of connections that one iteration closes for missing their deadline. Each close takes system
+/// calls, and thousands of deadlines can expire together.
 const CLOSES_MAX: usize = 32;
 
 /// The reason why a sweep closes a connection.
@@ -28,19 +29,19 @@ pub enum Overdue {
     Idle,
     /// A client has not completed a frame in time.
     Unfinished,
-    /// The thread's incomplete frames use too much memory, and this one is among the oldest.
+    /// The thread's incomplete frames use too much memory, and this connection's frame is among the oldest.
     FrameMemory,
-    /// A client does not read, while the thread's queued output is over its limit.
+    /// A client is not reading its replies, and the thread's queued output is over its limit.
     Stuck,
     /// The other side is a node whose CA has been retired since the handshake.
     CaRetired,
-    /// A client's initial admin token, JWT key or CA is no longer in the node's files.
+    /// The initial admin token, JWT key or CA that authenticated a client has been removed from the node's files.
     TrustWithdrawn,
 }
 
 impl Net {
-    /// Appends the connections that must be closed to `overdue`. If some are left for later, the next sweep is due at
-    /// once.
+    /// Appends the connections that must be closed to `overdue`. One call reports at most `CLOSES_MAX` missed
+    /// deadlines. If there are more, the next sweep is due at once.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
         if now >= self.sweep_at {
             let all = (0..).zip(&self.conns);
@@ -122,12 +123,12 @@ impl Net {
         self.sweep_at.min(self.accept_at).min(self.check_at)
     }
 
-    /// Records a peer's heartbeat. From now on, its silence times the link out.
+    /// Records a peer's heartbeat. From now on, the link times out if the peer falls silent.
     pub fn on_pulse(&mut self, index: u32) {
         self.conns[index as usize].sends_heartbeats = true;
     }
 
-    /// Updates the thread's total with the memory of a connection's incomplete frame.
+    /// Updates the thread's memory total for incomplete frames with this connection's current usage.
     pub(super) fn count_carry_bytes(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         let is_peer = matches!(conn.role, Role::Peer { .. });
@@ -161,7 +162,8 @@ impl Net {
         if is_backpressured { CLIENT_FULL_BYTES_CROWDED } else { CLIENT_FULL_BYTES }
     }
 
-    /// Reports once when the clients' total queued output exceeds its limit, and once when it has fallen to half.
+    /// Returns `Begins` when the clients' total queued output exceeds its limit, and `Ends` when it falls back to half
+    /// the limit. Each transition is returned only once.
     pub fn backpressure_change(&mut self) -> Option<Backpressure> {
         if !self.is_backpressured && self.queued_bytes > OUTBOXES_BYTES_MAX {
             self.is_backpressured = true;
@@ -175,11 +177,11 @@ impl Net {
     }
 }
 
-/// A change in the backpressure from the output queued for all clients of a thread.
+/// The start or end of backpressure, which depends on the total output queued for a thread's clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backpressure {
-    /// The total has exceeded its limit.
+    /// The clients' total queued output has exceeded its limit.
     Begins,
-    /// The total has fallen to half its limit.
+    /// The clients' total queued output has fallen to half its limit.
     Ends,
 }

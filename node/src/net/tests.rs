@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use wire::Header;
 use wire::message::Heartbeat;
 
-/// A thread's connections without engines: every client is echoed.
+/// An echo server, built from a data thread's networking code without any engines.
 struct Echo {
     ring: Ring,
     net: Net,
@@ -208,8 +208,8 @@ fn put(net: &mut Net, now: Time, role: Role) -> (u32, std::os::unix::net::UnixSt
     (index, far)
 }
 
-/// Sweeps every half second from `from`, for at most `to`. Returns the first overdue connections and the time until
-/// then.
+/// Checks for overdue connections every half second, starting at `from`, until it finds some or the duration `to` has
+/// passed. Returns the elapsed time and the overdue connections.
 fn sweep_until_overdue(
     net: &mut Net,
     from: Time,
@@ -240,11 +240,11 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     assert_eq!(net.newcomer_to_evict(), Some(first.0));
     net.close(now, &mut echo.ring, first.0).unwrap();
     assert_eq!(net.newcomer_to_evict(), None);
-    // A refused connection counts as the youngest newcomer while it lingers.
+    // A refused connection that is still open is evicted in the same order as a new one without a hello.
     let third = put(net, now, Role::Greeting);
     net.close_gracefully(now, third.0);
     assert_eq!(net.newcomer_to_evict(), Some(second.0));
-    // A peer counts against no limit.
+    // A peer's connection does not count towards any limit.
     put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
     net.close_gracefully(now, second.0);
     assert_eq!(net.newcomer_to_evict(), Some(third.0));

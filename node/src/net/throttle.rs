@@ -1,4 +1,4 @@
-//! A limit on log lines that anybody who reaches the port can cause.
+//! A rate limit for log lines that an unauthenticated connection can trigger.
 
 use crate::host::clock;
 use engine::time::{Duration, Time};
@@ -7,20 +7,22 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_MAX: u64 = 10;
 
-/// Admits ten lines a minute, from all threads together. A race between threads can admit a few more.
+/// A rate limiter for log lines. It admits ten lines a minute across all threads, although a race between threads can
+/// admit a few more.
 pub struct Throttle {
     window_ends: AtomicU64,
-    /// Lines of this window, admitted or not.
+    /// The number of lines in the current one-minute window, including suppressed ones.
     lines: AtomicU64,
 }
 
 impl Throttle {
-    /// A throttle for a `static`.
+    /// Creates a throttle. It is `const`, so it can initialize a `static`.
     pub const fn new() -> Throttle {
         Throttle { window_ends: AtomicU64::new(0), lines: AtomicU64::new(0) }
     }
 
-    /// If a line may be logged now, the number of lines that were suppressed since the last one.
+    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines that were suppressed since
+    /// the last logged one.
     pub fn admit(&self) -> Option<u64> {
         self.admit_at(clock::now())
     }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 /// The longest time to wait for a free descriptor.
 pub const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The pause between two attempts.
+/// The pause before retrying an operation that failed for lack of file descriptors.
 pub const DESCRIPTOR_RETRY: Duration = Duration::from_millis(50);
-/// The interval between warnings while waiting.
+/// The interval between warnings while waiting for a free file descriptor.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Makes changes to a directory's entries durable.
@@ -30,7 +30,7 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Runs a repeatable operation, and retries it while it fails for lack of descriptors.
+/// Runs an operation, and retries it while it fails for lack of file descriptors. The operation must be safe to repeat.
 ///
 /// # Errors
 /// The error of the last attempt.

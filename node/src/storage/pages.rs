@@ -29,7 +29,7 @@ pub fn dir(engine_dir: &Path) -> PathBuf {
     engine_dir.join("pages")
 }
 
-/// A page's file.
+/// Returns the path of a page's file.
 pub fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
     dir(engine_dir).join(format!("g{group}-{page}.page"))
 }
@@ -64,7 +64,7 @@ fn parse_name(name: &str) -> Option<(GroupId, u64)> {
     Some((GroupId(group.parse().ok()?), page.parse().ok()?))
 }
 
-/// Writes a page's file, in place of the one before. It is durable after [`sync`].
+/// Writes a page's file, replacing any existing one. The file is durable after [`sync`].
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -123,19 +123,20 @@ pub fn quarantine(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()
     }
 }
 
-/// Whether an error of [`load`] means that the file was removed, and not that its disk is failing or unmounted.
+/// True if an error of [`load`] means that the file was removed, rather than that its disk is failing or unmounted.
 pub fn is_removed(engine_dir: &Path, error: &io::Error) -> bool {
     error.kind() == ErrorKind::NotFound && dir(engine_dir).is_dir()
 }
 
-/// Whether `tercetd recover` gives a file up after this error of [`load`]: the file does not exist, or the disk or the file system
-/// reports it as corrupt. After other errors, such as a denied permission, the content may be intact.
+/// True if `tercetd recover` treats a page as lost after this error of [`load`]: the file does not exist, or the disk
+/// or the file system reports it as corrupt. After other errors, such as a denied permission, the content may be
+/// intact.
 pub fn is_damage(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
 fn drop_page_cache(file: &File) {
-    // A failure only leaves the file in the page cache.
+    // Ignore a failure, which only leaves the file in the page cache.
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }

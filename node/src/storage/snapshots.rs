@@ -47,11 +47,11 @@ pub const HEADER_BYTES: usize = 64;
 const MAGIC: &[u8; 8] = b"TCTSNAP1";
 const VERSION: u32 = 1;
 const CHECKED_FROM: usize = 12;
-/// How much is written at a time, in bytes.
+/// The size of one read or write, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The alignment of direct I/O.
 const PAGE_BYTES: usize = 4096;
-/// How much of a removed file is freed at a time, in bytes, and the pause after that.
+/// The number of bytes by which a removed file is truncated in one step. `FREE_PAUSE` separates the steps.
 const FREE_STEP_BYTES: u64 = 16 << 20;
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 const SUFFIX: &str = ".snap";
@@ -76,7 +76,7 @@ pub enum LoadError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// The damage.
+        /// A description of the damage.
         why: &'static str,
     },
     /// The header is intact, but has another format version.
@@ -86,7 +86,7 @@ pub enum LoadError {
     OtherVersion {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         got: u32,
     },
 }
@@ -178,8 +178,8 @@ pub fn load(
     Ok(true)
 }
 
-/// Reads a snapshot file once, and returns its format version or the damage. The state is verified and passed to `each`
-/// only if the version is [`VERSION`].
+/// Reads a snapshot file once. The inner result is the file's format version, or a description of how the file is
+/// damaged. The state is verified and passed to `each` only if the version is [`VERSION`].
 fn read_through(
     file: &mut fs::File,
     piece: &mut [u8],
@@ -242,7 +242,7 @@ pub struct Writing {
     new: PathBuf,
     last: PathBuf,
     dir: PathBuf,
-    /// This field and the next four go into the header.
+    /// The snapshot's Raft group. It is written to the header, as are `index`, `term`, `sum` and `length`.
     group: GroupId,
     index: Index,
     term: Term,
@@ -250,9 +250,9 @@ pub struct Writing {
     length: u64,
     /// The first page, which is written last because it contains the header.
     first: Vec<u8>,
-    /// Buffered bytes that do not fill a piece yet.
+    /// The write buffer for the bytes after the first page. It is written out when it reaches `PIECE_BYTES`.
     rest: Vec<u8>,
-    /// The file offset of `rest`.
+    /// The file offset at which the buffer `rest` will be written.
     at: u64,
 }
 
@@ -263,7 +263,7 @@ struct File {
 }
 
 impl Writing {
-    /// Makes the file, under a temporary name.
+    /// Creates the snapshot file under a temporary name.
     ///
     /// # Errors
     /// Any error from the operating system.
@@ -281,7 +281,7 @@ impl Writing {
         Ok(Writing { file, new, last, dir, group, index, term, sum: 0, length: 0, first, rest, at })
     }
 
-    /// Appends a part of the state. Bytes are buffered until they fill a piece.
+    /// Appends a part of the state. The bytes are buffered, and written `PIECE_BYTES` at a time.
     ///
     /// # Errors
     /// Any error from the operating system.
@@ -362,7 +362,7 @@ impl File {
         }
     }
 
-    /// Writes `bytes` at `at`, which is a page's beginning. The last page may be filled up with zeros.
+    /// Writes `bytes` at the page-aligned offset `at`. The last page may be padded with zeros.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         if let Some(direct) = &self.direct {
             let length = bytes.len().next_multiple_of(PAGE_BYTES);
@@ -370,7 +370,8 @@ impl File {
             let aligned = buffer.as_ptr().align_offset(PAGE_BYTES);
             buffer[aligned..][..bytes.len()].copy_from_slice(bytes);
             match direct.write_all_at(&buffer[aligned..][..length], at) {
-                // The device needs a larger alignment, or a short write lost it.
+                // Fall back to a buffered write: the device needs a larger alignment, or a short write left the rest
+                // unaligned.
                 Err(e) if no_direct_io(&e) => {}
                 written => return written,
             }

@@ -1,4 +1,5 @@
-//! The files that hold the engines' wall-clock stamps ([`engine::outage`]), and the thread that writes them.
+//! The files that hold the engines' wall-clock stamps ([`engine::outage`]), and the thread that writes them. After a
+//! restart, a node uses the stamps to measure how long the outage lasted, so that TTLs can count that time.
 //!
 //! A stamp is advisory: without one, a node measures no outage. A failure to read or write it is therefore only logged.
 
@@ -16,13 +17,14 @@ use std::time::Duration;
 const FILE_NAME: &str = "stamp";
 /// The capacity of the writer thread's queue. If it is full, the engine retries.
 const WAITING_MAX: usize = 256;
-/// The pause before a stamp that could not be written is tried again.
+/// The delay before a failed write of the stamp file is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// An engine's number and its stamp. `None` ends the thread.
+/// A request to write an engine's wall-clock timestamp: the engine's number and the encoded timestamp. `None` stops the
+/// writer thread.
 pub type Job = Option<(u32, Vec<u8>)>;
 
-/// The id of this boot of the host, if the kernel tells it.
+/// The kernel's boot id, which changes at every reboot. `None` if it is unavailable.
 pub fn boot_id() -> Option<BootId> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let digits: Vec<u32> = text.chars().filter_map(|it| it.to_digit(16)).collect();
@@ -31,7 +33,7 @@ pub fn boot_id() -> Option<BootId> {
     BootId::try_from(bytes).ok().filter(|id| *id != BootId::default())
 }
 
-/// Reads the stamp in an engine's directory; empty if there is none.
+/// Reads the wall-clock timestamp file in an engine's directory. Returns an empty vector if there is none.
 pub fn load(engine_dir: &Path) -> Vec<u8> {
     let path = engine_dir.join(FILE_NAME);
     fs::read(&path).unwrap_or_else(|error| {
@@ -45,7 +47,7 @@ pub fn load(engine_dir: &Path) -> Vec<u8> {
     })
 }
 
-/// Starts the thread that writes stamps.
+/// Starts the thread that writes the engines' wall-clock timestamps.
 ///
 /// # Errors
 /// When the operating system cannot start a thread.
@@ -80,7 +82,7 @@ fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
     }
 }
 
-/// Replaces the stamp in an engine's directory, durably.
+/// Durably replaces the wall-clock timestamp file in an engine's directory.
 pub fn save(engine_dir: &Path, stamp: &[u8]) -> io::Result<()> {
     let path = engine_dir.join(FILE_NAME);
     let new = path.with_extension("new");

@@ -5,19 +5,21 @@ use mlua::{Function, Lua, LuaString, Result, Table, Value};
 use crate::failure;
 use crate::meter::Meter;
 
-/// The chunk name of a script.
+/// The name by which Lua's error messages refer to a script (its chunk name).
 pub const SCRIPT_CHUNK: &str = "@user_script";
 
-/// The chunk name of code that a script passes to `load` or `loadstring`.
+/// The name by which Lua's error messages refer to code that a script passes to `load` or `loadstring`.
 pub const DYNAMIC_CHUNK: &str = "=loadstring";
 
-/// The source that the parser reads between two checks of the time. Parsing a chain of `or` or `elseif` takes quadratic time.
+/// Bytes of source parsed between time-limit checks. The checks are needed because parsing a chain of `or` or `elseif`
+/// takes quadratic time.
 const PIECE_BYTES: usize = 512;
 
-/// The first byte of Lua bytecode, which Lua does not verify well enough to run safely.
+/// The byte that marks a chunk as precompiled Lua bytecode. Bytecode is unsafe to run, because Lua does not verify it
+/// well enough.
 const BYTECODE_MARK: u8 = 0x1b;
 
-/// Lua's own `load`, and the environment of the functions that it compiles.
+/// Compiles scripts with Lua's built-in `load` function. The compiled functions run in `environment`.
 #[derive(Clone)]
 pub struct Compiler {
     pub load: Function,
@@ -25,7 +27,7 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// Returns the compiled function, or the syntax error.
+    /// Compiles Lua source text. Returns the compiled function, or the syntax error.
     pub fn compile(
         &self,
         lua: &Lua,
@@ -44,8 +46,8 @@ impl Compiler {
                 meter.check()?;
                 pieces.next().map(|piece| lua.create_string(piece)).transpose()
             })?;
-            // The parser does not protect the chunk name from the collector (CVE-2025-49844). Here the name is an argument, so it
-            // stays on the stack.
+            // Lua's parser does not protect the chunk name from garbage collection (CVE-2025-49844). Passing the name
+            // as an argument keeps it on the Lua stack, and therefore alive.
             self.load.call((reader, chunk))
         })?;
         if let Some(function) = function {

@@ -7,10 +7,11 @@ use resp::{Protocol, Reply};
 
 use crate::meter::{Meter, VALUE_STEPS};
 
-/// The depth at which a reply is cut off with an error. Encoding and dropping a reply are recursive, and happen on other threads.
+/// The nesting depth at which a reply is cut off with an error. The limit protects the stacks of other threads, which
+/// encode and drop replies recursively.
 const MAX_REPLY_DEPTH: usize = 128;
 
-/// The value of a Lua number. mlua presents a whole number as an integer.
+/// Converts a Lua number to `f64`. Integers are accepted too, because mlua represents whole numbers as integers.
 pub fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(integer) => Some(*integer as f64),
@@ -40,7 +41,8 @@ pub fn format_number(number: f64, digits: usize) -> String {
     }
 }
 
-/// Converts an argument of `redis.call`, if it is a string or a number. The host may keep it, so it counts until the run ends.
+/// Converts an argument of `redis.call`, if it is a string or a number. The host may keep the copy, so its size counts
+/// against the memory limit until the run ends.
 pub fn argument(meter: &Meter, value: &Value) -> Result<Option<Bytes>> {
     meter.charge(size_of::<Bytes>())?;
     match value {
@@ -55,13 +57,15 @@ fn copy(meter: &Meter, text: &LuaString) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Iterates over a table. It checks the time first, since a large table that was emptied takes long to yield few entries.
+/// Checks the time limit, then iterates over a table. Counting entries would not bound the time, because a large table
+/// that was emptied is slow to scan but yields few entries.
 pub fn entries<'t>(meter: &Meter, table: &'t Table) -> Result<TablePairs<'t, Value, Value>> {
     meter.check()?;
     Ok(table.pairs())
 }
 
-/// The keys that mark a table as a reply other than an array. They are created once, since every conversion needs them.
+/// The Lua table keys that select a reply type, as in `{err = ...}` or `{map = ...}`. A table without such a key
+/// becomes an array. The strings are created once, because every conversion needs them.
 pub struct Tags {
     err: LuaString,
     ok: LuaString,
@@ -91,12 +95,12 @@ pub struct Converter<'a> {
     pub lua: &'a Lua,
     pub meter: &'a Meter,
     pub tags: &'a Tags,
-    /// The version that the script chose with `redis.setresp`.
+    /// The RESP version that the script chose with `redis.setresp`.
     pub protocol: Protocol,
 }
 
 impl Converter<'_> {
-    /// Converts the reply to a command.
+    /// Converts a command's reply to a Lua value.
     pub fn to_lua(&self, reply: &Reply) -> Result<Value> {
         use Protocol::{Resp2, Resp3};
         self.meter.tick(VALUE_STEPS)?;
@@ -155,7 +159,8 @@ impl Converter<'_> {
         self.tagged(tag, table)
     }
 
-    /// Converts the result of a script, at a nesting depth that starts at 0. A shared table counts each time that it appears.
+    /// Converts a script's result to a reply. `depth` is the nesting depth, initially 0. A table that is referenced
+    /// several times counts against the memory limit each time.
     pub fn to_reply(&self, value: &Value, depth: usize) -> Result<Reply> {
         self.meter.charge(size_of::<Reply>())?;
         Ok(match value {

@@ -1,4 +1,4 @@
-//! Errors on their way between Rust, a script and the reply.
+//! Conversions between Rust errors, Lua error values and error replies.
 //!
 //! A Rust function can raise only mlua's opaque error object. The prelude passes whatever a script catches through [`to_value`],
 //! so a script sees the string or table that Redis would raise.
@@ -12,10 +12,10 @@ use resp::Reply;
 use crate::compile::{DYNAMIC_CHUNK, SCRIPT_CHUNK};
 use crate::meter::{Exceeded, Meter};
 
-/// The start of the position that Lua adds to an error raised by the prelude.
+/// The prefix of the source position that Lua adds to an error raised in `prelude.lua`.
 const PRELUDE_POSITION: &[u8] = b"prelude:";
 
-/// The stack frames that are searched for a line of the script.
+/// The maximum number of stack frames searched for a position in the user's code.
 const FRAMES_SEARCHED: usize = 16;
 
 /// An error reply, which a script sees as a table with the field `err`.
@@ -30,7 +30,7 @@ impl fmt::Display for ErrorReply {
 
 impl std::error::Error for ErrorReply {}
 
-/// Raises an error reply. The text starts with its code.
+/// Creates a Lua error that carries a Redis error reply. `text` must start with the error code.
 pub fn raise(text: impl Into<Bytes>) -> Error {
     Error::external(ErrorReply(text.into()))
 }
@@ -44,7 +44,8 @@ fn frame_position(lua: &Lua, level: usize) -> Option<(&'static str, usize)> {
     })?
 }
 
-/// The innermost position in the user's code. A tail call can leave none.
+/// Returns the chunk name and line of the innermost frame in the user's code. After a tail call there may be no such
+/// frame.
 pub fn position(lua: &Lua) -> Option<(&'static str, usize)> {
     (1..=FRAMES_SEARCHED).find_map(|level| frame_position(lua, level))
 }
@@ -59,7 +60,7 @@ pub fn with_position(lua: &Lua, error: Error) -> Error {
     }
 }
 
-/// Converts a caught error to the value that a script sees. A failed allocation aborts the run.
+/// Converts a caught error to the value that a script sees. If the error is a failed allocation, it aborts the script.
 pub fn to_value(lua: &Lua, meter: &Meter, caught: Value) -> Result<Value> {
     let error = match &caught {
         Value::Error(error) => root_cause(error),
@@ -82,7 +83,8 @@ pub fn to_value(lua: &Lua, meter: &Meter, caught: Value) -> Result<Value> {
     lua.create_string(describe(meter, error)).map(Value::String)
 }
 
-/// The message of an error from mlua, without a traceback. A failed allocation aborts the run.
+/// Returns the message of an mlua error, without a traceback. If the error is a failed allocation, it also aborts the
+/// script.
 pub fn describe(meter: &Meter, error: &Error) -> String {
     match root_cause(error) {
         Error::RuntimeError(message) => {
@@ -100,7 +102,8 @@ fn root_cause(mut error: &Error) -> &Error {
     error
 }
 
-/// The reply to a script that raised `error`, a result of [`to_value`].
+/// Builds the error reply for a script's uncaught error, and appends the script's digest and the error's position.
+/// `error` must already have been converted by [`to_value`].
 pub fn to_reply(error: &Value, sha: &str, position: Option<(&str, usize)>) -> Result<Reply> {
     let mut text = match error {
         Value::Table(table) => match table.raw_get("err")? {

@@ -21,14 +21,14 @@ use resp::Reply;
 pub use sandbox::Sandbox;
 pub use script::Script;
 
-/// The resources that one run, or one compilation, may use.
+/// The resource limits for running or compiling one script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The limit on the growth of the Lua heap, including garbage that is not yet collected. The same limit applies separately
     /// to memory outside that heap: the arguments of all commands, the reply, and the buffers of library functions.
     pub memory_bytes: usize,
-    /// The limit on elapsed time, including the time that the host takes. The clock is read every few Lua instructions, so
-    /// instructions that compare strings of many megabytes can overrun it by seconds.
+    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is read only every few
+    /// Lua instructions, so a script that compares strings of many megabytes can exceed the limit by seconds.
     pub time: Duration,
 }
 
@@ -38,13 +38,13 @@ impl Default for Limits {
     }
 }
 
-/// The executor of a script's commands.
+/// The interface through which a script runs Redis commands.
 pub trait Host {
     /// Runs one command, which is never empty. The reply has RESP3 types, and a failure is a [`Reply::Error`].
     fn call(&mut self, command: &[Bytes]) -> Reply;
 }
 
-/// The result of a run.
+/// The result of running a script.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Outcome {
     /// The script returned, or raised an error. The writes that it made are to be committed.

@@ -1,4 +1,4 @@
-//! Accounting of the time that a run takes, and of the memory that it uses outside the Lua heap.
+//! Accounting of a Lua script's running time, and of the memory that the script uses outside the Lua heap.
 
 use std::cell::Cell;
 use std::time::Instant;
@@ -8,20 +8,21 @@ use resp::Reply;
 
 use crate::Limits;
 
-/// The work between two readings of the clock. A step is about the cost of examining one byte.
+/// The number of work steps between time-limit checks. A step is about the cost of examining one byte.
 const STEPS_PER_CHECK: usize = 16_384;
 
-/// The steps that reading or creating one Lua value counts for.
+/// The number of work steps charged for reading or creating one Lua value.
 pub const VALUE_STEPS: usize = 64;
 
-/// The limit that a run exceeded.
+/// The resource limit that a script exceeded.
 #[derive(Clone, Copy)]
 pub enum Exceeded {
     Time,
     Memory,
 }
 
-/// The resources of the current run. Once a limit is exceeded every check fails, so a script cannot catch the error and continue.
+/// Tracks the time and memory that the current script run uses. Once a limit is exceeded every check fails, so a script
+/// cannot catch the error and continue.
 pub struct Meter {
     limits: Limits,
     started: Cell<Instant>,
@@ -46,7 +47,7 @@ impl Meter {
         self.bytes.set(0);
     }
 
-    /// Ends the run, and returns the error that unwinds the script.
+    /// Marks the script as aborted for exceeding `limit`, and returns the error that unwinds it.
     pub fn abort(&self, limit: Exceeded) -> Error {
         self.exceeded.set(self.exceeded.get().or(Some(limit)));
         Error::runtime("the script exceeded a limit")
@@ -56,7 +57,7 @@ impl Meter {
         self.exceeded.get().is_some()
     }
 
-    /// The reply to a run that exceeded a limit.
+    /// Returns the error reply for a script that exceeded its time or memory limit, or `None` if it exceeded neither.
     pub fn abort_reply(&self) -> Option<Reply> {
         let limit = match self.exceeded.get()? {
             Exceeded::Time => format!("time limit of {} ms", self.limits.time.as_millis()),
@@ -73,7 +74,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Counts work done in Rust, where Lua's instruction hook does not run.
+    /// Counts `steps` of work done in Rust, and checks the time limit every `STEPS_PER_CHECK` steps. Library functions
+    /// must call it, because Lua's instruction hook does not run inside them.
     pub fn tick(&self, steps: usize) -> Result<()> {
         let total = self.steps.get().saturating_add(steps);
         if total < STEPS_PER_CHECK {
@@ -84,7 +86,8 @@ impl Meter {
         self.check()
     }
 
-    /// Counts memory that is about to be allocated, and the work of filling it.
+    /// Charges `bytes` that are about to be allocated against the memory limit, and aborts the run if they exceed it.
+    /// Each byte also counts as one step of work.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         let total = self.bytes.get().saturating_add(bytes);
         if total > self.limits.memory_bytes {

@@ -14,22 +14,24 @@ use crate::convert::{self, Converter, Tags};
 use crate::library::{self, Context};
 use crate::{Host, Limits, Outcome, Script, failure};
 
-/// The Lua instructions between two checks of the time. It is low because one instruction can copy or compare a long string.
+/// The number of Lua instructions between time-limit checks. It is low because one instruction can copy or compare a
+/// long string.
 const INSTRUCTIONS_PER_CHECK: u32 = 16;
 
-/// The source bytes whose compiled functions are cached. A full cache is emptied.
+/// The capacity of the compiled-script cache, in bytes of source. A full cache is emptied.
 const CACHE_BYTES: usize = 2 << 20;
 
-/// The bytes that a cache entry counts for in addition to its source.
+/// The overhead charged for each cache entry, in bytes, in addition to the size of its source.
 const CACHE_ENTRY_BYTES: usize = 512;
 
-/// The growth of the heap, beyond doubling, after which garbage is collected between runs.
+/// The margin, in bytes, in the threshold for collecting garbage between runs. A full collection runs when the heap
+/// exceeds `2 * retained_bytes + GARBAGE_BYTES`, where `retained_bytes` is its size after the last one.
 const GARBAGE_BYTES: usize = 1 << 20;
 
 /// A Lua interpreter that runs one script at a time. A run leaves nothing behind that a later run can read.
 pub struct Sandbox {
     limits: Limits,
-    /// `None` after an abort, until the next script arrives.
+    /// The Lua state. It is discarded when a script exceeds a limit, and recreated for the next script.
     interpreter: Option<Interpreter>,
     runs: u32,
 }
@@ -52,7 +54,7 @@ impl Sandbox {
 
     /// Runs a script, compiling it first unless it is cached.
     ///
-    /// The reply is the same for both of the caller's protocols: [`Reply::encode`] makes the difference.
+    /// The reply does not depend on whether the client uses RESP2 or RESP3; `Reply::encode` handles that difference.
     pub fn run(
         &mut self,
         script: &Script,
@@ -73,7 +75,7 @@ impl Sandbox {
         })
     }
 
-    /// Does `work` under the limits, and discards the interpreter if they are exceeded.
+    /// Runs `work` under the time and memory limits, and discards the interpreter if it exceeds them.
     fn metered(&mut self, work: impl FnOnce(&mut Interpreter) -> mlua::Result<Reply>) -> Outcome {
         let mut interpreter =
             match self.interpreter.take().map_or_else(|| Interpreter::new(self.limits), Ok) {
@@ -101,14 +103,14 @@ impl Sandbox {
 }
 
 struct Interpreter {
-    /// The prelude's function that runs a script.
+    /// The Lua function, defined in the prelude, that runs a script.
     entry: Function,
     compiler: Compiler,
     tags: Tags,
     /// Compiled scripts by digest. Registry keys are used because mlua can hold only about 8,000 `Function` handles.
     cache: HashMap<String, RegistryKey>,
     cache_bytes: usize,
-    /// The size of the heap after the last full collection.
+    /// The size of the Lua heap after the last full garbage collection.
     retained_bytes: usize,
     context: Rc<Context>,
     lua: Lua,
@@ -122,7 +124,7 @@ impl Interpreter {
             let context = Rc::new(Context::new(limits));
             let (entry, compiler) = library::install(&lua, &context)?;
             let hooked = Rc::clone(&context);
-            // Coroutines inherit a global hook.
+            // Use a global hook, because coroutines inherit it and so cannot escape the time limit.
             lua.set_global_hook(
                 HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
                 move |_, _| hooked.meter.check().map(|()| VmState::Continue),
@@ -141,7 +143,8 @@ impl Interpreter {
         build().map_err(|error| Reply::error(format!("ERR Cannot start Lua: {error}")))
     }
 
-    /// The compiled script, or the reply that says why it is invalid.
+    /// Returns the script's compiled function, from the cache if possible. For an invalid script, returns the error
+    /// reply instead.
     fn function(&mut self, script: &Script) -> mlua::Result<Result<Function, Reply>> {
         if let Some(key) = self.cache.get(script.sha()) {
             return self.lua.registry_value(key).map(Ok);
@@ -217,7 +220,8 @@ impl Interpreter {
         Converter { lua: &self.lua, meter, tags: &self.tags, protocol: protocol.get() }
     }
 
-    /// Frees what a large run left. Otherwise it would stay allocated, and put off the collector during the next run.
+    /// Runs a full collection if the heap has grown substantially. Otherwise a large run's garbage would stay
+    /// allocated, and delay the collector during the next run.
     fn collect_garbage(&mut self) -> mlua::Result<()> {
         if self.lua.used_memory() > 2 * self.retained_bytes + GARBAGE_BYTES {
             self.lua.gc_collect()?;

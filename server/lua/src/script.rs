@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use resp::Reply;
 
-/// Flags that concern only states of a Redis server which Tercet does not have.
+/// Shebang flags that are accepted and ignored, because they concern Redis server states that Tercet does not have.
 const IGNORED_FLAGS: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -17,7 +17,8 @@ pub struct Script {
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Shebang {
-    /// The length without the line break, which stays in the body so that line numbers are right.
+    /// The length of the shebang line in bytes. It excludes the line break, which stays in the body to preserve line
+    /// numbers.
     length: usize,
     no_writes: bool,
 }
@@ -39,7 +40,7 @@ impl Script {
         &self.source
     }
 
-    /// Whether the shebang line has the flag `no-writes`. The host enforces it.
+    /// True if the shebang line has the flag `no-writes`. The `Host` that runs the script's commands enforces the flag.
     pub fn is_read_only(&self) -> bool {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
     }

@@ -1,4 +1,4 @@
-//! Error replies. Libraries match on Redis's texts, so those are kept exactly.
+//! Error replies. Client libraries match on Redis's error messages, so those messages are reproduced exactly.
 
 use crate::Reply;
 use bytes::Bytes;
@@ -8,37 +8,37 @@ const fn error(text: &'static str) -> Reply {
     Reply::Error(Bytes::from_static(text.as_bytes()))
 }
 
-/// An option is unknown, or conflicts with another.
+/// The error for an option that is unknown or conflicts with another.
 pub const SYNTAX: Reply = error("ERR syntax error");
-/// An argument or a value is not an integer.
+/// The error for an argument or a value that is not an integer.
 pub const NOT_INTEGER: Reply = error("ERR value is not an integer or out of range");
-/// An argument or a value is not a number.
+/// The error for an argument or a value that is not a number.
 pub const NOT_FLOAT: Reply = error("ERR value is not a valid float");
-/// A value would be too large.
+/// The error for a write that would make a value too large.
 pub const VALUE_TOO_LARGE: Reply = error("ERR string exceeds maximum allowed size (1 MiB)");
-/// A command was dropped unread.
+/// A command exceeded the size limits, and was discarded without being parsed.
 pub const COMMAND_TOO_LARGE: Reply =
     error("ERR string exceeds maximum allowed size (1 MiB for an argument, 32 MiB for a command)");
-/// An atomic group is over the limits of one log entry.
+/// The error for a group of atomic operations that does not fit in one log entry.
 pub const GROUP_TOO_LARGE: Reply = error(
     "ERR the keys that must be handled atomically exceed 256 operations or 1 MiB. Use fewer keys with one {tag}",
 );
-/// A command has read too much.
+/// The values that a command read exceed the size limit of a reply.
 pub const REPLY_TOO_LARGE: Reply = error("ERR the values exceed 64 MiB. Read fewer keys at once");
-/// A transaction has run for too long.
+/// The error for a transaction that has run for too long.
 pub const TRANSACTION_TOO_SLOW: Reply =
     error("ERR the transaction ran for over 1 s, and was discarded");
-/// The keys of an atomic command are in several shards.
+/// The error for an atomic command whose keys are in several shards.
 pub const CROSSSLOT: Reply = error("CROSSSLOT Keys in request don't hash to the same slot");
-/// A database is at its budget.
+/// A write would exceed the database's memory budget.
 pub const OOM: Reply = error("OOM command not allowed when used memory > 'maxmemory'.");
-/// A transaction has met too many conflicts.
+/// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
     error("TRYAGAIN the keys changed during every attempt, and nothing was written");
-/// A script is not loaded.
+/// The error for a script that is not loaded.
 pub const NOSCRIPT: Reply = error("NOSCRIPT No matching script. Please use EVAL.");
 
-/// The reply for a failed operation.
+/// Converts the failure of an operation to a Redis error reply.
 pub fn of_failure(failure: Failure) -> Reply {
     match failure {
         Failure::Conflict => CONTENDED,
@@ -54,7 +54,7 @@ pub fn arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-/// The reply for an unknown subcommand, or one with wrong arguments.
+/// Builds the error reply for a subcommand that is unknown or has the wrong arguments.
 pub fn subcommand(command: &str, name: &[u8]) -> Reply {
     let (name, command) = (quote(name), command.to_ascii_uppercase());
     Reply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
@@ -74,7 +74,7 @@ pub(crate) fn unknown_command(args: &[Bytes]) -> Reply {
 
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// The start of a client's text, for use in an error.
+/// Truncates text from a client, for quoting in an error message.
 pub fn quote(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]).into_owned()
 }

@@ -4,7 +4,7 @@ use crate::Reply;
 
 const PATTERN_BYTES_MAX: usize = 2048;
 
-/// A parsed pattern. Matching takes at most the product of the two lengths in steps.
+/// A parsed glob pattern. Matching takes O(pattern length × text length) time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern(Vec<Token>);
 
@@ -20,7 +20,7 @@ impl Pattern {
     /// Parses a pattern.
     ///
     /// # Errors
-    /// If it is longer than any key needs.
+    /// If the pattern is longer than 2,048 bytes.
     pub fn new(mut text: &[u8]) -> Result<Pattern, Reply> {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(Reply::error(format!(
@@ -46,14 +46,14 @@ impl Pattern {
         Pattern(vec![Token::Star])
     }
 
-    /// The bytes with which every match starts.
+    /// Returns the pattern's literal prefix, with which every matching text starts.
     pub fn prefix(&self) -> impl Iterator<Item = u8> {
         self.0.iter().map_while(|it| if let Token::Byte(byte) = it { Some(*byte) } else { None })
     }
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        // Only the latest star ever has to take more bytes.
+        // On a mismatch, it is enough to backtrack to the most recent `*`.
         let (mut token, mut at, mut star) = (0, 0, None);
         while let Some(byte) = text.get(at) {
             match (self.0.get(token), star) {
@@ -73,7 +73,7 @@ impl Pattern {
     }
 }
 
-/// Parses a class after its `[`. The end of the pattern also closes it.
+/// Parses a character class, starting after its `[`. The class ends at `]` or at the end of the pattern.
 fn class(text: &[u8]) -> (Token, &[u8]) {
     let is_negated = text.first() == Some(&b'^');
     let (mut text, mut members) = (&text[usize::from(is_negated)..], Box::new([is_negated; 256]));

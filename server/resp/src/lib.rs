@@ -26,5 +26,5 @@ pub use parse::{Frame, Parser};
 pub use reply::{Protocol, Reply};
 pub use script_host::ScriptHost;
 
-/// The version of Redis that the port reports. Libraries choose their commands by it.
+/// The Redis version that the port reports. Client libraries use it to decide which commands they can send.
 pub const VERSION: &str = "7.2.4";

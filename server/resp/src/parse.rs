@@ -1,7 +1,8 @@
 //! Splits a client's bytes into commands: arrays of byte strings, or lines of words as typed into a terminal.
 //!
-//! The parser keeps its place between reads, so its work is linear however the bytes arrive. It drops an oversized command while
-//! that arrives, so the client gets an error and keeps its connection. `docs/internals/design.md` compares it with a general parser.
+//! The parser keeps its position between reads, so its work is linear however the bytes arrive. It discards the bytes
+//! of an oversized command as they arrive, so the client gets an error and keeps its connection.
+//! `docs/internals/design.md` compares it with a general parser.
 
 use crate::Reply;
 use bytes::{Buf, Bytes, BytesMut};
@@ -10,12 +11,12 @@ use wire::limits::VALUE_BYTES_MAX;
 
 /// The maximum memory of one command's arguments, in bytes.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
-/// The same before a client has authenticated, where it must.
+/// The maximum memory of one command's arguments, in bytes, while the client still has to authenticate.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
-/// A longer argument is a protocol error, as in Redis.
+/// The maximum declared length of an argument, in bytes. A longer one is a protocol error, as in Redis.
 const BULK_BYTES_MAX: i64 = 512 << 20;
 const INLINE_BYTES_MAX: usize = 64 << 10;
-/// The longest line that announces a length: its type, an `i64` and the line end.
+/// The maximum size of a length header, in bytes: a type byte, an `i64` and CRLF.
 const HEADER_BYTES_MAX: usize = 23;
 
 /// One unit of input from a client.
@@ -27,22 +28,23 @@ pub enum Frame {
     Oversized,
 }
 
-/// The state of one connection's input.
+/// The parser of one connection's commands. It keeps a partly received command between calls.
 #[derive(Default, Debug)]
 pub struct Parser {
-    /// Whether only commands of the size of a login are accepted.
+    /// True if commands are limited to 16 KiB, because the client still has to authenticate.
     pub is_restricted: bool,
     args: Vec<Bytes>,
-    /// The number of arguments that are still to come.
+    /// The number of arguments of the current command that have not been read yet.
     missing: usize,
-    /// The number of bytes that are still to come of the argument whose length was read.
+    /// The number of bytes still to consume of the current argument, or `None` until its length header is read.
     bulk: Option<usize>,
     held_bytes: usize,
     is_oversized: bool,
 }
 
 impl Parser {
-    /// Takes the next whole frame out of `input`, or as much of it as has arrived.
+    /// Consumes bytes from `input`, and returns the next complete frame. Returns `None` if more input is needed. The
+    /// parser then keeps the arguments read so far for the next call.
     ///
     /// # Errors
     /// The reply to a protocol error. The connection must be closed after it.
@@ -78,12 +80,12 @@ impl Parser {
         }))
     }
 
-    /// The memory that the unfinished command takes or has announced, in bytes.
+    /// The memory that the partially received command needs, in bytes, based on its declared argument lengths.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Returns false if the argument is not complete yet.
+    /// Consumes one argument from `input`. Returns false if the argument is not complete yet.
     fn take_argument(&mut self, input: &mut BytesMut) -> Result<bool, Reply> {
         let mut length = match (self.bulk.take(), input.first()) {
             (Some(length), _) => length,
@@ -134,7 +136,7 @@ fn malformed(what: &str) -> Reply {
     Reply::error(format!("ERR Protocol error: {what}"))
 }
 
-/// Takes a line with a type and a number.
+/// Consumes a header line such as `*3` or `$5`, and returns its number.
 #[inline]
 fn header(input: &mut BytesMut, invalid: &str) -> Result<Option<i64>, Reply> {
     let start = &input[..input.len().min(HEADER_BYTES_MAX)];
@@ -146,7 +148,7 @@ fn header(input: &mut BytesMut, invalid: &str) -> Result<Option<i64>, Reply> {
     number.map(Some).ok_or_else(|| malformed(invalid))
 }
 
-/// Takes a line of words.
+/// Consumes an inline command: one line of words separated by whitespace.
 fn inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Reply> {
     let start = &input[..input.len().min(INLINE_BYTES_MAX)];
     let Some(end) = memchr::memchr(b'\n', start) else {
@@ -163,7 +165,8 @@ fn inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Reply> {
     Ok(Some(words))
 }
 
-/// Takes one word. Double quotes allow C's escapes, and single quotes only `\'`.
+/// Parses one word of an inline command, and returns it with the remaining input. Returns `None` if a quote is not
+/// closed, or if text directly follows the closing quote. Double quotes allow C's escapes, and single quotes only `\'`.
 fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (mut word, mut quote) = (Vec::new(), None);
     let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|it| it as u8);

@@ -5,10 +5,10 @@ use bytes::Bytes;
 /// The version of the protocol that a connection speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Protocol {
-    /// The version with which every connection starts.
+    /// RESP2, the protocol version with which every connection starts.
     #[default]
     Resp2,
-    /// The version that `HELLO 3` selects.
+    /// RESP3, the protocol version that `HELLO 3` selects.
     Resp3,
 }
 
@@ -29,17 +29,17 @@ pub enum Reply {
     NullArray,
     /// A list.
     Array(Vec<Reply>),
-    /// Pairs of keys and values. RESP2 gets a flat array.
+    /// Pairs of keys and values. In RESP2, they are encoded as a flat array.
     Map(Vec<(Reply, Reply)>),
-    /// An unordered list. RESP2 gets an array.
+    /// An unordered list. In RESP2, it is encoded as an array.
     Set(Vec<Reply>),
-    /// A floating-point number. RESP2 gets a byte string.
+    /// A floating-point number. In RESP2, it is encoded as a byte string.
     Double(f64),
-    /// A truth value. RESP2 gets 1 or 0.
+    /// A boolean. In RESP2, it is encoded as 1 or 0.
     Boolean(bool),
-    /// The digits of an integer of any size. RESP2 gets a byte string.
+    /// The digits of an integer of any size. In RESP2, they are encoded as a byte string.
     BigNumber(Bytes),
-    /// Text with a three-letter format, such as `txt`. RESP2 gets a byte string.
+    /// Text tagged with a three-letter format name, such as `txt`. RESP2 encodes it as a plain byte string.
     Verbatim([u8; 3], Bytes),
 }
 
@@ -47,17 +47,17 @@ impl Reply {
     /// The status `OK`.
     pub const OK: Reply = Reply::status("OK");
 
-    /// A status with fixed text.
+    /// Creates a status reply from static text.
     pub const fn status(text: &'static str) -> Reply {
         Reply::Status(Bytes::from_static(text.as_bytes()))
     }
 
-    /// An error. The text starts with its code.
+    /// Creates an error reply. `text` must start with the error code, such as `ERR`.
     pub fn error(text: impl Into<Bytes>) -> Reply {
         Reply::Error(text.into())
     }
 
-    /// A byte string.
+    /// Creates a byte string reply.
     pub fn bulk(bytes: impl Into<Bytes>) -> Reply {
         Reply::Bulk(bytes.into())
     }
@@ -67,7 +67,7 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    /// Its memory in bytes, counting shared bytes each time that they occur.
+    /// The reply's memory use in bytes. A shared buffer is counted each time that it occurs.
     pub fn size(&self) -> usize {
         let content = match self {
             Reply::Status(bytes)
@@ -123,7 +123,8 @@ impl Reply {
     }
 }
 
-/// A line break in the text would end the reply early, and let the rest pass for another reply. It becomes a space.
+/// Encodes a one-line reply. Line breaks in `text` become spaces, because the client would parse the remainder as
+/// another reply.
 fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
     out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));

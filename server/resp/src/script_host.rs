@@ -4,17 +4,17 @@ use crate::{Command, Context, Eval, Flag, Overlay, Part, Reply, Spec, errors};
 use bytes::Bytes;
 use wire::limits::VALUE_BYTES_MAX;
 
-/// Runs the commands of one script on an overlay.
+/// Runs the commands of one script on an `Overlay`, a local copy of the entries that were fetched for the script.
 pub struct ScriptHost<'a> {
-    /// The call.
+    /// The `EVAL` command that started the script.
     pub eval: &'a Eval,
-    /// The script's database, and the time, which stands still while it runs.
+    /// The script's database and the current time. The time is frozen while the script runs.
     pub context: Context,
     /// Whether the call or the script's own flags forbid writes.
     pub is_read_only: bool,
-    /// The entries of at least the declared keys.
+    /// The fetched entries, which include every key that the script declared.
     pub overlay: &'a mut Overlay,
-    /// Checks the caller's permissions.
+    /// A callback that checks the caller's permissions, and returns an error reply if access is denied.
     pub permit: &'a dyn Fn(&Part) -> Result<(), Reply>,
 }
 

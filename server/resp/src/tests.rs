@@ -1,4 +1,5 @@
-//! Commands against a small store, through each of the three ways in which they can run.
+//! Tests of commands against a small in-memory store. They cover all three execution strategies of `Class`: a read, an
+//! operation applied by the shard, and a transaction.
 
 use crate::{
     Class, Command, Context, Data, Overlay, Part, Protocol, Reply, ScriptHost, Spec, Stored,
@@ -40,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Runs a command in the cheapest way.
+    /// Runs a command with the execution strategy that `Class::of` selects.
     fn run(&mut self, line: &str) -> Reply {
         let Data { parts, combine } = match parse(line) {
             Ok(Command::Data(data)) => data,

@@ -22,7 +22,7 @@ use std::str::FromStr;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 
-/// The maximum number of attempts of a request that starts over when its entry changes.
+/// The maximum number of attempts for a request that is retried when the entry changes concurrently.
 const ATTEMPTS_MAX: usize = 16;
 
 pub fn routes() -> Vec<Route> {
@@ -128,7 +128,9 @@ struct Get {
     /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from this node's near cache, so later writes wait for its invalidation. `version:N` reflects at least that write, and `age:1s` is at most that stale; any replica can answer these two.
+    /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from
+    /// this node's near cache, so later writes wait until the cached copy is invalidated. `version:N` reflects at least
+    /// the write with version N, and `age:1s` is at most 1s stale; any replica can answer these two.
     freshness: Option<Freshness>,
     /// If true, the response includes the remaining TTL. Such a read is always linearizable, and costs the shard's leader 2 reads.
     with_ttl: Option<bool>,
@@ -245,8 +247,8 @@ async fn read(
     })
 }
 
-/// Reads an entry and its remaining TTL in milliseconds. No message returns both, so 2 reads are sent together and must agree on
-/// the version.
+/// Reads an entry and its remaining TTL in milliseconds. No protocol message returns both, so this sends 2 reads at
+/// once. If they return different versions, the entry changed in between, and both are repeated.
 async fn read_with_ttl(
     ctx: &RequestContext,
     key: &Name,
@@ -282,7 +284,7 @@ struct Put {
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 22 minutes, a retry with the same key writes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key writes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -322,7 +324,7 @@ enum Expect {
 }
 
 impl Expect {
-    /// The equivalent of the preconditions, if there is one.
+    /// Converts HTTP preconditions to a condition that a shard can check. Returns `None` if there is no equivalent.
     fn of(preconditions: &Preconditions) -> Option<Expect> {
         match (&preconditions.if_match, &preconditions.if_none_match) {
             (None, None) => Some(Expect::Anything),
@@ -333,17 +335,21 @@ impl Expect {
     }
 }
 
-/// Writes under preconditions that a shard cannot check. `write` is given the entry's current version, or `None` if the entry is
-/// missing. It checks the preconditions and then writes on condition of that version. It is repeated if the entry has changed.
+/// Writes under HTTP preconditions that a shard cannot check itself, using a compare-and-set loop:
+///
+/// 1. Read the entry's version, which is `None` if the entry is missing.
+/// 2. Pass it to `write`, which must check the preconditions and then write on condition that the version is unchanged.
+/// 3. If the entry changed in between, start again, for at most `ATTEMPTS_MAX` attempts.
 async fn compare_and_write<T>(
     ctx: &RequestContext,
     key: &Name,
     preconditions: &Preconditions,
     write: impl AsyncFn(&Cache, Option<u64>) -> Result<Result<T, client::Error>, Problem>,
 ) -> Result<T, Problem> {
-    // A retry would evaluate the preconditions against the result of the first attempt.
+    // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of the first attempt.
     if ctx.fingerprint.is_some() {
-        // No entry satisfies both of these, so a retry gets the same response.
+        // No entry satisfies both `If-Match` and `If-None-Match: *`. Every retry would fail in the same way, so report
+        // a failed precondition instead of refusing the `Idempotency-Key`.
         if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
         {
             let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
@@ -371,7 +377,7 @@ fn contended(key: &Name) -> Problem {
     Problem::of(Code::Busy, why)
 }
 
-/// The value in a request's body.
+/// Extracts the cache value from a request's body.
 fn value_of(body: RawOr<NewValue>) -> Result<Vec<u8>, Problem> {
     let value = match body {
         RawOr::Raw(value) => value,
@@ -438,7 +444,7 @@ struct Delete {
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 22 minutes, a retry with the same key deletes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key deletes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -446,7 +452,7 @@ struct Delete {
 async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> {
     let mut preconditions =
         Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
-    // A deletion needs an existing entry anyway.
+    // Drop `If-Match: *`, because a deletion already requires an existing entry.
     preconditions.if_match.take_if(|tags| *tags == Tags::Any);
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
     let prepare = |cache: &Cache| {
@@ -495,7 +501,7 @@ struct Increment {
     by: Option<Signed>,
     /// The entry's TTL, if this request creates the entry.
     ttl: Option<Span>,
-    /// For 22 minutes, a retry with the same key adds nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key adds nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -521,7 +527,7 @@ struct Append {
     /// The cache key.
     #[schemars(example = &"log")]
     key: Name,
-    /// For 22 minutes, a retry with the same key appends nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key appends nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -544,7 +550,7 @@ struct Touch {
     key: Name,
     /// The new TTL, counted from now: 1ms to 30d. Without it, the entry no longer expires.
     ttl: Option<Span>,
-    /// For 22 minutes, a retry with the same key changes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key changes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }

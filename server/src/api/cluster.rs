@@ -18,7 +18,7 @@ use std::io;
 use std::time::Duration;
 use wire::Code;
 
-/// The time for which a shard may send no data before a backup fails.
+/// A backup fails if a shard sends no data for this long.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn routes() -> Vec<Route> {
@@ -141,8 +141,8 @@ impl From<&survey::Group> for Group {
             group: it.group,
             state: it.state().name(),
             leader: it.leader,
-            voters: it.those(MemberKind::Voters),
-            learners: it.those(MemberKind::Learners),
+            voters: it.member_ids(MemberKind::Voters),
+            learners: it.member_ids(MemberKind::Learners),
             missing: it.missing.clone(),
             wanted: it.wanted.iter().flatten().copied().collect(),
         }
@@ -212,7 +212,7 @@ async fn transfer(
     Ok(ctx.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
 }
 
-/// A streamed backup whose first bytes have arrived.
+/// The response body that streams a backup. It is created once the backup's first bytes have arrived.
 struct Backup(Body);
 
 impl Reply for Backup {
@@ -253,7 +253,7 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
             Ok(Err(other)) => Problem::of(Code::BackupGone, other.to_string()),
             Err(problem) => problem,
         };
-        // The caller may have gone.
+        // The send fails only if the caller has disconnected.
         let _gone = failed.send(Err(problem)).await;
     });
     let first =

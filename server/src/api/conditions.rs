@@ -19,7 +19,8 @@ const IF_NONE_MATCH: &str = "If-None-Match";
 const LOCK: &str = "Tercet-Lock";
 const FENCE: &str = "Tercet-Fence";
 
-/// The headers that make a request conditional. RFC 9110 has a server ignore date conditions if it keeps no modification dates.
+/// The headers that make a request conditional. Date conditions are omitted: RFC 9110 requires a server without
+/// modification dates to ignore them.
 pub const HEADERS: [&str; 4] = [IF_MATCH, IF_NONE_MATCH, LOCK, FENCE];
 
 /// The value of `If-Match` or `If-None-Match`.
@@ -27,7 +28,8 @@ pub const HEADERS: [&str; 4] = [IF_MATCH, IF_NONE_MATCH, LOCK, FENCE];
 pub enum Tags {
     /// `*`, which matches any existing entry.
     Any,
-    /// The listed versions. A tag that no entry can match is left out.
+    /// The versions in a list of entity tags. Tags that can never match are left out: those that are not numbers, and
+    /// weak tags in `If-Match`.
     Versions(Vec<u64>),
 }
 
@@ -58,7 +60,7 @@ impl Tags {
         }
     }
 
-    /// `version` is `None` for a missing entry.
+    /// True if an entry with this version matches the tags. `version` is `None` for a missing entry.
     fn matches(&self, version: Option<u64>) -> bool {
         match self {
             Tags::Any => version.is_some(),
@@ -67,7 +69,7 @@ impl Tags {
     }
 }
 
-/// The preconditions of a request on a cache entry's version.
+/// A request's `If-Match` and `If-None-Match` conditions, which are compared with a cache entry's version.
 pub struct Preconditions {
     pub if_match: Option<Tags>,
     pub if_none_match: Option<Tags>,
@@ -83,7 +85,8 @@ impl Preconditions {
         })
     }
 
-    /// Fails with 412 unless both hold for this version, which is `None` for a missing entry.
+    /// Fails with 412 unless `version` satisfies both `If-Match` and `If-None-Match`. `version` is `None` for a missing
+    /// entry.
     pub fn check(&self, version: Option<u64>) -> Result<(), Problem> {
         let header = match (&self.if_match, &self.if_none_match) {
             (Some(tags), _) if !tags.matches(version) => IF_MATCH,
@@ -130,14 +133,15 @@ impl Guard {
     }
 }
 
-/// The conditions of a read that its route does not declare. Such a route has no entity tags.
+/// The conditional headers of a read request that its route does not evaluate itself. Such a route has no entity tags.
 pub struct Undeclared {
     tags: Preconditions,
     guard: Option<Guard>,
 }
 
 impl Undeclared {
-    /// Reads the conditions among `headers` from a request, and refuses a write that has one.
+    /// Parses the conditional headers named in `headers` from a request. Fails if the request is a write and has any of
+    /// them.
     pub fn of(head: &Parts, headers: &[&str]) -> Result<Option<Undeclared>, Problem> {
         let Some(first) = headers.iter().find(|it| head.headers.contains_key(**it)) else {
             return Ok(None);
@@ -161,7 +165,11 @@ impl Undeclared {
         }))
     }
 
-    /// Applies the conditions to a successful read. A grant that is still held after the read was also held during it.
+    /// Evaluates the conditions after a successful read. Returns `answer`, a 304 response, or the error for a failed
+    /// condition.
+    ///
+    /// It is enough to check the lock afterwards, because a grant that is still held after the read was also held
+    /// during it.
     pub async fn apply(self, gateway: &Gateway, answer: Answer) -> Result<Answer, Problem> {
         if let Some(guard) = self.guard {
             guard.check(gateway).await?;

@@ -1,4 +1,5 @@
-//! Event streams as replies of the API, and the stream of cluster events, which reports each change of the node's view.
+//! The reply type for server-sent events, and the route `GET /v1/cluster/events`, which streams this node's view of the
+//! cluster whenever it changes.
 //!
 //! While any such stream is open, one task polls the node for all of them. A stream gets the newest state whenever it is ready
 //! for more, so a slow reader skips states and nothing accumulates for it.
@@ -27,7 +28,7 @@ pub struct Events {
     latest: RefCell<Weak<LatestEvent>>,
 }
 
-/// The newest event of the cluster.
+/// The most recent cluster event, and a notifier that wakes the streams when it changes.
 #[derive(Default)]
 struct LatestEvent {
     newest: RefCell<Bytes>,
@@ -37,7 +38,7 @@ struct LatestEvent {
 /// A response that is a stream of server-sent events.
 pub struct Stream(Answer);
 
-/// The last event of a stream that fails.
+/// Encodes an error as the final event of a stream.
 pub(super) fn problem(why: &Problem) -> Bytes {
     let document =
         json!({ "title": why.code.slug(), "code": why.code.number(), "detail": why.to_string() });
@@ -101,7 +102,7 @@ async fn poll_node(gateway: Rc<Gateway>, latest: Weak<LatestEvent>) {
     }
 }
 
-/// This node's own view of the cluster. No other node is queried.
+/// Builds this node's view of the cluster, without querying other nodes.
 async fn local_view(serving: &Serving) -> Value {
     let gathered = (serving.gather)().await;
     let nodes = gathered.nodes.nodes().map(|it| {

@@ -1,4 +1,5 @@
-//! Locks: acquire, renew, convert and release. A lock's owner is the caller's session, or else a lease that exists only for it.
+//! The lock routes: acquire, renew, convert and release. If the request names a session, that session owns the lock.
+//! Otherwise the owner is a lease that is created for this one lock.
 
 mod legacy;
 mod inspect;
@@ -91,19 +92,22 @@ struct Acquire {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// The maximum time to wait for the lock, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
+    /// The maximum time to wait for the lock. A wait above 55s is reduced to 55s, and the `Preference-Applied` response
+    /// header reports this. By default the request does not wait.
     wait: Option<Span>,
     /// The time for which the lock stays held after each renewal: 1s to 10m, 30s by default. Not allowed with `session`.
     ttl: Option<Span>,
     /// The session that will hold the lock. Keep renewing it while this request waits.
     session: Option<SessionId>,
-    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires `session`. Get it from begin_transaction. A plain number also works: it must be unique within the session, and the highest in a deadlock cycle is refused.
+    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires
+    /// `session`. Get the id from begin_transaction. A plain number also works: it must be unique within the session,
+    /// and in a deadlock cycle the transaction with the highest number is refused.
     transaction: Option<TransactionId>,
     /// The time for which the request keeps its place in the wait queue after it has timed out or disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is required. If its turn comes between two polls, the lock is reserved for the rest of that time.
     keep_place: Option<Span>,
     /// True for shared mode. The default is exclusive.
     shared: Option<bool>,
-    /// The total number of permits, which makes the lock a semaphore.
+    /// The total number of permits. Setting this makes the lock a semaphore.
     permits: Option<Within<1, { u32::MAX }>>,
     /// The number of permits to acquire, 1 by default.
     weight: Option<Within<1, { u32::MAX }>>,
@@ -116,7 +120,9 @@ struct Acquire {
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key takes over the earlier wait, or returns the same grant as long as that is held. After the release it is refused. The key must be unique to one acquire, such as a UUID: callers that share a key all hold the lock at once.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant while the grant is held. After
+    /// the release, a retry is refused. The key must be unique to one acquire, such as a UUID: callers that share a key
+    /// all hold the lock at once.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -178,7 +184,7 @@ impl Acquire {
         Err(Problem::invalid(why))
     }
 
-    /// The TTL of the lease that is to own the lock, or `None` if a session is.
+    /// The TTL of the lease that will own the lock, or `None` if the caller's session will own it.
     fn lease_ttl(&self) -> Option<Duration> {
         sessions::ttl(self.ttl).ok().filter(|_| self.session.is_none())
     }
@@ -191,7 +197,7 @@ impl Acquire {
         format!("http {}", self.note.clone().unwrap_or_default())
     }
 
-    /// The session or lease that is to own the lock, and the kind of its token.
+    /// Returns the session or lease that will own the lock, and the holder kind for the lock's token.
     async fn owner(&self, ctx: &RequestContext) -> Result<(SessionId, Holder), Problem> {
         Ok(match self.session {
             None => (SessionId::for_request(ctx).await?, Holder::Lease),
@@ -228,7 +234,8 @@ impl Acquire {
             name: &self.name.0,
             note: note.as_bytes(),
         };
-        // These take the places of a native client's host name and process id.
+        // A native client identifies itself in the holder's note by host name and process ID. For an HTTP caller, use
+        // its IP address and `-` instead.
         let holder =
             ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
         match ctx.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
@@ -238,7 +245,7 @@ impl Acquire {
     }
 }
 
-/// A validated duration, in milliseconds.
+/// Converts a duration to `u32` milliseconds. The caller must have validated its range.
 fn narrow(duration: Duration) -> u32 {
     u32::try_from(millis(duration)).expect("every limit fits")
 }
@@ -256,7 +263,8 @@ async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, P
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
-/// The fingerprint of the acquire that a cancellation repeats.
+/// Computes the fingerprint of the acquire request that this request cancels: the same request without the `/cancel`
+/// suffix.
 fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
     let (mut head, uri) = (ctx.head.clone(), &ctx.head.uri);
     let path = uri.path().strip_suffix("/cancel")?;
@@ -275,7 +283,7 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
     let transaction = asked.transaction.map_or(0, |it| it.number);
     let delegate = ctx.gateway.delegate().await?;
     let held = match delegate.cancel(session.owner()?, key, transaction, &asked.name.0).await {
-        // A lease that does not exist has no wait and no grant.
+        // The acquire's lease does not exist, so there is no wait or grant to cancel. That counts as success.
         Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
         answer => answer?,
     };
@@ -285,7 +293,7 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
     Err(Problem::of(Code::LockHeld, why).and("token", json!(token)))
 }
 
-/// Declares the parameters of a request on a held lock, with further ones.
+/// Declares the parameter struct of a request on a held lock: the common fields, plus the given ones.
 macro_rules! on_held_lock {
     ($name:ident { $($(#[$about:meta])* $field:ident: $type:ty,)* }) => {
         #[derive(Deserialize, JsonSchema)]
@@ -314,21 +322,24 @@ macro_rules! on_held_lock {
 
 on_held_lock!(WithToken {});
 on_held_lock!(Release {
-    /// A value of up to 256 bytes to store with an exclusive lock, which show_lock returns. An empty value removes the stored one.
+    /// A value of up to 256 bytes to store with an exclusive lock. The show_lock operation returns this value. An empty
+    /// value removes the stored one.
     value: Option<Bytes<0, LOCK_VALUE_BYTES_MAX>>,
 });
 on_held_lock!(Upgrade {
-    /// The maximum time to wait for the other holders, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
+    /// The maximum time to wait for the other holders. A wait above 55s is reduced to 55s, and the `Preference-Applied`
+    /// response header reports this. By default the request does not wait.
     wait: Option<Span>,
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key takes over the earlier wait, or returns the same grant. Without one, a lost response loses the new token.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant. Without a key, the new token
+    /// cannot be recovered if the response is lost.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 });
 
-/// A grant that a request names.
+/// A held lock, as identified by the name and the token in a request.
 struct Held {
     name: Name,
     token: Token,
@@ -336,7 +347,8 @@ struct Held {
 
 impl Held {
     fn new(name: &Name, token: Token, guard: Option<Guard>) -> Result<Held, Problem> {
-        // The token already makes the request conditional on its own grant.
+        // Accept `Tercet-Lock` and `Tercet-Fence` only if they name the token's own grant. The operation checks that
+        // grant anyway, and cannot check any other.
         if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
             return Err(Problem::invalid(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
@@ -358,7 +370,7 @@ impl Held {
         wait: Duration,
     ) -> Result<Grant, Problem> {
         let (Held { name, token }, wait_ms) = (self, narrow(wait));
-        // Only an upgrade changes the token, so only its retry needs a key.
+        // Only an upgrade changes the token, so only an upgrade needs an idempotency key for retries.
         let key = ctx.fingerprint.filter(|_| mode == LockMode::Exclusive);
         let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
         let convert =
@@ -418,7 +430,7 @@ struct Take {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// The reason, which is reported to the holder.
+    /// The reason for revoking the lock. It is reported to the holder.
     #[schemars(example = &"stuck")]
     reason: Bytes<1, { wire::limits::NOTE_BYTES_MAX }>,
     /// The fencing token of the grant to revoke. By default the oldest grant is revoked.
@@ -441,6 +453,6 @@ async fn take(ctx: RequestContext, take: Take, (): ()) -> Result<Broken, Problem
     let (locks, reason) =
         (ctx.gateway.client().await?.locks(), String::from_utf8_lossy(&take.reason.0));
     Ok(Broken {
-        fence: Decimal(locks.take(&take.name.0, take.fence.map(|it| it.0), reason).await?),
+        fence: Decimal(locks.revoke(&take.name.0, take.fence.map(|it| it.0), reason).await?),
     })
 }

@@ -46,12 +46,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use wire::Code;
 
-/// The number of rows at which a page of a list ends.
+/// The target number of rows in one page of a listing. No more rows are fetched once a page has at least this many.
 const PAGE_ROWS: usize = 1_000;
 /// The paths of the API's documentation.
 const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
 
-/// The routes that the audit log records with their caller's token and address.
+/// The audited routes. The audit log records requests to them with the caller's token and address.
 const AUDITED: [&str; 16] = [
     "backup",
     "break_lock",
@@ -76,11 +76,11 @@ const AUDITED: [&str; 16] = [
 pub struct Limits {
     /// The total body size of all unanswered requests, in bytes.
     bodies_bytes: AtomicUsize,
-    /// Held while a backup is streamed.
+    /// A mutex that is held while a backup is streamed, so that only one is streamed at a time.
     backups: Arc<async_lock::Mutex<()>>,
 }
 
-/// One thread's table of routes, and its API for each principal.
+/// One thread's routing table, and that thread's API state for each principal.
 pub struct Apis {
     routes: Vec<Route>,
     reference: OnceCell<openapi::Reference>,
@@ -94,7 +94,7 @@ pub struct Api {
     events: events::Events,
 }
 
-/// Records a request when it is dropped, so that a caller cannot avoid the record by disconnecting.
+/// A guard that writes a request to the audit log on drop, so that a caller cannot avoid the record by disconnecting.
 struct AuditRecord<'a> {
     audit: &'a Audit,
     caller: &'a Caller,
@@ -160,13 +160,14 @@ impl Apis {
             );
             let mut record = AuditRecord { audit: &guard.audit, caller, target };
             let answer = route.serve(&api, caller.address, head, body).await;
-            // Anybody can cause these at any rate, and a malformed query may contain a secret. Engines sample their own denials.
+            // Do not audit denied or malformed requests: anybody could flood the log with them, and a malformed query
+            // may contain a secret. Engines log a sample of their own denials.
             if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
                 record.target = None;
             }
             return answer;
         }
-        // A browser's preflight request never has a credential.
+        // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
         let is_reference = REFERENCE_PATHS.contains(&path);
         guard.permit(caller, access, method, if is_reference { path } else { "(no route)" })?;
@@ -198,7 +199,7 @@ fn reference(apis: &Apis, path: &str) -> Answer {
     page
 }
 
-/// Answers `OPTIONS`, or a method that the path does not have.
+/// Answers an `OPTIONS` request, or a request whose method the path does not support.
 pub fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
     let word =
         |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };

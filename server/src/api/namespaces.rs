@@ -69,7 +69,7 @@ struct NamespacePolicy {
     sharing: Option<Sharing>,
     /// The TTL of a key that is written without one. 0 means no expiry.
     ttl: Option<Span>,
-    /// The maximum random time added to that TTL.
+    /// The maximum random time added to the default TTL.
     jitter: Option<Span>,
     /// The namespace's memory budget per shard, in bytes. With 0, its keys share the common budget. A budget can be changed, but not removed.
     budget_bytes: Option<Decimal>,
@@ -97,7 +97,8 @@ impl NamespacePolicy {
 
     /// Returns the policy `before`, overridden by the fields that are set.
     fn apply(self, before: namespaces::Policy, was: OnFull) -> (namespaces::Policy, OnFull) {
-        // A saturated value is out of the policy's range, so it is still refused.
+        // Clamp an overlong duration to `u32::MAX`. That is outside the range that a policy allows, so it is still
+        // refused.
         let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
         let (eviction, on_full) = match self.eviction {
             None => (before.eviction, was),
@@ -116,14 +117,14 @@ impl NamespacePolicy {
     }
 }
 
-/// A cache namespace, summed over the shards.
+/// A cache namespace, with its usage summed over all shards.
 #[derive(Serialize, JsonSchema)]
 struct Namespace {
     namespace: Prefix,
     policy: NamespacePolicy,
-    /// The bytes used of the namespace's budgets.
+    /// The bytes that count against the namespace's budgets.
     bytes: u64,
-    /// The number of shards with a different policy. If it is not 0, set the policy again.
+    /// The number of shards with a different policy. If this number is not 0, set the policy again.
     shards_apart: u32,
 }
 
@@ -157,7 +158,7 @@ async fn policy_of(
     ctx: &RequestContext,
     namespace: &Name,
 ) -> Result<(namespaces::Policy, OnFull), Problem> {
-    // A namespace that is hidden from the caller would otherwise seem to have the default policy.
+    // Check the permission first. Otherwise a namespace hidden from the caller would appear to have the default policy.
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
     ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
@@ -190,7 +191,7 @@ async fn configure(
     let (before, was) = policy_of(&ctx, &namespace).await?;
     let (policy, on_full) = change.apply(before, was);
     match (was, on_full) {
-        // This works below feature level 14 too.
+        // Use `set` when `OnFull::Refuse` is not involved, because `set_with` needs feature level 14.
         (OnFull::Evict, OnFull::Evict) => namespaces.set(&namespace.0, policy).await?,
         _ => namespaces.set_with(&namespace.0, policy, on_full).await?,
     }

@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document, written from the routes' types, and the page that shows it.
+//! Generates the OpenAPI 3.1 document from the routes' types, and renders it as an HTML page.
 
 use super::params::{Place, placeholder};
 use super::route::Route;
@@ -80,7 +80,8 @@ impl Reference {
     }
 }
 
-/// Writes a media type that is marked `x-default` before the others. Generated clients send `Accept: */*`, and expect the first.
+/// A wrapper that serializes the OpenAPI document with each media type marked `x-default` before its siblings. The
+/// order matters because generated clients send `Accept: */*` and expect the first listed media type in response.
 struct DefaultFirst<'a>(&'a Value);
 
 impl Serialize for DefaultFirst<'_> {
@@ -132,7 +133,7 @@ fn security_schemes() -> Value {
     })
 }
 
-/// The access rules of the paths that are not operations.
+/// Returns the access rules of the HTTP paths that are not OpenAPI operations.
 fn other_paths() -> Map<String, Value> {
     let reference = super::REFERENCE_PATHS.map(|path| (path, Access::Authenticated));
     let all = MONITORING_PATHS
@@ -236,7 +237,7 @@ struct Operation {
     method: String,
     path: &'static str,
     about: &'static str,
-    /// The permission on the cluster that it needs.
+    /// The cluster permission that the operation needs, if any.
     permission: Option<&'static str>,
     curl: String,
     tables: Vec<Table>,
@@ -251,7 +252,7 @@ struct Table {
 struct Row {
     name: String,
     kind: String,
-    /// The name of the schema of the value, or of its items if it is an array.
+    /// The name of the value's schema. For an array, it is the name of the items' schema.
     refers: String,
     about: String,
 }
@@ -307,7 +308,8 @@ impl Operation {
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let (mut url, mut joint) = (route.path.to_string(), '?');
-        // An operation that needs one of several optional parameters marks the one for its example.
+        // The curl example shows required parameters, and optional ones marked `x-in-example`. An operation uses that
+        // mark if it needs one of several optional parameters.
         let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
         for param in params().filter(is_shown).filter(|it| it["in"] != "header") {
             let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
@@ -331,7 +333,8 @@ impl Operation {
     }
 }
 
-/// Returns a row for each member of an object, including the members of objects in its arrays.
+/// Returns a table row for each property in an object's schema, including the properties of objects nested in its
+/// arrays.
 fn members(prefix: &str, schema: &Value) -> Vec<Row> {
     let mut rows = Vec::new();
     for (name, member) in fields(&schema["properties"]) {

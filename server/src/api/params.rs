@@ -33,7 +33,8 @@ pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// The ends of the paths that name an operation on a key. Programs may use any other end in a key, so this list cannot grow.
+/// The path suffixes that select an operation on a cache key. Do not add one: a key may contain `/`, so the URL of an
+/// existing key that ends in the new suffix would change its meaning.
 const KEY_OPERATIONS: [&str; 3] = ["/increment", "/append", "/touch"];
 
 /// The parts of a route's path before and after `{key}`, the only placeholder that can span several segments.
@@ -45,8 +46,9 @@ impl AroundKey {
         path.split_once("{key}").map(|(before, after)| AroundKey(before, after))
     }
 
-    /// The key in a request's path, still percent-encoded. Paths under `-/`, and those that end with an operation on a key, belong
-    /// to other routes.
+    /// Extracts the cache key from a request's path, still percent-encoded. Returns `None` if the path belongs to
+    /// another route: it does not match this route, the key would start with `-/`, or the path ends in one of
+    /// `KEY_OPERATIONS` that this route lacks.
     pub fn key(self, path: &str) -> Option<&str> {
         let key = path.strip_prefix(self.0)?.strip_suffix(self.1)?;
         let is_operation = self.1.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));
@@ -54,7 +56,7 @@ impl AroundKey {
     }
 }
 
-/// A request, and the path of its route.
+/// The source of a request's parameters: the request's head, and the path template of its route.
 pub struct Params<'a> {
     pub head: &'a Parts,
     pub path: &'static str,
@@ -77,7 +79,8 @@ impl Params<'_> {
             }
         }
         let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);
-        // Few of an operation's headers are ever present, so the cheapest test comes first.
+        // Filter by presence in the request before calling `Place::of`. That test is cheaper, and it eliminates most
+        // fields.
         let is_sent = |field: &&&str| {
             self.head.headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field))
         };

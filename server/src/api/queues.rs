@@ -178,7 +178,7 @@ struct Push {
     tag: Option<Label>,
     /// The action if the group already has an undelivered message: `no` queues both, `refuse` refuses the new one, `replace` removes the old one, and `coalesce` keeps only the old one.
     unique: Option<Unique>,
-    /// A retry with the same key queues nothing within the topic's `dedup` window, 5m by default.
+    /// Within the topic's `dedup` window, 5m by default, a retry with the same idempotency key queues nothing.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -287,7 +287,8 @@ struct Pop {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// The maximum time to wait for a message, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
+    /// The maximum time to wait for a message. A wait above 55s is reduced to 55s, and the `Preference-Applied`
+    /// response header reports this. By default the request does not wait.
     wait: Option<Span>,
     /// The visibility timeout: 1ms to 12h, 30s by default.
     visibility: Option<Span>,
@@ -420,8 +421,8 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         values::wait(pop.wait, pop.prefer),
     );
     let received = ctx.gateway.unless_stopping(async { Ok(received.await?) }).await?;
-    // A shard checks the session only when it delivers a message. Renew it here, so that an idle worker also learns
-    // that its session has ended.
+    // If no message arrived, renew the caller's session, which fails if the session has ended. A shard checks the
+    // session only when it delivers a message, so an idle worker would otherwise not find out.
     if let Some(session) = pop.session.filter(|_| received.is_empty()) {
         session.renew(&ctx).await?;
     }
@@ -471,7 +472,9 @@ struct Extend {
 }
 
 impl Receipt {
-    /// Any session may ack or nack a delivery. The other verdicts are sent on behalf of its owner.
+    /// Applies `verdict` to this delivery. The gateway sends an ack, or a nack with an explicit delay, in its own
+    /// session, because the shard accepts those from any session. It sends every other verdict on behalf of the session
+    /// or lease that received the message.
     async fn complete(
         self,
         ctx: &RequestContext,
@@ -484,7 +487,7 @@ impl Receipt {
         match verdict {
             AckKind::Ack => queue.ack(id.id, delivery).await?,
             AckKind::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
-            _ => self.session.topic(ctx, &topic.0).await?.settle(id, delivery, verdict).await?,
+            _ => self.session.topic(ctx, &topic.0).await?.ack_with(id, delivery, verdict).await?,
         }
         Ok(())
     }

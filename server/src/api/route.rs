@@ -29,37 +29,38 @@ use wire::limits::VALUE_BYTES_MAX;
 pub const JSON: &str = "application/json";
 /// The media type of raw bytes.
 pub const RAW: &str = "application/octet-stream";
-/// The maximum size of a request body, in bytes. It fits the largest value in base64.
+/// The maximum size of a request body, in bytes. It is large enough for the largest value encoded as base64.
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The maximum total body size of all unanswered requests, in bytes.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
 /// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
 
-/// One operation.
+/// One operation of the HTTP API: its method, path, access rule, documentation and handler.
 pub struct Route {
     pub method: Method,
     /// The path pattern, with a `{field}` placeholder for each path parameter.
     pub path: &'static str,
-    /// Its name in the OpenAPI document.
+    /// The `operationId` in the OpenAPI document.
     pub id: &'static str,
-    /// The requirement on its callers.
+    /// The access rule that callers must satisfy.
     pub access: Access,
-    /// Whether the audit log records its requests.
+    /// True if the audit log records requests to this route.
     pub is_audited: bool,
-    /// Whether it requires an `Idempotency-Key`.
+    /// True if the route requires an `Idempotency-Key`.
     pub needs_key: bool,
     /// The description in the OpenAPI document.
     pub about: &'static str,
-    /// The operations that may follow it.
+    /// The OpenAPI links to follow-up operations: each operation's ID, and the parameter that it takes from this
+    /// route's response.
     pub links: Vec<(&'static str, Option<Member>)>,
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
-    /// The part of the path before its first placeholder, which rules out most requests quickly.
+    /// The part of the path before its first placeholder. `matches` compares it first, to reject most paths cheaply.
     prefix: &'static str,
     around_key: Option<AroundKey>,
-    /// The condition headers that are not among its parameters.
+    /// The conditional headers that the handler does not take as parameters. `Undeclared` handles them.
     undeclared: Vec<&'static str>,
     run: Box<dyn Fn(RequestContext, Vec<u8>) -> Answering>,
 }
@@ -69,14 +70,14 @@ type Answering = Later<Result<Answer, Problem>>;
 /// An OpenAPI link parameter: its name, and the JSON pointer to its value in the response.
 pub type Member = (&'static str, &'static str);
 
-/// A request that is being answered.
+/// The context of an API request while it is being handled.
 pub struct RequestContext {
     pub gateway: Rc<Gateway>,
     pub api: Rc<Api>,
     pub head: Parts,
     /// The connection's remote address.
     pub from: Option<SocketAddr>,
-    /// A hash of the request and its `Idempotency-Key`, if it has one.
+    /// A hash of the request and its `Idempotency-Key`. `None` if the request has no such key.
     pub fingerprint: Option<[u8; 16]>,
 }
 
@@ -94,7 +95,7 @@ pub trait Reply {
     fn answer(self) -> Answer;
 }
 
-/// A reply in JSON.
+/// An API response whose body is JSON.
 pub trait Document: Serialize + JsonSchema {
     const STATUS: StatusCode = StatusCode::OK;
     /// The name and description of a response header that repeats a part of the body.
@@ -106,7 +107,7 @@ pub trait Document: Serialize + JsonSchema {
     }
 }
 
-/// No parameters.
+/// The parameter type of a route that takes no parameters.
 #[derive(Deserialize, JsonSchema)]
 pub struct Plain {}
 
@@ -120,7 +121,7 @@ pub enum RawOr<T> {
 }
 
 impl Route {
-    /// `line` is the method and the path: `GET /v1/locks/{name}`.
+    /// Creates a route. `line` is the method and the path, such as `GET /v1/locks/{name}`.
     pub fn new<P, C, R>(
         line: &'static str,
         id: &'static str,
@@ -164,14 +165,14 @@ impl Route {
         }
     }
 
-    /// Adds OpenAPI links to the operations `ids`. They take the same path parameters, and `member` from this route's
-    /// response.
+    /// Adds OpenAPI links to the follow-up operations `ids`. Each link passes on the path parameters that both routes
+    /// have. If `member` is given, it also passes that value from this route's response as a parameter.
     pub fn leads_to(mut self, ids: &[&'static str], member: Option<Member>) -> Route {
         self.links.extend(ids.iter().map(|id| (*id, member)));
         self
     }
 
-    /// Documents its `Idempotency-Key` as required.
+    /// Marks the `Idempotency-Key` header as required in the route's documentation.
     pub fn keyed(self) -> Route {
         Route { needs_key: true, ..self }
     }
@@ -223,7 +224,7 @@ impl Route {
 }
 
 impl RequestContext {
-    /// Whether `Accept` names a media type.
+    /// True if the request's `Accept` header lists `media_type`.
     pub fn accepts(&self, media_type: &str) -> bool {
         let all = self.head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
         all.flat_map(|it| it.split(',')).any(|it| is_of(it, media_type))
@@ -268,7 +269,9 @@ impl Share<'_> {
         futures_lite::future::or(whole, late).await
     }
 
-    /// Returns true if `to_come` further bytes of the body fit, and otherwise the refusal.
+    /// Checks the size limits before `to_come` more bytes of the body are read. Fails with `TooLarge` if this body
+    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if all bodies together exceed `BODIES_BYTES_MAX`. It never returns
+    /// false.
     fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
         if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
             return Err(Problem::of(
@@ -294,7 +297,8 @@ impl Drop for Share<'_> {
     }
 }
 
-/// Refuses a partial or compressed body, which would otherwise be stored as the whole, plain value.
+/// Refuses a partial or compressed body, which would otherwise be stored as if it were the complete, uncompressed
+/// value.
 fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
     if head.headers.contains_key(CONTENT_RANGE) {
         return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
@@ -318,7 +322,8 @@ fn trace_id(head: &Parts) -> [u8; 16] {
     id().unwrap_or(0).to_be_bytes()
 }
 
-/// Hashes a request with its `Idempotency-Key` and its principal. Every node computes the same hash.
+/// Hashes a request with its `Idempotency-Key` and its principal. Every node computes the same hash, so a retry is
+/// recognized at any node. Returns `None` if the request has no key.
 pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     use siphasher::sip128::{Hasher128, SipHasher13};
     use std::hash::Hasher;
@@ -331,7 +336,7 @@ pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> 
         hasher.write(&(part.len() as u64).to_be_bytes());
         hasher.write(part);
     }
-    // Anonymous fingerprints must stay those of older nodes.
+    // Omit the anonymous principal, so that its fingerprints equal those that older releases compute.
     if principal != PrincipalId::ANONYMOUS {
         hasher.write(&principal.0.to_be_bytes());
     }
@@ -367,12 +372,12 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
 }
 
 fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    // serde would take an array for a struct.
+    // Require an object, because serde would also deserialize a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err("the request body must be a JSON object".into());
     }
     serde_json::from_slice(body).map_err(|why| {
-        // Only a failed request pays for tracking the path of the member.
+        // Parse again to find the path of the invalid field, so that valid requests do not pay for tracking it.
         let again = &mut serde_json::Deserializer::from_slice(body);
         let named = serde_path_to_error::deserialize::<_, T>(again).err();
         let why = named.map_or_else(|| why.to_string(), |it| it.to_string());
@@ -442,7 +447,7 @@ impl<T: Document> Reply for T {
     }
 }
 
-/// Gives an answer a header whose value is plain ASCII.
+/// Sets a response header. Panics if `value` is not a valid header value.
 pub fn set(answer: &mut Answer, name: &'static str, value: String) {
     let name = HeaderName::try_from(name).expect("it is a header's name");
     answer.headers_mut().insert(name, value.try_into().expect("it is plain ASCII"));

@@ -20,7 +20,8 @@ use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 
 /// The default TTL of a session.
 const TTL: Duration = Duration::from_secs(30);
-/// The time for which the response to a keyed write is remembered below feature level 15.
+/// The time for which the response to a write with an `Idempotency-Key` is remembered while the cluster's feature level
+/// is below 15.
 const KEY_REMEMBERED: Duration = Duration::from_secs(120);
 
 /// The prefix of every session ID that the HTTP API generates.
@@ -66,16 +67,19 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// A session's id. Only the principal that opened the session may use it, or anybody if none did.
+/// A session's ID. Only the principal that opened the session may use it; anybody may use a session that was opened
+/// anonymously.
 #[derive(Clone, Copy)]
 pub struct SessionId(pub [u8; 16]);
 textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45"] });
 
-/// The value of the header `Idempotency-Key`. Handlers use only the request's fingerprint.
+/// The type of the `Idempotency-Key` header parameter. It validates the header and lists it in the OpenAPI document.
+/// Handlers do not read it, because `RequestContext::fingerprint` already includes the key.
 pub type Key = Option<Bytes<1, 255>>;
 
 impl SessionId {
-    /// The id for a new session or lease: the same for each retry with an `Idempotency-Key`, and otherwise random.
+    /// Returns the ID for a new session or lease. With an `Idempotency-Key`, every retry gets the same ID. Without one,
+    /// the ID is random.
     pub async fn for_request(ctx: &RequestContext) -> Result<SessionId, Problem> {
         let mut id = match ctx.fingerprint {
             Some(fingerprint) => fingerprint,
@@ -85,18 +89,20 @@ impl SessionId {
         Ok(SessionId(id))
     }
 
-    /// Whether a caller opened it. Other ids are in the receipts of pops without a session.
+    /// True if an HTTP caller opened this session. A caller sees the ID of any other session only in a receipt, after a
+    /// pop without a `session` parameter.
     pub fn is_callers(self) -> bool {
         self.0.starts_with(ID_PREFIX)
     }
 
-    /// The id, if a caller may use and close it.
+    /// Returns the ID's bytes. Fails unless the session was opened over HTTP, because callers may use and close only
+    /// such sessions.
     pub fn owner(self) -> Result<[u8; 16], Problem> {
         let why = "this session was not opened over HTTP. Open one with POST /v1/sessions";
         self.is_callers().then_some(self.0).ok_or_else(|| Problem::of(Code::SessionUnknown, why))
     }
 
-    /// The session, below feature level 15.
+    /// Returns a proxy that acts for this session. It is used while the cluster's feature level is below 15.
     pub async fn borrowed(self, ctx: &RequestContext) -> Result<ProxiedSession, Problem> {
         ctx.gateway.borrowed(self.owner()?, Numbering::Runs).await
     }
@@ -110,7 +116,7 @@ impl SessionId {
         Ok(renewed.await?)
     }
 
-    /// A topic whose deliveries belong to this session or lease.
+    /// Returns a handle to the topic `name`. Messages received through it belong to this session or lease.
     pub async fn topic(self, ctx: &RequestContext, name: &[u8]) -> Result<Topic, Problem> {
         let topic = match ctx.gateway.delegate_if_upgraded().await? {
             Some(delegate) if self.is_callers() => delegate.topic(self.0, name),
@@ -151,7 +157,7 @@ pub fn ttl(given: Option<Span>) -> Result<Duration, Problem> {
     }
 }
 
-/// Opens a session that was made for a request, unless too many were opened recently.
+/// Calls `open` to open a session for a request, subject to the rate limit on new sessions.
 pub async fn begin(
     ctx: &RequestContext,
     open: impl FnOnce() -> Operation<()>,
@@ -163,7 +169,8 @@ pub async fn begin(
     })
 }
 
-/// The cache for a request's one write to `key`. With an `Idempotency-Key`, that write is applied once however often it is sent.
+/// Returns a cache handle for the request's single write to `key`. With an `Idempotency-Key`, that write is applied
+/// once however often it is sent.
 pub async fn cache_for_write(ctx: &RequestContext, key: &[u8]) -> Result<Cache, Problem> {
     let Some(fingerprint) = ctx.fingerprint else {
         return Ok(ctx.gateway.client().await?.cache());
@@ -206,7 +213,8 @@ impl Document for Session {
 
 async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Problem> {
     let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ctx).await?);
-    // Opening and closing are not numbered calls, so they are the same at every feature level.
+    // Use the delegate without checking the cluster's feature level. Opening and closing a session need no call
+    // sequence numbers, so they work the same way at every level.
     let delegate = ctx.gateway.delegate().await?;
     begin(&ctx, || delegate.open(session.0, ttl)).await?;
     Ok(Session { session, ttl: Span(ttl) })

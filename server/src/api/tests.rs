@@ -28,7 +28,7 @@ fn an_idempotency_key_differs_between_principals_and_is_unchanged_for_anonymous_
     let (head, ()) = request.into_parts();
     let [anonymous, a, b] = [0, 2, 3].map(|it| route::fingerprint(PrincipalId(it), &head, b"body"));
     assert!(a != b && a != anonymous && b != anonymous);
-    // The input that released nodes hash.
+    // Rebuild the exact bytes that earlier releases hash for this request.
     let parts = ["k", "POST", "/p", "body", "", "", "", ""];
     let input = parts.map(|it| [&(it.len() as u64).to_be_bytes(), it.as_bytes()].concat()).concat();
     assert_eq!(anonymous, Some(SipHasher13::new().hash(&input).as_u128().to_be_bytes()));

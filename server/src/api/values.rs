@@ -17,10 +17,11 @@ use std::time::Duration;
 /// The cap on a request's wait. Proxies time out requests that take longer.
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
-/// The text that identifies the error for a well-formed but out-of-range value. serde's errors carry only a message.
+/// The phrase in a serde error message that marks a value as well-formed but out of range. `parse_problem` searches for
+/// it, because serde's errors carry only a message and no error kind.
 const OUT_OF_RANGE: &str = "the length must be";
 
-/// The problem for a request that serde refused with this message.
+/// Converts a serde error message to a problem, distinguishing out-of-range values from malformed ones.
 pub fn parse_problem(detail: String) -> Problem {
     if detail.contains(OUT_OF_RANGE) {
         Problem::invalid(detail)
@@ -62,7 +63,7 @@ macro_rules! textual {
 }
 pub(super) use textual;
 
-/// Declares an enum that mirrors one of the wire protocol, and is a string in JSON.
+/// Declares an enum that mirrors a wire protocol enum and is serialized as a JSON string.
 macro_rules! choice {
     ($(#[$doc:meta])* $type:ident = $of:ty { $($word:ident),* }) => {
         $(#[$doc])*
@@ -131,7 +132,7 @@ impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Bytes<MIN, MA
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("text")
             }
-            /// A part of a URL, which is decoded already.
+            /// Accepts bytes from a URL, which are already percent-decoded.
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
                 Ok(bytes.to_vec())
             }
@@ -172,12 +173,12 @@ impl<const MIN: usize, const MAX: usize> JsonSchema for Bytes<MIN, MAX> {
 pub struct Within<const MIN: u32, const MAX: u32>(pub u32);
 /// Any unsigned 32-bit integer.
 pub type Count = Within<0, { u32::MAX }>;
-/// 0 is delivered first.
+/// A message priority, from 0 (delivered first) to 255.
 pub type Priority = Within<0, 255>;
 
 impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        // In JSON 7.0 is a whole number.
+        // Parse as a float, because JSON Schema counts 7.0 as an integer.
         let number = f64::deserialize(from).map_err(|why| {
             de::Error::custom(format!("expected an integer from {MIN} to {MAX}: {why}"))
         })?;
@@ -204,7 +205,7 @@ impl<const MIN: u32, const MAX: u32> JsonSchema for Within<MIN, MAX> {
     }
 }
 
-/// A fencing token, a version or an ID. It is a string in JSON, whose numbers are exact only up to 2^53.
+/// A fencing token, a version or an ID. It is encoded as a string, because JSON numbers are exact only up to 2^53.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decimal(pub u64);
 textual!(Decimal, { "pattern": "^[0-9]{1,20}$", "examples": ["42"] });
@@ -263,7 +264,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// The header `Prefer` (RFC 7240). Only `wait` is known.
+/// The `Prefer` header (RFC 7240). Only its `wait` preference is supported.
 #[derive(Clone, Copy)]
 pub struct Prefer(Option<Duration>);
 textual!(read Prefer, { "examples": ["wait=1"] });
@@ -277,13 +278,14 @@ impl FromStr for Prefer {
     }
 }
 
-/// A request's wait time: the `wait` parameter, else the `Prefer` header, else zero.
+/// Returns a request's wait time, capped at `WAIT_MAX`. The `wait` parameter overrides the `Prefer` header, and the
+/// default is zero.
 pub fn wait(parameter: Option<Span>, prefer: Option<Prefer>) -> Duration {
     let asked = parameter.map(|span| span.0).or(prefer.and_then(|prefer| prefer.0));
     asked.unwrap_or_default().min(WAIT_MAX)
 }
 
-/// The header that tells a caller that its wait was cut to [`WAIT_MAX`], if it asks for more.
+/// Returns the `Preference-Applied` header if the request's wait was capped at `WAIT_MAX`.
 pub fn wait_applied(head: &Parts) -> Option<(HeaderName, HeaderValue)> {
     let mut query = head.uri.query().unwrap_or_default().split('&');
     let asked = match query.find_map(|pair| pair.strip_prefix("wait=")) {
@@ -323,7 +325,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// A number of up to nine digits.
+/// Parses a decimal number of up to nine digits.
 pub fn small(text: &str) -> Result<u32, String> {
     let number = u32::try_from(text.parse::<Decimal>()?.0).ok().filter(|_| text.len() <= 9);
     number.ok_or_else(|| format!("{text} has more than 9 digits"))
@@ -359,7 +361,7 @@ impl Encoding {
     }
 }
 
-/// Whole milliseconds.
+/// Converts a duration to whole milliseconds, saturating.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

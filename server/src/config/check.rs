@@ -106,7 +106,7 @@ impl Config {
                 format!("{resp} is also the address of listen or http; give resp its own port"),
             );
         }
-        // Clients are sent to the address that a node advertises, so that must name a host.
+        // Clients are redirected to the advertised address, so it cannot be a wildcard such as 0.0.0.0.
         let advertised = self.advertised(self.listen);
         if let Ok(address) = Address::parse(&advertised)
             && address.ip().is_some_and(|ip| ip.is_unspecified())

@@ -6,16 +6,16 @@ use std::str::FromStr;
 
 /// The default port of OTLP over HTTP.
 const PORT: u16 = 4318;
-/// The default path for spans.
+/// The default URL path to which trace spans are sent.
 const PATH: &str = "/v1/traces";
 
 /// A collector's URL.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Collector {
-    /// "host:port".
+    /// The collector's address, as `host:port`.
     pub address: String,
-    /// The path that takes spans.
+    /// The URL path to which spans are posted.
     pub path: String,
 }
 

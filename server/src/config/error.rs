@@ -1,14 +1,14 @@
-//! The numbered errors of the configuration.
+//! Configuration errors, each with its error number.
 
 use std::path::PathBuf;
 
 /// An error in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read.
+    /// The configuration file cannot be read.
     #[error("E140 the configuration file {path:?} cannot be read: {why}")]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
         /// The operating system's error.
         why: std::io::Error,
@@ -16,9 +16,9 @@ pub enum ConfigError {
     /// The file is malformed, or holds a key that is not known.
     #[error("E141 the configuration file {path:?}, line {line}: {why}")]
     Malformed {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number of the error, starting at 1.
         line: usize,
         /// The cause.
         why: String,
@@ -31,7 +31,7 @@ pub enum ConfigError {
         /// The cause.
         why: String,
     },
-    /// The settings do not fit the backup or the data directory.
+    /// The settings are incompatible with the backup or the data directory.
     #[error("E142 {0}")]
     Invalid(String),
     /// A node secret, certificate or key cannot be loaded.
@@ -42,7 +42,7 @@ pub enum ConfigError {
         "E144 the audit log {path:?} cannot be opened: {why}. Create its directory and make it writable, or change --audit-log"
     )]
     AuditLog {
-        /// The file.
+        /// The path of the audit log.
         path: PathBuf,
         /// The operating system's error.
         why: std::io::Error,
@@ -54,7 +54,7 @@ pub enum ConfigError {
     Unsecured {
         /// The data directory.
         path: PathBuf,
-        /// The reason why it counts as secured.
+        /// The reason why the directory counts as secured.
         why: &'static str,
     },
 }

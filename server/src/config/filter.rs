@@ -6,12 +6,13 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The crates that log, and the target of the audit log.
+/// The log targets: the crates that log, and `audit` for the audit log.
 const CRATES: [&str; 3] = ["node", "server", "audit"];
-/// Further roots of targets, which a directive may abbreviate. `engine` stands for `node` and `server`.
+/// Log target prefixes that are accepted in addition to `CRATES`. A directive may abbreviate them. `engine` is an alias
+/// for `node` and `server`.
 const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
-/// The filter to use for `text`. A directive that can match nothing is left out, with a warning.
+/// Parses `text` into a log filter. A directive that can match nothing is left out, with a warning.
 pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, String> {
     let level = |word: &str| match word.trim().to_ascii_lowercase().as_str() {
         "warning" => Some(String::from("warn")),

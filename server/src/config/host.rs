@@ -6,13 +6,16 @@ use super::ENGINES_MAX;
 use node::host::environment;
 use rustix::process::{Resource, getrlimit};
 
-/// The most engines that a new cluster gets by default. The number is permanent, and each engine costs every node a
-/// WAL of up to 768 MiB and every client a connection.
+/// The upper limit on the default number of engines in a new cluster. It is limited because each engine costs every
+/// node a WAL of up to 768 MiB, and every client a connection.
 const ENGINES_DEFAULT_MAX: u32 = 32;
-/// The memory that the default allows for an engine, in bytes. Its 3 shards each take up to 64 MiB of log. The cache
-/// takes 12.5 % of the total, and queues 25 %.
+/// The memory assumed per engine when choosing the default engine count, in bytes.
+///
+/// An engine has 3 shards, and each keeps up to 64 MiB of Raft log. In addition, the cache takes 12.5 % of the host's
+/// memory by default, and queues take 25 %.
 const MEMORY_BYTES_PER_ENGINE: u64 = 512 << 20;
-/// The file descriptors that the default allows for an engine: enough for its files, its peers and 250 clients.
+/// The number of file descriptors assumed per engine when choosing the default engine count: enough for its files, its
+/// peers and 250 clients.
 const FILES_PER_ENGINE: u64 = 512;
 
 const _: () = assert!(ENGINES_DEFAULT_MAX <= ENGINES_MAX);
@@ -22,7 +25,8 @@ const _: () = assert!(ENGINES_DEFAULT_MAX <= ENGINES_MAX);
 pub struct Host {
     /// The CPUs in the affinity mask.
     cpus: Vec<usize>,
-    /// The number of CPUs that the process can keep busy. A CPU quota makes it smaller than the mask.
+    /// The number of CPUs that the process can keep busy. With a CPU quota, this can be less than the number in the
+    /// affinity mask.
     parallelism: u32,
     pub(super) memory_bytes: u64,
     /// The hard open-file limit, to which the node raises its soft limit.
@@ -41,8 +45,8 @@ impl Host {
         }
     }
 
-    /// The default number of threads: one per engine, up to the available CPUs. If the number of engines is still open,
-    /// it is as many as memory and file descriptors allow.
+    /// The default number of threads: one per engine, up to the available CPUs. If `engines` is `None`, it assumes as
+    /// many engines as memory and file descriptors allow.
     pub fn cores(&self, engines: Option<u32>) -> u32 {
         let fitting = (self.memory_bytes / MEMORY_BYTES_PER_ENGINE)
             .min(self.files / FILES_PER_ENGINE)

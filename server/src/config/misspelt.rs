@@ -6,12 +6,12 @@ use super::Arguments;
 use clap::CommandFactory;
 
 const PREFIX: &str = "TERCET_";
-/// The variables of the tool and of Compose that a node may inherit, without the prefix.
+/// Environment variables of the CLI and of Compose that a node may inherit, without the `TERCET_` prefix.
 const OTHERS: [&str; 5] = ["MEMLOCK", "NODES", "QUEUE", "SERVER", "SERVERS"];
 /// The Jaro similarity above which a name counts as a misspelling.
 const SIMILARITY_MIN: f64 = 0.8;
 
-/// The warnings for this process's environment. They quote no value, because a value may be a secret.
+/// Returns warnings about misspelt environment variables. The warnings omit the values, which may be secrets.
 pub(super) fn warnings() -> Vec<String> {
     let known = known_names();
     let warnings = std::env::vars_os().filter_map(|(name, value)| {
@@ -23,7 +23,7 @@ pub(super) fn warnings() -> Vec<String> {
     warnings.collect()
 }
 
-/// The settings' variables, without the prefix.
+/// The names of the settings' environment variables, without the `TERCET_` prefix.
 fn known_names() -> Vec<String> {
     let command = Arguments::command();
     let names = command.get_arguments().filter_map(|it| it.get_env()?.to_str());

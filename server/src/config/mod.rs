@@ -39,7 +39,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use wire::text::{HTTP_PORT, PORT};
 
-/// The port of a `--resp` address that names none.
+/// The default port for `--resp`.
 const RESP_PORT: u16 = 6379;
 
 pub use engine::cluster::limits::*;
@@ -48,7 +48,8 @@ pub use engine::cluster::limits::*;
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// The default limit on the segments of a WAL.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
-/// On each node, a new cluster's cache gets the first initial member's memory divided by this.
+/// By default, a new cluster's cache takes `1 / MEMORY_PER_CACHE` of a node's memory. The initial member with the
+/// lowest ID supplies the memory size for all nodes.
 const MEMORY_PER_CACHE: u64 = 8;
 /// The minimum memory budget for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
@@ -56,16 +57,18 @@ pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
 /// The minimum disk budget for queues, in bytes.
 pub const QUEUE_DISK_MIN: u64 = 1 << 20;
-/// Default number of shards per engine at bootstrap, for up to three initial members: each of their engines then
-/// leads one shard. More shards cost more CPU time per operation.
+/// The default number of shards per engine in a new cluster with up to three initial members. With three members, each
+/// engine on each node then leads one shard. The default is no higher because more shards cost more CPU time per
+/// operation.
 pub const SHARDS_PER_ENGINE: u32 = 3;
-/// The replicas of each shard in a new cluster, or as many as there are nodes. `tercet cluster config` changes it later.
+/// The number of replicas of each shard in a new cluster, capped by the number of nodes. `tercet cluster config`
+/// changes it later.
 pub const REPLICATION: usize = 3;
 /// The minimum segment size. It fits the segment's opening checkpoint and the largest WAL batch.
 pub const SEGMENT_BYTES_MIN: u64 = (WAL_BATCH_BYTES_MAX + (1 << 20)) as u64;
-/// Largest segment.
+/// The maximum size of a WAL segment, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
-/// Fewest segments with which one can always be freed while another is written.
+/// The minimum number of WAL segments: enough that one can always be freed while another is written.
 pub const SEGMENTS_MIN: u32 = engine::wal::SEGMENTS_MIN;
 /// The default threshold for logging a request as slow.
 pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
@@ -242,7 +245,7 @@ pub struct RestoreArguments {
     pub settings: Settings,
 }
 
-/// Parses a setting by its own parser, or else by `FromStr`, as clap does.
+/// Parses a setting as clap does: with the setting's custom parser if it has one, and otherwise with `FromStr`.
 macro_rules! parse {
     ($text:expr, $ty:ty) => {
         $text.parse::<$ty>().map_err(|why| why.to_string())
@@ -254,7 +257,7 @@ macro_rules! parse {
 
 macro_rules! settings {
     ($($(#[$meta:meta])* $field:ident: $ty:ty $(= $parser:path)?,)*) => {
-        /// The settings as they are given: in flags, in the environment and in the file.
+        /// The settings as the user gave them, in flags, environment variables or a configuration file.
         #[derive(clap::Args, Serialize, Clone, Default, PartialEq, Debug)]
         #[serde(rename_all = "kebab-case")]
         pub struct Settings {
@@ -456,19 +459,19 @@ settings! {
 /// A node's complete, validated configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
     /// The addresses of the initial members, by node ID; empty for a single node.
     pub peers: Peers,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The number of engines of a new data directory.
+    /// The number of engines with which a new data directory is created.
     pub engines: u32,
-    /// The number of engines that is asked for; `None` follows the cores, or the cluster.
+    /// The value of `--engines`. With `None`, the count is derived from the cores or adopted from the cluster.
     pub engines_asked: Option<u32>,
     /// The number of shards at bootstrap.
     pub shards: u32,
-    /// The number of shards that is asked for; `None` if `shards` is the default.
+    /// The value of `--shards`; `None` if `shards` is the default.
     pub shards_asked: Option<u32>,
     /// The node's failure domain.
     pub zone: Option<String>,
@@ -480,23 +483,24 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The advertised address, if one was configured.
     pub advertise: Option<String>,
-    /// The address to advertise, if the node listens on all interfaces and was given none.
+    /// The auto-detected IP address to advertise, if the node listens on all interfaces and has none configured.
     pub detected: Option<IpAddr>,
     /// The listen address for HTTP.
     pub http: SocketAddr,
-    /// The limit on HTTP connections; `None` follows the limit of open files.
+    /// The limit on HTTP connections; `None` derives it from the open-file limit.
     pub http_connections: Option<u32>,
-    /// The address of the Redis port, if it is on.
+    /// The address of the Redis port, or `None` if that port is disabled.
     pub resp: Option<SocketAddr>,
-    /// The limit on Redis connections; `None` follows the limit of open files.
+    /// The limit on Redis connections; `None` derives it from the open-file limit.
     pub resp_connections: Option<u32>,
-    /// The origins whose pages may call the API, with commas between them.
+    /// A comma-separated list of the origins whose web pages may call the HTTP API (CORS).
     pub cors_origins: Option<String>,
     /// The security mode and its files.
     pub security: SecurityConfig,
-    /// Data-plane threads in a new cluster.
+    /// The number of data-plane threads in a new cluster.
     pub cores: u32,
-    /// The limit on data-plane threads. By default it exceeds `cores` on a large host, for a cluster with more engines.
+    /// The maximum number of data-plane threads. On a large host the default exceeds `cores`, so that an existing
+    /// cluster with more engines still gets one thread per engine.
     pub threads_max: u32,
     /// The CPU pinning of the data-plane threads.
     pub pin: Pin,
@@ -510,11 +514,11 @@ pub struct Config {
     pub has_segment_size: bool,
     /// The maximum number of segments in each WAL.
     pub segments_max: u32,
-    /// The cache budget of one shard of a new cluster, in bytes; `None` follows the memory.
+    /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from the host's memory.
     pub cache_bytes_max: Option<u64>,
-    /// The memory budget for queues, in bytes; `None` follows the host's memory.
+    /// The memory budget for queues, in bytes; `None` derives it from the host's memory.
     pub queue_memory: Option<u64>,
-    /// Bytes of the disk for queues; `None` follows the file system.
+    /// The disk budget for queues, in bytes; `None` derives it from the size of the file system.
     pub queue_disk: Option<u64>,
     /// Shortest election timeout.
     pub election_timeout_min: Duration,
@@ -522,11 +526,11 @@ pub struct Config {
     pub election_timeout_max: Duration,
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// The time between two state checks of a shard.
+    /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: Duration,
-    /// The newest feature level to take part in.
+    /// The highest feature level that the cluster may reach while this node is a member.
     pub level_max: Level,
-    /// How reads are made linearizable.
+    /// The method that makes reads linearizable.
     pub reads: raft::ReadMode,
     /// The log filter.
     pub log: String,
@@ -543,10 +547,10 @@ pub struct Config {
 }
 
 impl Config {
-    /// Applies the defaults, and validates the result.
+    /// Applies the defaults to the settings, and validates the result.
     ///
     /// # Errors
-    /// [`ConfigError::Setting`].
+    /// [`ConfigError::Setting`] if a setting is invalid.
     pub fn resolve(s: Settings) -> Result<Config, ConfigError> {
         Config::resolve_on(&Host::of_process(), s)
     }
@@ -554,12 +558,11 @@ impl Config {
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
-        // Each engine keeps at least one shard.
+        // Cap the default engine count at the shard count, because each engine needs at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
         let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.unwrap_or_default());
-        let initial_members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-        let shards =
-            || engines.saturating_mul(SHARDS_PER_ENGINE.max(initial_members)).min(SHARDS_MAX);
+        let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         // Without an advertised address or peers, the node listens only on loopback.
         let is_local = s.advertise.is_none() && peers.is_empty();
@@ -632,7 +635,7 @@ impl Config {
         self.threads_max.min(engines).min(listed)
     }
 
-    /// Selects the requests whose timings the engines report.
+    /// Returns the criteria by which the engines select requests for timing reports: slow requests and traced ones.
     pub fn observed(&self) -> Observed {
         let traced = match (&self.otlp, self.trace_one_in) {
             (None, _) => Traced::None,
@@ -642,7 +645,7 @@ impl Config {
         Observed { slow_after: Some(self.slow_after).filter(|it| !it.is_zero()), traced }
     }
 
-    /// The limit on HTTP connections. By default it follows the open-file limit.
+    /// The limit on HTTP connections. The default is derived from the open-file limit.
     pub fn http_connections_max(&self) -> u32 {
         let default = || descriptors::http_connections(descriptors::files_max());
         self.http_connections.unwrap_or_else(default)
@@ -675,7 +678,8 @@ impl Config {
     pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
         self.queue_disk.unwrap_or_else(|| {
             let disk = node::host::environment::disk_bytes(&self.data_dir);
-            // Queues keep a minimum share on a small disk, since the WALs may never reach their maximum size.
+            // Give queues a third of the space that the WALs leave, but at least 1/12 of the disk. On a small disk this
+            // minimum may overcommit space, on the assumption that the WALs stay below their maximum size.
             disk.saturating_sub(wal_bytes).max(disk / 4) / 3
         })
     }
@@ -734,7 +738,7 @@ impl Config {
     }
 }
 
-/// The address to listen on without --listen, for a node that is reached at `advertised`.
+/// Chooses the IP address to listen on when `--listen` is not given. `advertised` is the node's advertised address.
 fn default_ip(advertised: Option<&str>, is_local: bool) -> IpAddr {
     match advertised.and_then(|it| wire::text::address(it, PORT).ok()?.parse().ok()) {
         Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),

@@ -6,14 +6,14 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use wire::text::{self, Address};
 
-/// The validated security settings. They name files, and hold no secret.
+/// The validated security settings. They contain the paths of secret files, but not the secrets themselves.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SecurityConfig {
-    /// The mode. In open mode none of the files but the audit log is used.
+    /// The security mode. Open mode ignores all the files below except the audit log.
     pub mode: SecurityMode,
-    /// Whether the mode was given, rather than derived from the presence of a node secret.
+    /// True if the operator set the mode. Otherwise the mode is `Required` with a node secret, and `Open` without one.
     pub is_explicit: bool,
-    /// The node secret. It is set unless the mode is open.
+    /// The path of the node secret. It is set unless the mode is open.
     pub node_secret: Option<PathBuf>,
     /// Further host names and addresses for the node's own certificate.
     pub names: Vec<String>,
@@ -55,7 +55,8 @@ impl SecurityConfig {
             pair[0],
             jwt[0],
         ];
-        // Only an explicit `--security open` switches TLS off. A forgotten node secret must not.
+        // Refuse TLS settings without a node secret, unless `--security open` is explicit. Otherwise a forgotten secret
+        // would silently switch TLS off.
         if s.node_secret.is_none()
             && s.security != Some(SecurityMode::Open)
             && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)
@@ -68,7 +69,7 @@ impl SecurityConfig {
         Ok(config)
     }
 
-    /// The warning for TLS settings that open mode does not use.
+    /// Returns a warning if TLS settings are given but ignored because the security mode is open.
     pub(super) fn ignored(&self) -> Option<String> {
         let settings = [
             ("node-secret", self.node_secret.is_some()),
@@ -103,7 +104,7 @@ impl SecurityConfig {
         Ok(())
     }
 
-    /// These settings, with all others unset.
+    /// Converts this configuration back to `Settings`, leaving all non-security settings unset.
     pub(super) fn settings(&self) -> Settings {
         let (tls_cert, tls_key) = self.certificate.clone().unzip();
         Settings {
@@ -144,7 +145,7 @@ impl Config {
         Ok(Some(Arc::new(security)))
     }
 
-    /// The warning for a node that gives anonymous callers access from other hosts.
+    /// Returns a warning if anonymous callers can access the node from other hosts.
     pub fn exposure(&self) -> Option<String> {
         let (mode, ports) = (self.security.mode, [self.listen, self.http]);
         let exposed =
@@ -197,7 +198,7 @@ fn names(list: &str) -> Result<Vec<String>, ConfigError> {
     text::items(list).map(name).collect()
 }
 
-/// Refuses a group of settings of which only some are given.
+/// Checks that the settings in `group` are either all set or all unset.
 fn all_or_none(group: &[(&'static str, bool)]) -> Result<(), ConfigError> {
     let first = |wanted: bool| group.iter().find(|(_, is_set)| *is_set == wanted);
     match (first(true), first(false)) {
@@ -208,7 +209,7 @@ fn all_or_none(group: &[(&'static str, bool)]) -> Result<(), ConfigError> {
     }
 }
 
-/// The absolute path, with symbolic links resolved as far as the path exists.
+/// Makes `path` absolute, and resolves symbolic links in the part of it that exists.
 fn resolved(path: &Path) -> PathBuf {
     let mut real = PathBuf::new();
     for part in std::path::absolute(path).as_deref().unwrap_or(path).components() {

@@ -1,4 +1,4 @@
-//! Where settings come from: flags, the environment and TOML files. All three go through the same parsers.
+//! The sources of settings: flags, the environment and TOML files. All three use the same parsers.
 
 use super::{Arguments, Command, Config, ConfigError, Settings};
 use clap::error::{ContextKind, ContextValue};
@@ -9,16 +9,18 @@ use std::ffi::OsStr;
 use std::path::Path;
 use toml::{Spanned, Value};
 
-/// The source of each setting that was given, by its key: "--node", "TERCET_NODE" or "/etc/tercet.toml, line 3".
+/// Maps the key of each explicitly given setting to its source, such as "--node", "TERCET_NODE" or "/etc/tercet.toml,
+/// line 3".
 pub(super) type Sources = BTreeMap<String, String>;
 
 impl Arguments {
-    /// This process's flags and environment. An empty variable counts as unset. Exits on a usage error, as clap does.
+    /// Parses this process's flags and environment. An empty variable counts as unset. Exits on a usage error, as clap
+    /// does.
     pub fn matches() -> ArgMatches {
         parse(Arguments::command())
     }
 
-    /// As [`Arguments::matches`], with the source of each setting. `--version` prints `version`.
+    /// Like [`Arguments::matches`], but also records where each setting came from. `--version` prints `version`.
     pub fn of_process(version: &'static str) -> Arguments {
         let matches = parse(Arguments::command().version(version));
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
@@ -45,7 +47,8 @@ fn variable(key: &str) -> String {
     format!("TERCET_{}", key.to_uppercase().replace('-', "_"))
 }
 
-/// A template leaves a variable empty when it has no value for it. That must not hide the file's setting.
+/// Treats empty environment variables as unset. Deployment templates often define empty ones, which must not override
+/// the configuration file.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| {
         std::env::var(name).is_ok_and(|value| wire::text::items(&value).next().is_none())
@@ -55,7 +58,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg })
 }
 
-/// clap names the flag even when the bad value came from its variable.
+/// Names the environment variable in an error if the invalid value came from one. By itself, clap names only the flag.
 fn with_variable(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
         && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
@@ -68,8 +71,9 @@ fn with_variable(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The address in the image's defaults, at which a published port is reached from the host. It suits only a node with no
-/// network settings of its own, so `peers` and `listen` override it too.
+/// The `advertise` value in the container image's defaults file. The container's host reaches the published port at
+/// this address. It suits only a node with no network settings of its own, so it is ignored if `peers` or `listen` is
+/// set.
 const IMAGE_ADVERTISE: &str = "127.0.0.1:7400";
 
 impl Config {
@@ -77,7 +81,7 @@ impl Config {
     /// defaults.
     ///
     /// # Errors
-    /// [`ConfigError`], in one line.
+    /// [`ConfigError`], with a one-line message, if a file cannot be loaded or a setting is invalid.
     pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
         let (files, mut settings) = match &arguments.command {
             Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
@@ -120,7 +124,8 @@ impl Config {
     }
 }
 
-/// Reads a configuration file's text, and records the line of each setting that has no source yet.
+/// Parses the text of a configuration file. Records each setting's file and line in `sources`, unless a source with
+/// higher precedence is already recorded there.
 pub(super) fn read_file(
     path: &Path,
     text: &str,
@@ -141,7 +146,8 @@ pub(super) fn read_file(
     Ok(settings)
 }
 
-/// A value of a file as a flag would spell it. Only settings that are lists take an array, and only `peers` takes a table.
+/// Converts a TOML value to the text that the corresponding flag takes. Only list settings accept an array, and only
+/// `peers` accepts a table.
 pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),

@@ -22,7 +22,7 @@ impl Peers {
         self.0.len()
     }
 
-    /// True if no node is listed, as for a single node.
+    /// True if no peers are listed, which is the case for a single-node cluster.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -42,7 +42,7 @@ impl FromStr for Peers {
     type Err = String;
     fn from_str(text: &str) -> Result<Peers, String> {
         let mut peers = BTreeMap::new();
-        // White space separates peers, except around an equals sign.
+        // White space separates peers, so first remove it around each `=`, to keep `1 = a` as one item.
         let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
         for row in text::items(&text) {
             let (id, address) = row
@@ -54,8 +54,8 @@ impl FromStr for Peers {
                 .filter(|id| *id > 0)
                 .ok_or_else(|| format!("{id:?} is not a node id; ids are numbers from 1"))?;
             let address = &text::address(address, PORT)?;
-            // An exact repetition is allowed, so that one template can list the initial members and then the node
-            // itself.
+            // Skip a repeated `ID=ADDRESS` pair. A deployment template can then list the initial members followed by
+            // the node itself, even if the node is one of them.
             if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
                 continue;
             }
@@ -79,7 +79,7 @@ impl fmt::Display for Peers {
     }
 }
 
-/// An address to listen on. A host name must resolve to one address, or to one IPv4 address beside others.
+/// Parses a listen address. A host name must resolve to a single address, or have exactly one IPv4 address.
 pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, String> {
     let address = Address::parse(text)?;
     let port = address.port().unwrap_or(DEFAULT_PORT);
@@ -105,14 +105,14 @@ pub(super) fn zone(text: &str) -> Result<String, String> {
     wire::cluster::check_zone(text.trim()).map(|()| text.trim().to_owned())
 }
 
-/// A count or an id.
+/// Parses a count or an ID.
 pub(super) fn number(text: &str) -> Result<u32, String> {
     text.trim()
         .parse()
         .map_err(|_| format!("{text:?} is not a whole number from 0 to {}", u32::MAX))
 }
 
-/// Whole milliseconds: `1500`, `1500ms` or `1.5s`.
+/// Parses a duration in whole milliseconds, such as `1500`, `1500ms` or `1.5s`.
 pub(super) fn millis(text: &str) -> Result<u32, String> {
     let unsigned = text.strip_prefix('+').unwrap_or(text);
     let duration = text::duration_in(unsigned, Duration::from_millis(1))?;
@@ -144,14 +144,15 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// Which CPUs the data plane's threads are pinned to.
+/// The CPU pinning of the data-plane threads.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 #[serde(into = "String")]
 pub enum Pin {
-    /// One CPU each, when there are as many CPUs as threads and no CPU quota; otherwise none.
+    /// Pins one thread to each CPU if there are as many threads as CPUs and no CPU quota applies. Otherwise threads are
+    /// not pinned.
     #[default]
     Auto,
-    /// Not pinned.
+    /// Threads are not pinned to CPUs.
     None,
     /// Threads are assigned to these CPUs in order.
     Cpus(Vec<u32>),
@@ -238,7 +239,7 @@ words! {
         /// No TLS and no credentials.
         #[default]
         "open" Open,
-        /// TLS and credentials are accepted, and so are callers without them.
+        /// TLS and credentials are accepted, but not required.
         "optional" Optional,
         /// Only TLS with a credential is accepted.
         "required" Required,
@@ -251,9 +252,9 @@ words! {
         /// io_uring where it is available, otherwise epoll.
         #[default]
         "auto" Auto,
-        /// io_uring.
+        /// Always use the io_uring backend.
         "uring" Uring,
-        /// epoll.
+        /// Always use the epoll backend.
         "epoll" Epoll,
     }
 }
@@ -261,28 +262,28 @@ words! {
 words! {
     /// The WAL write method.
     Wal {
-        /// The faster method, chosen by a short benchmark.
+        /// Use whichever WAL write method is faster in a short benchmark.
         #[default]
         "auto" Auto,
-        /// A copy into a memory map, followed by fdatasync.
+        /// Copies WAL data into a memory-mapped file, and then calls fdatasync.
         "mapped" Mapped,
-        /// One O_DIRECT write with RWF_DSYNC through the ring.
+        /// One `O_DIRECT` write with `RWF_DSYNC`.
         "direct" Direct,
     }
-    /// How reads are made linearizable.
+    /// The method that makes reads linearizable.
     ReadMode {
-        /// By the leader's lease.
+        /// The leader answers locally while its lease is valid.
         #[default]
         "lease" Lease,
-        /// By asking a majority.
+        /// The leader first confirms its leadership with a majority.
         "read-index" ReadIndex,
     }
-    /// How logs are written.
+    /// The format of log lines.
     LogFormat {
         /// Human-readable text.
         #[default]
         "human" Human,
-        /// One JSON object a line.
+        /// One JSON object per line.
         "json" Json,
     }
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use wire::message::{CacheFollow, CacheWatch, LockWatch};
 use wire::request::Family;
 
-/// The long-poll requests. Their duration says nothing about the node's speed.
+/// The long-poll requests. They are left out of the latency histograms, because their duration says nothing about the
+/// node's speed.
 const LONG_POLLS: [wire::Kind; 3] = [LockWatch::KIND, CacheWatch::KIND, CacheFollow::KIND];
 
 /// A histogram in which bucket `i` counts values in `2^(i-1)..2^i`.
@@ -65,7 +66,8 @@ impl Distribution {
         self.sum += other.sum;
     }
 
-    /// Subtracts an earlier histogram. It saturates, because counts drop when an engine does not answer.
+    /// Subtracts an earlier histogram. The subtraction saturates, because the counts are sums over engines, and so
+    /// decrease when an engine does not report its status.
     fn since(&self, before: &Distribution) -> Distribution {
         let buckets = std::array::from_fn(|at| self.buckets[at].saturating_sub(before.buckets[at]));
         Distribution { buckets, sum: self.sum.saturating_sub(before.sum) }
@@ -73,7 +75,7 @@ impl Distribution {
 }
 
 impl Distributions {
-    /// The totals since the node started.
+    /// Builds the histograms of all values recorded since the node started.
     pub fn of(gathered: &Gathered) -> Distributions {
         let mut all = Distributions::default();
         for (kind, latency) in gathered.engines.iter().flat_map(|engine| &engine.latencies) {
@@ -104,7 +106,7 @@ impl Distributions {
         }
     }
 
-    /// Requests of all kinds.
+    /// The combined latency histogram of all request kinds.
     pub fn all_requests(&self) -> Distribution {
         let mut all = Distribution::default();
         self.requests.values().for_each(|it| all.add(it));

@@ -8,22 +8,23 @@ use client::locks::{Graph, Party};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The minimum time span of a chart. The span grows with the history.
+/// The minimum time span that a chart shows. The span grows as more samples are collected.
 const CHART_SPAN_MIN: Duration = Duration::from_secs(10);
-/// The size of a client's box, and the grid spacing, in pixels.
+/// The size of a client's box in the wait-for graph, in pixels. `STEP` is the spacing of the boxes.
 const BOX: (i64, i64) = (176, 52);
 const STEP: (i64, i64) = (380, 116);
-/// The margin around the boxes, and the sideways offset of an arrow that curves around them.
+/// The margin around the boxes. `BEND` is the sideways offset of an arrow that curves around them.
 const MARGIN: i64 = 16;
 const BEND: i64 = 120;
-/// The width of one character of a lock's name, and the maximum number shown.
+/// The width of one character of a lock's name in pixels, and the maximum number of characters shown.
 const CHAR_WIDTH: i64 = 8;
 const CHARS_MAX: usize = 22;
 
 /// A time series chart, in 100 by 100 coordinates that are scaled to fit.
 pub struct Chart {
     pub lines: Vec<Line>,
-    /// The axis labels at the top, the middle and the left edge.
+    /// The label at the top of the value axis. `middle` labels that axis's midpoint, and `begins` the start of the time
+    /// axis.
     pub top: String,
     pub middle: String,
     pub begins: String,
@@ -120,25 +121,25 @@ impl Bars {
 impl Picture {
     /// Places each waiter to the left of the holder that it waits for. The members of a deadlock cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
-        let places = graph.places();
+        let places = graph.layout();
         let margin = if graph.circles.is_empty() { MARGIN } else { MARGIN + 3 * BEND / 2 };
         let is_first = |who| places[who].0 == 0;
         let left = if graph.circles.iter().any(is_first) { margin } else { MARGIN };
         let corner = |party: &Party| {
-            let (column, row) = places[&party.who()];
+            let (column, row) = places[&party.id()];
             (left + column as i64 * STEP.0, MARGIN + row as i64 * STEP.1)
         };
         let client = |party: &Party| {
             let ((x, y), owner) = (corner(party), format!("{:016x}", party.owner));
             let note = show::short(&show::name(&party.note), CHARS_MAX);
-            Client { x, y, owner, note, is_caught: graph.circles.contains(&party.who()) }
+            Client { x, y, owner, note, is_caught: graph.circles.contains(&party.id()) }
         };
         let clients: Vec<Client> = graph.parties().into_values().map(client).collect();
         // Draw one arrow per pair of clients, even if several locks connect them.
         let mut arrows = BTreeMap::new();
         for (waits, holds, lock) in graph.waits() {
-            arrows.entry((waits.who(), holds.who())).or_insert_with(|| Arrow {
-                is_caught: graph.is_caught(waits, holds),
+            arrows.entry((waits.id(), holds.id())).or_insert_with(|| Arrow {
+                is_caught: graph.is_in_cycle(waits, holds),
                 ..Arrow::between(corner(waits), corner(holds), lock)
             });
         }
@@ -149,15 +150,15 @@ impl Picture {
 }
 
 impl Arrow {
-    /// Routes an arrow between two boxes, given by their corners. Between neighbours in a column, it runs down on the
-    /// right and up on the left.
+    /// Routes an arrow between two boxes, given by their top left corners. If the boxes are adjacent in one column, a
+    /// downward arrow runs right of their centre and an upward arrow left of it, so that the two do not overlap.
     fn between(from: (i64, i64), to: (i64, i64), lock: &[u8]) -> Arrow {
         let label = show::short(&show::name(lock), CHARS_MAX);
         let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
         let straight = |x: i64, y: i64, to_y: i64, beside: i64| {
             (format!("M{x} {y}V{to_y}"), x + beside, (y + to_y) / 2)
         };
-        // The x coordinates of a Bézier curve: its start, two control points and its end.
+        // Builds a Bézier curve and its midpoint from four x coordinates: the start, two control points and the end.
         let curve = |[x, pull, to_pull, to_x]: [i64; 4]| {
             let (y, to_y) = (from.1 + BOX.1 / 2, to.1 + BOX.1 / 2);
             let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");

@@ -17,8 +17,8 @@ pub struct Feed<T> {
 }
 
 impl<T: 'static> Feed<T> {
-    /// Calls `make` in a loop, until the feed has had no subscriber for the time that `linger` returns. `make` must
-    /// pace itself.
+    /// Starts a task that calls `make` in a loop and publishes each result. The task ends once the feed has had no
+    /// subscriber for the time that `linger` returns. The loop never sleeps, so `make` must do its own waiting.
     pub fn start(
         linger: impl Fn() -> Duration + 'static,
         mut make: impl AsyncFnMut() -> T + 'static,
@@ -42,7 +42,7 @@ impl<T: 'static> Feed<T> {
         feed
     }
 
-    /// The newest value. It waits for the first one.
+    /// Returns the newest value, waiting if none has been produced yet.
     pub async fn newest(&self) -> Rc<T> {
         self.after(&mut 0).await
     }
@@ -56,7 +56,7 @@ impl<T: 'static> Feed<T> {
         self.newest.borrow().clone().expect("one was counted")
     }
 
-    /// The newest value, and later ones as they come.
+    /// Returns a stream that yields the newest value, and then later values as they are produced.
     pub fn follow(self: Rc<Self>) -> impl Stream<Item = Rc<T>> {
         stream::unfold((self, 0), async |(feed, mut seen)| {
             let value = feed.after(&mut seen).await;

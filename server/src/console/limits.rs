@@ -1,12 +1,13 @@
-//! The limits on the work that open console pages cause.
+//! Limits on the server work caused by console pages that are open in browsers.
 
 use std::time::Duration;
 
 /// The pause between two polls of all nodes.
 pub const OVERVIEW_EVERY: Duration = Duration::from_millis(400);
-/// The time for which polling continues after the last page closes, so that navigating keeps the history.
+/// The time for which polling continues after the last page closes, so that chart history survives a move to another
+/// page.
 pub const OVERVIEW_LINGER: Duration = Duration::from_secs(15);
-/// How far charts go back.
+/// The length of the history that charts show.
 pub const HISTORY_MAX: Duration = Duration::from_secs(60);
 /// The window over which a rate is computed.
 pub const RATE_OVER: Duration = Duration::from_secs(2);
@@ -23,25 +24,26 @@ pub const PAGE_EVERY: Duration = Duration::from_secs(1);
 pub const PAGE_LINGER: Duration = Duration::from_secs(1);
 /// The time for which one part of a page waits for the shards, before it reports their data as missing.
 pub const ASK_WITHIN: Duration = Duration::from_millis(1500);
-/// The maximum number of requests for one list.
+/// The maximum number of paginated requests that are sent to the shards to fill one list.
 pub const LIST_PAGES_MAX: usize = 128;
-/// The number of rows at which a list stops fetching.
+/// The maximum number of rows that the console fetches for a list.
 pub const LIST_ROWS_MAX: usize = 1000;
-/// The maximum number of rows in a table, and of shards in the replica map.
+/// The maximum number of rows shown in a table. It also limits the shards shown in the replica map.
 pub const ROWS_MAX: usize = 100;
-/// The maximum number of rows in a secondary table.
+/// The maximum number of rows in the tables of the busiest locks and of broken deadlocks.
 pub const SECONDARY_ROWS_MAX: usize = 10;
 /// The maximum number of edges that are fetched for the wait-for graph.
 pub const WAITS_MAX: usize = 200;
 /// The maximum number of clients that are drawn in the wait-for graph.
 pub const DRAWN_MAX: usize = 40;
-/// The number of bytes that are shown of a value or a payload.
+/// The maximum number of bytes of a value or payload that are shown.
 pub const VALUE_BYTES_MAX: usize = 160;
-/// The number of bytes that are shown of a value on its key's own page.
+/// The maximum number of bytes of a value that are shown on the key's detail page.
 pub const KEY_VALUE_BYTES_MAX: usize = 4096;
-/// The number of messages that are shown for a queue. If it has more partitions than that, one per partition is shown.
+/// The number of messages that are shown for a queue. A queue with more partitions than this shows one message per
+/// partition.
 pub const MESSAGE_ROWS: usize = 12;
-/// Payload bytes after which a list of messages reads no further partition.
+/// The total payload size, in bytes, after which a list of messages stops reading further partitions.
 pub const MESSAGES_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(PERCENTILES_OVER.as_secs() < HISTORY_MAX.as_secs());

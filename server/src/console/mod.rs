@@ -64,14 +64,14 @@ use wire::Code;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const HTML: &str = "text/html; charset=utf-8";
-/// Each file's name, its type and its text.
+/// The static assets, each as its file name, media type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
     ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
     ("console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-/// The feeds that the viewers of one principal share.
+/// One principal's console state: the background feeds that all of its viewers share.
 pub struct Console {
     gateway: Rc<Gateway>,
     settings: Rc<Configured>,
@@ -79,33 +79,33 @@ pub struct Console {
     pages: RefCell<BTreeMap<Page, Weak<Feed<Rendered>>>>,
 }
 
-/// A page's sheet, rendered once for all its viewers.
+/// A page's content, rendered once for all its viewers, as HTML and as a server-sent event.
 struct Rendered {
     html: String,
     event: Bytes,
 }
 
-/// The HTML around a sheet, with the header bar and the navigation.
+/// The HTML around a page's content, with the header bar and the navigation.
 #[derive(Template)]
 #[template(path = "console/frame.html", whitespace = "minimize")]
 struct Frame<'a> {
     page: &'a Page,
     overview: &'a Overview,
     sheet: &'a str,
-    /// The warning of a node that other hosts can use without a credential.
+    /// The warning to show if other hosts can use this node without a credential.
     warning: Option<&'a str>,
     viewer: Viewer<'a>,
 }
 
 /// The viewer's login, as the header bar shows it.
 enum Viewer<'a> {
-    /// The node is open.
+    /// The node's security mode is open, so there is no login.
     Anybody,
-    /// The viewer has not logged in, and may.
+    /// Login is available, but the viewer has not logged in.
     Anonymous,
-    /// The principal of a client certificate or a header.
+    /// The name of a principal that authenticated with a client certificate or an `Authorization` header.
     Named(&'a str),
-    /// The principal of the cookie.
+    /// The name of a principal that authenticated with the login cookie.
     LoggedIn(&'a str),
 }
 
@@ -116,7 +116,8 @@ impl Console {
     }
 }
 
-/// The access rule of `/`, or of a path that begins with `/console`. The login page needs the redirect and the assets.
+/// The access rule of `/`, or of a path that begins with `/console`. The root redirect and the assets are public,
+/// because the login page needs them.
 pub fn access(path: &str) -> Access {
     match relative(path) {
         path if path.is_empty() || path.starts_with("assets/") => Access::Public,
@@ -128,7 +129,7 @@ fn relative(path: &str) -> &str {
     path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/')
 }
 
-/// Answers a GET of `/`, or of what begins with `/console`, for a caller who meets its [`access`] rule.
+/// Answers a GET of `/` or of a path under `/console`. The caller must already have passed the path's `access` rule.
 pub async fn answer(
     consoles: &Tenants<Console>,
     caller: &Caller,
@@ -151,7 +152,7 @@ pub async fn answer(
     Ok(answer)
 }
 
-/// Redirects from `/`, `/console` or `/console/`.
+/// Redirects `/`, `/console` or `/console/` to the console's cluster page.
 fn to_first_page(from: &str) -> Answer {
     let to = if from == "/console/" { "cluster" } else { "console/cluster" };
     let mut answer = nothing(StatusCode::FOUND);
@@ -178,7 +179,7 @@ async fn whole(
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
 
-/// Streams the cluster's health after each poll, and the sheet whenever it has changed.
+/// Streams the cluster's health after each poll, and the page's content whenever that content changes.
 fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
     let health = overview(console)?.follow().map(|overview| overview.event.clone());
@@ -196,7 +197,8 @@ fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     Ok(overview.upgrade().unwrap_or_else(|| {
         let mut poller = Poller::new(Rc::clone(&console.gateway), facts);
         let gateway = Rc::clone(&console.gateway);
-        // Otherwise every node would go on refusing, and auditing, the probes of a principal that has lost its rights.
+        // Stop polling at once if the principal lost its rights, or every node would keep denying and auditing the
+        // polls.
         let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
         let feed = Feed::start(linger, async move || poller.take().await);
         *overview = Rc::downgrade(&feed);
@@ -204,7 +206,7 @@ fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     }))
 }
 
-/// Returns the feed of a page's sheet, and starts it if necessary.
+/// Returns the feed of updates to a page's content, and starts the feed if necessary.
 fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> {
     let mut pages = console.pages.borrow_mut();
     if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {

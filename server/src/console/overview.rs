@@ -28,7 +28,7 @@ pub struct Overview {
     pub growth: Growth,
     /// The shard layout that this node knows.
     pub layout: Layout,
-    /// The cache budget of all shards, once it is a cluster setting.
+    /// The total cache budget of all shards, in bytes; `None` until the cluster stores it as a setting.
     pub cache_total_bytes: Option<u64>,
     /// Further details from each responding node's status, by node ID.
     pub nodes: BTreeMap<u32, NodeDetails>,
@@ -48,18 +48,19 @@ pub struct NodeDetails {
     pub unready: Option<String>,
     /// The address of the node's console.
     pub http: String,
-    /// The URL scheme of its console.
+    /// The URL scheme of the node's console.
     pub scheme: &'static str,
     pub connections: u64,
     /// The disk space of the WAL segments, and of the queues' page files.
     pub wal_bytes: u64,
     pub queue_file_bytes: u64,
     pub disk_free_bytes: Option<u64>,
-    /// Resident anonymous memory. `None` from an older node, which reports no CPU time either.
+    /// The node's resident anonymous memory. `None` if the node's release is too old to report memory and CPU time.
     pub memory_bytes: Option<u64>,
-    /// The lag of each follower of the shards that this node leads, in entries, by Raft group and node.
+    /// Follower lag in log entries, keyed by Raft group and follower node. It covers the shards that this node leads.
     pub lags: BTreeMap<(u32, u32), u64>,
-    /// The status counters under `machine` and `copies`, summed over the shards that this node leads.
+    /// The counters in the `machine` and `copies` objects of `/status`, by name. Each is summed over the shards that
+    /// this node leads.
     led: BTreeMap<String, u64>,
     counts: Counts,
 }
@@ -163,7 +164,7 @@ impl Poller {
 }
 
 impl Overview {
-    /// Sums a counter of `/status` over the leaders of all shards.
+    /// Sums the `/status` counter called `name` over the leader replicas of all shards.
     pub fn led(&self, name: &str) -> u64 {
         self.nodes.values().filter_map(|details| details.led.get(name)).sum()
     }
@@ -173,7 +174,8 @@ impl Overview {
         shards(&self.view.groups(|group| group.leader.is_some()))
     }
 
-    /// Pairs each sample after the first with the one that is `over` older, or else with the oldest.
+    /// Returns one time window, as `(start, end)`, for each sample but the first. The window ends at that sample. It
+    /// starts at the newest sample that is at least `over` older, or at the oldest sample if the history is too short.
     pub fn spans(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
         self.history.iter().skip(1).map(move |now| {
             let older = self.history.partition_point(|it| it.at + over <= now.at);
@@ -181,7 +183,7 @@ impl Overview {
         })
     }
 
-    /// A counter's rate per second over all nodes, at each sample of the history.
+    /// Computes a counter's per-second rate, summed over all nodes, at each sample in the history.
     pub fn rates(&self, counted: Counted) -> Vec<(Instant, f64)> {
         let rate = |(before, now): (&Sample, &Sample)| {
             let more = now.counts.iter().filter_map(|(node, counts)| {
@@ -213,7 +215,7 @@ impl Health {
             (State::NoLeader, "No leader at the moment"),
             (State::Degraded, "Available, with replicas missing"),
         ] {
-            let those = view.those(state);
+            let those = view.groups_in_state(state);
             troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
         }
         for (group, nodes) in &growth.diverged {
@@ -249,7 +251,7 @@ fn shards(groups: &[u32]) -> Vec<u32> {
     groups.iter().filter_map(|group| group.checked_sub(1)).collect()
 }
 
-/// The cluster's nodes, as this one knows them.
+/// Builds the cluster topology from the local node's view.
 fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
     let nodes = gathered.nodes.nodes().map(|it| client::Node {
         id: it.node.0,
@@ -261,7 +263,7 @@ fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
     Topology { epoch, cluster, shards, nodes: nodes.collect(), placement: Vec::new() }
 }
 
-/// Asks all nodes, and blocks.
+/// Fetches the status of all nodes, blocking the calling thread.
 fn probe_nodes(
     transport: &Transport,
     topology: &Topology,
@@ -337,7 +339,7 @@ impl NodeDetails {
             memory_bytes: status["resident_anon_bytes"].as_u64(),
             lags,
             led,
-            // In the order of `Counted`.
+            // The counts are in the order of the variants of `Counted`.
             counts: [
                 sum("cores", "/frames_in/lock"),
                 sum("cores", "/frames_in/queue"),
@@ -355,8 +357,9 @@ fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<
     of[list].as_array().into_iter().flatten()
 }
 
-/// The address at which to link to a node's console. A wildcard HTTP address gets the node's advertised host. The
-/// result is empty if only the node's own host can reach the console.
+/// Returns the address for a link to a node's console, given the node's HTTP listen address and its advertised
+/// `address`. A wildcard host in `http` is replaced with the advertised host. The result is empty if `http` is a
+/// loopback address and `address` is not, because other hosts cannot reach that console.
 fn reached_at(http: &str, address: &str) -> String {
     let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
     match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {

@@ -29,7 +29,8 @@ pub enum Page {
 }
 
 impl Page {
-    /// Parses a page's URL. Names go in the query, because a browser would resolve `..` in a path.
+    /// Parses a page's URL. Lock, queue and key names are passed in the query string, because a browser would resolve a
+    /// name such as `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
         let given = |key: &str| {
             let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
@@ -53,7 +54,7 @@ impl Page {
         })
     }
 
-    /// Its address, relative to any other page.
+    /// The page's URL, relative to any other console page.
     pub fn href(&self) -> String {
         let (path, key, value): (_, _, &[u8]) = match self {
             Page::Cluster => ("cluster", "", &[]),
@@ -73,7 +74,7 @@ impl Page {
         }
     }
 
-    /// The title of its section.
+    /// The title of the navigation section that contains this page.
     pub fn section(&self) -> &'static str {
         match self {
             Page::Cluster => "Cluster",

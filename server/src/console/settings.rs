@@ -1,4 +1,5 @@
-//! The node's settings: the value in effect, the configured one, and its source.
+//! The node's settings as the console shows them. Each has an effective value, a configured value, and the source of
+//! the configured value.
 
 use super::overview::Overview;
 use crate::config::{Arguments, Bytes, Config, Settings};
@@ -14,10 +15,10 @@ pub struct Configured {
     pub(super) settings: Vec<Setting>,
 }
 
-/// One setting.
+/// One setting, as the node page shows it.
 pub(super) struct Setting {
     pub(super) key: String,
-    /// `None`: it is not set, or follows from the host or the cluster.
+    /// The configured value; `None` if it is unset, or derived from the host or the cluster.
     pub(super) value: Option<String>,
     pub(super) source: Source,
 }
@@ -58,7 +59,7 @@ impl Configured {
         Configured { config: config.clone(), settings }
     }
 
-    /// The value in effect, for a setting that the host, the data directory or the cluster decides.
+    /// Returns the effective value of a setting that depends on the host, the data directory or the cluster.
     pub(super) fn effective(&self, key: &str, overview: &Overview) -> Option<String> {
         let (facts, shards) = (&overview.facts, overview.layout.count());
         let (config, segment) = (&self.config, facts.settings.segment_size?);

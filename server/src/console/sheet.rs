@@ -33,8 +33,8 @@ pub struct Search {
     pub prefix: String,
 }
 
-/// A button that changes the cluster. The script asks for confirmation, shows the equivalent command, and calls the
-/// HTTP API.
+/// A button that changes the cluster. On a click, the console's JavaScript asks for confirmation, shows the equivalent
+/// command, and calls the HTTP API.
 pub struct Action {
     /// The button's label.
     pub verb: &'static str,
@@ -42,7 +42,7 @@ pub struct Action {
     pub title: String,
     pub consequence: &'static str,
     pub method: &'static str,
-    /// The cookie counts only for the calls that `security::browser::is_console` lists.
+    /// The API URL to call. The login cookie authorizes only the calls that `security::browser::is_console` lists.
     pub url: String,
     /// The equivalent `tercet` command, without the trailing arguments in `last_words`.
     pub command: String,
@@ -58,7 +58,7 @@ pub enum Care {
     NeedsReason,
 }
 
-/// A status colour. The text always conveys the status too.
+/// A status colour. Colour is never the only indicator: the accompanying text also gives the status.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum Tone {
     #[default]
@@ -91,7 +91,7 @@ pub struct Card {
 pub enum Content {
     /// A placeholder that explains why the card is empty, and how to get data into it.
     Empty(&'static str),
-    /// A user's value.
+    /// User data, such as a cache value, shown as text.
     Text(String),
     Table(Table),
     /// Pairs of label and value.
@@ -105,7 +105,7 @@ pub enum Content {
     Chart(Chart),
     Bars(Bars),
     Picture(Picture),
-    /// Lines of the log: a time, a level and what happened.
+    /// Log lines, each with a time, a level and a message.
     Log(Vec<[Cell; 3]>),
 }
 
@@ -175,12 +175,12 @@ impl Tile {
         Tile::new(label, show::count(count))
     }
 
-    /// A count that is highlighted unless it is zero.
+    /// Creates a tile that shows a count, highlighted unless the count is zero.
     pub fn alarm(label: &'static str, count: u64, tone: Tone) -> Tile {
         Tile::count(label, count).tone(tone.if_any(count))
     }
 
-    /// The latest value of a time series, above its sparkline.
+    /// Creates a tile that shows the latest value of a time series above a sparkline.
     pub fn series(
         label: &'static str,
         series: &[(std::time::Instant, f64)],
@@ -205,7 +205,7 @@ impl Card {
         Card { title, note, command, is_half: false, missing, content }
     }
 
-    /// A table that is truncated to [`ROWS_MAX`] rows, with a note if there are more.
+    /// Creates a card with a table that is truncated to [`ROWS_MAX`] rows, with a note if there are more.
     pub fn table(
         title: &'static str,
         columns: &[&str],
@@ -216,13 +216,14 @@ impl Card {
         card.missing(rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown.")))
     }
 
-    /// A table with all its rows, whose number the caller bounds.
+    /// Creates a card with a table that is never truncated. The caller must limit the number of rows.
     pub fn whole_table(title: &'static str, columns: &[&str], rows: Vec<Vec<Cell>>) -> Card {
         let columns = columns.iter().map(|it| String::from(*it)).collect();
         Card::new(title, Content::Table(Table { columns, rows }))
     }
 
-    /// Replaces an empty table with the text `why`, or with a neutral text if data is missing.
+    /// Replaces a table that has no rows with the explanation `why`. If some data could not be fetched, `why` may be
+    /// untrue, so "Nothing to show." is used instead.
     pub fn or_empty(mut self, why: &'static str) -> Card {
         if matches!(&self.content, Content::Table(table) if table.rows.is_empty()) {
             let why = if self.missing.is_empty() { why } else { "Nothing to show." };
@@ -231,7 +232,7 @@ impl Card {
         self
     }
 
-    /// A card whose query failed.
+    /// Creates a card that reports a failed query.
     pub fn failed(title: &'static str, why: String) -> Card {
         Card::new(title, Content::Empty("Nothing to show.")).missing([why])
     }
@@ -259,7 +260,8 @@ impl Card {
 }
 
 impl Table {
-    /// Each column's title with the CSS class of its cells, so that both have the same alignment.
+    /// Returns each column's title with the CSS class of the column's cells, so that the title is aligned like the
+    /// cells.
     fn heads(&self) -> impl Iterator<Item = (&String, &'static str)> {
         let kind = |at: usize| self.rows.first().map_or("", |row| row[at].kind);
         self.columns.iter().enumerate().map(move |(at, title)| (title, kind(at)))
@@ -276,7 +278,7 @@ impl Cell {
         Cell::of_kind("text", text)
     }
 
-    /// A cell in a monospace font.
+    /// Creates a cell in a monospace font.
     pub fn code(text: impl Into<String>) -> Cell {
         Cell::of_kind("code", text)
     }
@@ -289,7 +291,7 @@ impl Cell {
         Cell::number(show::count(count))
     }
 
-    /// A count that is highlighted unless it is zero.
+    /// Creates a cell that shows a count, highlighted unless the count is zero.
     pub fn alarm(count: impl Into<u64> + Copy, tone: Tone) -> Cell {
         Cell::count(count).tone(tone.if_any(count))
     }
@@ -298,7 +300,7 @@ impl Cell {
         Cell::of_kind("badge", text).tone(tone)
     }
 
-    /// A user-chosen name that links to its page.
+    /// Creates a cell that shows a user-chosen name and links to the page for that name.
     pub fn name(name: &[u8], page: fn(Vec<u8>) -> Page) -> Cell {
         Cell::of_kind("name", show::name(name)).href(page(name.to_vec()).href())
     }

@@ -23,12 +23,12 @@ pub fn name(bytes: &[u8]) -> String {
     text
 }
 
-/// The beginning of a value or a payload.
+/// Formats the first bytes of a value or a payload for display.
 pub fn value(value: &[u8]) -> String {
     value_up_to(value, VALUE_BYTES_MAX)
 }
 
-/// The first bytes of a value, with its size if it is longer.
+/// Formats the first `bytes_max` bytes of a value, and adds the total size if the value is longer.
 pub fn value_up_to(value: &[u8], bytes_max: usize) -> String {
     match value.split_at_checked(bytes_max) {
         Some((head, [_, ..])) => format!("{}… ({})", name(head), bytes(value.len() as f64)),
@@ -44,7 +44,7 @@ pub fn short(text: &str, chars_max: usize) -> String {
     }
 }
 
-/// A name as part of a path or a query.
+/// Percent-encodes a name for use in a URL's path or query.
 pub fn encoded(name: &[u8]) -> String {
     percent_encoding::percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
@@ -64,9 +64,9 @@ pub fn argument(bytes: &[u8]) -> String {
     }
 }
 
-/// The standard term for a value of a protocol enum, whose released name may differ.
+/// Returns the display term for a variant of a protocol enum. Some variants keep older names for compatibility.
 pub fn term(value: impl std::fmt::Debug) -> String {
-    String::from(match client::words::word(value).as_str() {
+    String::from(match client::text::kebab_case(value).as_str() {
         "buried" => "dead-lettered",
         "dead-full" => "dead-letter limit",
         "followed" => "dead-lettered-with-group",
@@ -87,7 +87,7 @@ pub fn count(count: impl Into<u64>) -> String {
     text
 }
 
-/// Formats a number with one decimal place below 10, and otherwise as an integer.
+/// Formats a number: with one decimal place if it is below 10, and as an integer otherwise.
 pub fn number(number: f64) -> String {
     match number {
         0.05..9.95 => format!("{number:.1}").trim_end_matches(".0").into(),
@@ -112,16 +112,16 @@ pub fn percent(part: f64, whole: f64) -> String {
 }
 
 pub fn span(span: Option<Duration>) -> String {
-    or_nothing(span.map(client::words::span))
+    or_nothing(span.map(client::text::format_duration))
 }
 
-/// Formats milliseconds, where 0 means unset.
+/// Formats a duration given in milliseconds. A duration of 0 is shown as unset.
 pub fn millis(millis: u64) -> String {
     span((millis > 0).then(|| Duration::from_millis(millis)))
 }
 
 pub fn ago(ago: Duration) -> String {
-    format!("{} ago", client::words::span(ago))
+    format!("{} ago", client::text::format_duration(ago))
 }
 
 pub fn or_nothing(text: Option<String>) -> String {

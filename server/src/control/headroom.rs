@@ -1,4 +1,5 @@
-//! The measurement of the node's free memory and disk space, by which the cluster decides whether it can afford a change.
+//! Measures the node's free memory and disk space. The cluster uses these figures to decide whether it has room for a
+//! change.
 
 use super::Cores;
 use engine::engine::Headroom;
@@ -10,7 +11,8 @@ use std::time::Duration;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
-/// Passes the measurements to the engine of the meta shard, until the data plane ends.
+/// Periodically measures free memory and disk space, and sends them to engine 0, which runs the meta shard. Returns
+/// once the data plane has been dropped.
 pub(super) async fn measure(cores: Cores, data_dir: PathBuf) {
     let memory_max = environment::memory_max();
     while cores.0.strong_count() > 0 {
@@ -18,7 +20,7 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf) {
             memory_bytes: environment::memory_free_bytes(memory_max),
             disk_bytes: environment::disk_free_bytes(&data_dir).unwrap_or(u64::MAX),
         };
-        // A full mailbox gets the next measurement.
+        // If the mailbox is full, drop this measurement: another follows soon.
         let _ = cores.try_send(0, ToCore::Headroom(headroom));
         executor::sleep(MEASURE_EVERY).await;
     }

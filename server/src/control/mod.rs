@@ -82,7 +82,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Creates an unset request. `bell` wakes the control plane.
+    /// Creates the handle, with no stop requested yet. `bell` wakes the control plane.
     pub fn new(bell: Post<ToControl>) -> Stop {
         Stop { asked: Arc::default(), bell }
     }
@@ -110,15 +110,16 @@ pub struct Setup {
 
     /// The node's fixed properties.
     pub facts: Facts,
-    /// The data plane. The reference is weak, so that its owner can join it after the control plane has ended.
+    /// The data plane. The reference is weak, so that the data plane's owner can join the data threads after the
+    /// control plane has ended.
     pub plane: Weak<DataPlane>,
     /// The data directory.
     pub dir: Arc<DataDir>,
-    /// Its manifest.
+    /// The data directory's manifest.
     pub manifest: Manifest,
     /// The maximum number of segments in each WAL.
     pub segments_max: u32,
-    /// The cluster's nodes as they are known at the start.
+    /// The cluster's nodes, as known at startup.
     pub nodes: Meta,
     /// The configured peers.
     pub peers: PeerAddresses,
@@ -139,13 +140,13 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Serves a data plane until a stop is requested, which returns `None`, or a fatal error occurs. In both cases the
-    /// data plane has been asked to stop.
+    /// Serves the data plane in `setup`, and blocks until the control thread ends. Returns `None` after a requested
+    /// stop, or `Some` with the fatal error that ended it. In both cases the data plane has been asked to stop.
     ///
     /// # Errors
     /// When the control plane's thread panicked.
     pub fn run(self, setup: Setup) -> Result<Option<Fatal>, String> {
-        // If the thread has died, the join reports that.
+        // Ignore a failed send: it means that the thread has died, which the join below reports.
         let _ = self.setup.send(setup);
         self.thread.join().map_err(|_| "the control plane's thread panicked".into())
     }
@@ -254,14 +255,15 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     observer.await;
     snapshots.cancel().await;
     drop((segments, manifests));
-    // Each writer exits after its current file. The panic hook has already reported any panic.
+    // Each writer exits after its current file. Ignore join errors: the panic hook has already reported any panic.
     let _ = maker.join();
     let _ = manifest_writer.join();
     pagers.join();
     state.fatal.take().map_or(Ok(()), Err)
 }
 
-/// Gives the HTTP and Redis ports their first policy, once the engines have the current one or have stopped waiting for it.
+/// Installs the first access policy for the HTTP and Redis ports. It first waits until every engine has received the
+/// current policy or given up on it, and until this thread's copy of the policy is as new as every engine's.
 async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
         let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
@@ -276,15 +278,17 @@ async fn await_policy(state: Rc<State>) {
     state.guard.set_policy(state.nodes.borrow().policy());
 }
 
-/// Registers the doorbell with the executor. That makes it non-blocking, which is safe because it has no other reader.
+/// Registers the mailbox's wake-up descriptor with the executor. This makes the descriptor non-blocking, which is safe
+/// because it has no other reader.
 fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
     let bell = inbox.bell().try_clone_to_owned().and_then(|bell| Async::new(File::from(bell)));
     bell.map_err(|e| Fatal::Ring(format!("cannot watch the control plane's wake-up event: {e}")))
 }
 
-/// Waits for the next message, unless the node is to end.
+/// Waits for the mailbox's next wake-up. Returns at once if a data thread has failed or the shutdown is complete.
 async fn wait_for_message(state: &State, bell: &mut Async<File>) {
-    // A data thread records its failure before it rings, so either this check or the wait sees it.
+    // A data thread records its failure before it wakes this thread. So if this check misses a failure, the wake-up is
+    // still to come, and will end the wait below.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
     } else if state.shutdown.get() != Shutdown::Done
@@ -295,7 +299,7 @@ async fn wait_for_message(state: &State, bell: &mut Async<File>) {
 }
 
 async fn wait_for_ring(bell: &mut Async<File>) -> io::Result<()> {
-    // A read that succeeds at once does not yield, so busy engines could otherwise starve the other tasks.
+    // Yield first: a read that succeeds at once does not yield, so busy engines could otherwise starve the other tasks.
     futures_lite::future::yield_now().await;
     bell.read_exact(&mut [0; 8]).await
 }
@@ -320,7 +324,7 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
             state.send_to_engine(engine, ToCore::Resign { engine }).await;
         }
         loop {
-            // A cached status may predate the request to transfer leadership.
+            // Bypass the status cache, because a cached status may predate the request to transfer leadership.
             let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
             let is_done =
                 |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
@@ -345,7 +349,7 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     stop.bell.ring();
 }
 
-/// The shards whose leader changed, each with its term, by the new leader.
+/// Maps each new leader (`None` for no leader) to the shards that changed to it, with their terms.
 type Leaders = BTreeMap<Option<NodeId>, Vec<(GroupId, Term)>>;
 
 /// Logs and clears the collected leader changes. There is one line per leader, because many shards change leader
@@ -365,7 +369,7 @@ fn log_leaders(me: NodeId, leaders: &mut Leaders) {
     }
 }
 
-/// Sends to a bounded channel of another thread without blocking this one.
+/// Sends to another thread's bounded channel, waiting asynchronously while the channel is full.
 async fn deliver<T>(to: &Sender<T>, mut message: T) {
     use crossbeam::channel::TrySendError::{Disconnected, Full};
     loop {
@@ -377,7 +381,8 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
     }
 }
 
-/// A weak handle to the data plane. It is upgraded only within a call, so that the owner can join the data plane.
+/// A weak handle to the data plane. It is upgraded only for the duration of a method call, so that the data plane's
+/// owner can join its threads.
 #[derive(Clone)]
 struct Cores(Weak<DataPlane>);
 
@@ -387,11 +392,11 @@ impl Cores {
         self.0.upgrade().map_or(Ok(()), |plane| plane.send(plane.thread_of(engine), message))
     }
 
-    /// Asks every thread for its engines' state. One whose mailbox is full does not answer.
+    /// Asks every data thread for the status of its engines. A thread whose mailbox is full is skipped.
     fn ask(&self, ticket: u64) {
         let Some(plane) = self.0.upgrade() else { return };
         for thread in 0..plane.threads() {
-            // The caller detects the engines that do not answer.
+            // Ignore a full mailbox: the caller times out on engines that do not answer.
             let _ = plane.send(thread, ToCore::Status { ticket });
         }
     }
@@ -438,10 +443,11 @@ struct State {
     prober: Prober,
     /// The time of the last warning about a long round-trip time.
     round_trip_warned_at: Cell<Option<Instant>>,
-    /// True once the node has had all replicas that are placed on it, at any time since its start.
+    /// True if, at some time since startup, every replica placed on this node existed and had caught up. It is never
+    /// reset.
     had_all_replicas: Cell<bool>,
     shutdown: Cell<Shutdown>,
-    /// The cluster's nodes.
+    /// The latest known state of the meta shard, which includes the cluster's membership.
     nodes: RefCell<Meta>,
     guard: Arc<Guard>,
 }
@@ -464,7 +470,8 @@ impl State {
         }
     }
 
-    /// Adopts a snapshot of the meta shard's state. Returns true if it is newer than the known one.
+    /// Adopts a snapshot of the meta shard's state if it is newer than the current state. Returns true if it was
+    /// adopted.
     fn adopt_members(&self, nodes: &[u8]) -> bool {
         let Ok(newer) = Meta::restore(nodes) else { return false };
         let mut nodes = self.nodes.borrow_mut();
@@ -605,7 +612,7 @@ impl State {
         }
         self.round_trip_warned_at.set(Some(Instant::now()));
         let ms = |d: Duration| d.as_millis();
-        // Ten round trips have proved to be a sufficient election timeout.
+        // Recommend an election timeout of ten round trips, rounded up to 100 ms. That has proved sufficient.
         let min = ms(round_trip * 10).div_ceil(100) * 100;
         let max = 2 * min;
         warn!(
@@ -617,7 +624,7 @@ impl State {
 
     async fn gathered(&self) -> Gathered {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
-        // A child replica that its parent still feeds is no shard yet, so its lack of a leader is no outage.
+        // Skip shards that a split is still creating: they have no leader yet, which is not an outage.
         engines.iter_mut().for_each(|engine| engine.groups.retain(|group| !group.is_forming));
         let fatal = self.fatal.borrow().clone();
         let behind =
@@ -631,7 +638,8 @@ impl State {
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
-            // A replica that moves here later does not make the node unready.
+            // Count missing replicas only until the node has first had all of them, so that a replica that moves here
+            // later does not make the node unready.
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
@@ -659,7 +667,8 @@ fn report(state: &Rc<State>, engine: u32) {
     executor::spawn(task).detach();
 }
 
-/// Starts the task that gathers the node's state for any thread. Each caller awaits its reply, which bounds the queue.
+/// Returns a function with which any thread can fetch the node's state, and starts the task that answers those calls.
+/// The channel needs no limit, because each caller waits for its reply.
 fn gather(state: &Rc<State>) -> http::Gather {
     let (ask, asked) = async_channel::unbounded::<async_channel::Sender<Gathered>>();
     let state = Rc::clone(state);
@@ -675,13 +684,14 @@ fn gather(state: &Rc<State>) -> http::Gather {
     Box::new(move || {
         let (reply, replied) = async_channel::bounded(1);
         drop(ask.try_send(reply));
-        // An executor that ends leaks its tasks, so a question that comes too late waits until the process exits.
+        // This cannot panic at shutdown. The executor leaks its tasks when it ends, so the channel stays open, and a
+        // later query waits until the process exits.
         Box::pin(async move { replied.recv().await.expect("the task is never dropped") })
     })
 }
 
-/// Starts the thread that waits for SIGTERM and SIGINT: the first asks to stop, a second one ends the
-/// process with `second_code`.
+/// Starts the thread that waits for SIGTERM and SIGINT. The first signal requests a graceful stop, and a second one
+/// exits the process with `second_code`.
 ///
 /// # Errors
 /// When the handlers or the thread can't be made.

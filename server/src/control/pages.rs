@@ -1,5 +1,5 @@
-//! The two threads that perform the engines' page jobs. One writes and removes pages in order. The other reads them, so that
-//! a read never waits for a sync.
+//! The two threads that do the I/O for pages, the files that store queue messages. One writes and removes pages in
+//! order. The other reads them, so that a read never waits for a sync.
 
 use super::{Cores, FULL_RETRY};
 use crossbeam::channel::{Receiver, Sender};
@@ -15,10 +15,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::thread::JoinHandle;
 
-/// The two threads. Their queues need no limit: engines have few reads and writes in flight, and at most one removal
-/// per file.
+/// The page writer and page reader threads. Their queues need no limit: engines have few reads and writes in flight,
+/// and at most one removal per file.
 pub struct Pagers {
-    /// The job queues of the writer and of the reader, in that order.
+    /// The job queues of the page writer thread and the page reader thread, in that order.
     jobs: Vec<Sender<(u32, PageJob)>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -40,7 +40,7 @@ impl Pagers {
     }
 
     pub fn send(&self, engine: u32, job: PageJob) {
-        // If the thread has exited, it has already stopped the node.
+        // Ignore a failed send: the thread exits early only after it has reported a fatal error.
         let _ = self.jobs[usize::from(matches!(job, PageJob::Load { .. }))].send((engine, job));
     }
 
@@ -52,7 +52,8 @@ impl Pagers {
     }
 }
 
-/// Runs jobs in small batches, each of which shares a directory sync.
+/// Runs page jobs until the channel closes. Jobs are taken in small batches, so that the pages that an engine saves in
+/// one batch share a directory sync. An error includes the index of the affected engine.
 fn work(
     data_dir: &Path,
     jobs: &Receiver<(u32, PageJob)>,
@@ -82,7 +83,7 @@ fn work(
                     .unwrap_or_else(
                         |why| tracing::warn!(%group, shard = %group.label(), page, "cannot rename a page of messages: {why}"),
                     ),
-                // A leftover file only wastes space until the next start.
+                // Only log a failed removal: the leftover file just wastes space until the next start.
                 PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
                     |why| tracing::warn!(%group, shard = %group.label(), page, "cannot remove a page of messages: {why}"),
                 ),
@@ -96,8 +97,13 @@ fn work(
     Ok(())
 }
 
-/// Reads a page's file. To the engine, an empty file is a damaged one, and `None` is an error that may pass, after which it
-/// tries again. `failing` has the pages whose error was logged.
+/// Reads a page's file, and returns:
+///
+/// - its content, on success;
+/// - empty content if the file was removed, which the engine treats as a damaged page;
+/// - `None` after any other error, so that the engine retries.
+///
+/// `failing` is the set of pages whose read error has already been logged.
 fn load(dir: &Path, id: (GroupId, u64), failing: &mut BTreeSet<(GroupId, u64)>) -> Option<Vec<u8>> {
     let (group, page) = id;
     match pages::load(dir, group, page) {
@@ -133,7 +139,7 @@ mod tests {
         let read = || load(&dir, (GroupId(1), 2), &mut BTreeSet::new());
         assert_eq!(read(), None, "the disk is not mounted");
         pages::prepare(&dir).unwrap();
-        // A read at address 0 fails with EIO.
+        // Simulate a disk error: reading `/proc/self/mem` at offset 0 fails with EIO.
         let path = pages::path(&dir, GroupId(1), 2);
         std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
         assert!(pages::is_damage(&std::fs::read(&path).unwrap_err()));

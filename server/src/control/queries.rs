@@ -1,4 +1,4 @@
-//! Status queries to all engines. One runs at a time, and its result is reused for a short while.
+//! Status queries to all engines. Only one query runs at a time, and its result is cached briefly.
 
 use super::Cores;
 use crate::http::GATHERED_FOR;
@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long the engines may take to answer.
+/// The time allowed for the engines to answer a status query.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The pending queries, and the cached result of the last one.
@@ -34,7 +34,8 @@ impl Default for Queries {
 }
 
 impl Queries {
-    /// The state of the engines that answer in time, in order.
+    /// Returns the status of each engine that answers within `ANSWER_WITHIN`, sorted by engine index. A result younger
+    /// than `GATHERED_FOR` is reused.
     pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let _guard = self.serial.lock().await;
         if let Some((at, answers)) = &*self.last.borrow()
@@ -45,7 +46,8 @@ impl Queries {
         self.ask_uncached(cores, engines).await
     }
 
-    /// Queries the engines without using the cache, so the result reflects all messages that were sent to them before.
+    /// Queries the engines' status, bypassing the cache. The result reflects every message sent to the engines before
+    /// this call.
     pub async fn ask_uncached(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         let (sender, receiver) = async_channel::bounded(engines as usize);
@@ -67,7 +69,7 @@ impl Queries {
     /// Delivers an engine's answer. A late answer is dropped.
     pub fn answer(&self, ticket: u64, status: EngineStatus) {
         if let Some(open) = self.open.borrow().get(&ticket) {
-            // There is room for one answer of each engine.
+            // The channel cannot be full, because it has room for one answer per engine.
             let _ = open.try_send(status);
         }
     }

@@ -24,10 +24,11 @@ use tracing::warn;
 const STARTING_POLL_EVERY: Duration = Duration::from_millis(100);
 /// The maximum polling interval once the node has been ready.
 const POLL_EVERY_MAX: Duration = Duration::from_secs(1);
-/// The minimum number of polls per watchdog period, since some may find an engine busy.
+/// The minimum number of polls per systemd watchdog period. Several are needed, because a poll resets the watchdog only
+/// if every engine answers in time.
 const POLLS_MIN: u32 = 4;
 
-/// Reports the node's state to systemd until the task is dropped. Returns at once without `NOTIFY_SOCKET`.
+/// Reports the node's state to systemd until the task is dropped. Returns at once if `NOTIFY_SOCKET` is not set.
 pub async fn report_status(site: Arc<Site>) {
     let Some(mut manager) = Manager::of_environment() else { return };
     let watchdog = std::env::var("WATCHDOG_USEC").ok().and_then(|it| it.parse().ok());
@@ -54,7 +55,7 @@ pub fn notify_stopping() {
 struct NodeState {
     /// The reason why the node was not ready.
     unready: Option<String>,
-    /// Whether every engine answered.
+    /// True if every engine answered the status query.
     answers: bool,
 }
 
@@ -81,7 +82,7 @@ struct Reported {
 }
 
 impl Reported {
-    /// Returns the `sd_notify` lines that bring systemd up to date with a poll.
+    /// Returns the `sd_notify` lines that report the polled state `seen` to systemd.
     fn notification(&self, seen: &NodeState) -> String {
         let mut message = String::new();
         if seen.status() != self.status {
@@ -102,11 +103,11 @@ impl Reported {
     }
 }
 
-/// The socket to systemd.
+/// The socket for sending notifications to systemd.
 struct Manager {
     socket: UnixDatagram,
     address: SocketAddr,
-    /// True if the last send failed, so that repeated failures are logged once.
+    /// True if the last send failed. Used to log repeated failures only once.
     fails: bool,
 }
 

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::{error, warn};
 
-/// The interval at which timings are polled. A wake-up would cost the data thread a system call.
+/// The interval at which request timings are fetched from the data threads. They are polled, because waking the control
+/// thread would cost a data thread a system call.
 const FETCH_EVERY: Duration = Duration::from_millis(50);
-/// How often slow requests are logged, at most.
+/// The minimum interval between log lines about slow requests.
 const SLOW_LOGGED_EVERY: Duration = Duration::from_secs(1);
 
-/// Starts collecting timings from the data threads. Awaiting the returned future collects the last ones and stops.
+/// Starts collecting request timings from the data threads. Await the returned future to collect the remaining timings
+/// and stop.
 pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let exporter = state.facts.settings.otlp.clone().and_then(|collector| {
         Exporter::start(collector, &state.facts, Arc::clone(&state.spans))
@@ -46,11 +48,11 @@ async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
 struct Observer {
     cores: Cores,
     exporter: Option<Exporter>,
-    /// The slowest request since the last log line, and its engine.
+    /// The slowest request since the last log line, with the number of the engine that served the request.
     slowest: Option<(u32, Timing)>,
-    /// When the last line was logged.
+    /// The time at which a slow request was last logged.
     logged_at: Option<Instant>,
-    /// The data threads' count of slow requests at the last log line.
+    /// The total number of slow requests that the data threads had counted when one was last logged.
     logged: u64,
 }
 

@@ -27,7 +27,7 @@ const JOBS_WAITING_MAX: usize = 256;
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
-/// An engine and the slot of its segment.
+/// A WAL segment to create: the engine's index, and the segment's slot number in that engine's WAL.
 pub type Slot = (u32, u32);
 
 /// The cluster's membership, as a snapshot of the meta shard's state.
@@ -78,8 +78,11 @@ impl Writers {
         }
     }
 
-    /// True if a segment must be created without throttling: a further request is queued, so the engine has opened the
-    /// preceding segment, or the node is stopping. The last segment is always urgent, because no request can follow it.
+    /// True if the segment in `slot` must be created without throttling. That is so in three cases:
+    ///
+    /// - Another request is queued in `wanted`, which means that the engine has already opened the preceding segment.
+    /// - `wanted` is closed, because the node is stopping.
+    /// - `slot` is the WAL's last slot, so no later request could signal the urgency.
     fn is_urgent(&self, slot: u32, wanted: &Receiver<Slot>) -> bool {
         let mut select = Select::new();
         select.recv(wanted);
@@ -116,7 +119,7 @@ impl Writers {
                 Job::Drop { engine, group, index } => {
                     let dir = segments::engine_dir(&self.data_dir, engine);
                     if let Err(e) = unblock(move || snapshots::remove(&dir, group, index)).await {
-                        // A leftover file only wastes space until the next start.
+                        // Only log a failed removal: the leftover file just wastes space until the next start.
                         tracing::warn!(%group, shard = %group.label(), %index, engine, "cannot remove a snapshot: {e}");
                     }
                 }
@@ -125,7 +128,8 @@ impl Writers {
     }
 }
 
-/// Starts the thread that writes membership updates to the manifest. It ends when the sender is dropped.
+/// Starts the thread that writes membership updates to the manifest. The thread ends when the returned sender is
+/// dropped.
 pub fn start_manifest(
     dir: Arc<DataDir>,
     mut manifest: Manifest,
@@ -145,7 +149,8 @@ pub fn start_manifest(
     Ok((sender, thread))
 }
 
-/// Writes a part, and returns the file if more parts follow. The first part creates the file, and the last one finishes it.
+/// Writes one part of a snapshot, and returns the open file if more parts follow. The first part creates the file, and
+/// the last one finishes it.
 fn write_part(
     file: Option<Writing>,
     engine_dir: &Path,

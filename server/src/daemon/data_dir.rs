@@ -1,7 +1,7 @@
-//! The manifest that the configuration asks for, and its reconciliation with an existing data directory.
+//! Builds a manifest from the configuration, and reconciles it with the manifest of an existing data directory.
 //!
-//! Until the node belongs to a cluster, the configuration decides. After that the manifest decides, and a setting that
-//! differs from it is [ignored](super::ignored).
+//! Until the node belongs to a cluster, the configuration takes precedence. After that the stored manifest does, and a
+//! setting that differs from it is [ignored](super::ignored).
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -12,7 +12,8 @@ use node::storage::wal::{Writer, trial};
 use std::path::Path;
 use tracing::info;
 
-/// The reason that the manifest records for an explicitly configured WAL writer.
+/// The text that the manifest records as the reason for the choice of WAL writer, when the operator configured the
+/// writer.
 const CONFIGURED: &str = "configured";
 
 /// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.
@@ -30,7 +31,8 @@ pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> 
     Ok(manifest)
 }
 
-/// Updates the manifest to the current configuration. This is safe, because a directory without a cluster has no data.
+/// Updates the manifest of a node that has not joined a cluster yet, to match the configuration. This is safe, because
+/// such a node has stored no data.
 pub(super) fn adjust(
     dir: &DataDir,
     config: &Config,
@@ -49,7 +51,7 @@ pub(super) fn adjust(
     Ok(wanted)
 }
 
-/// Builds a manifest without a cluster from the configuration.
+/// Builds a manifest from the configuration, for a node that does not belong to a cluster yet.
 pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
@@ -85,7 +87,8 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
     })
 }
 
-/// Replaces an automatically chosen direct writer if the file system is not known to sync direct writes.
+/// Switches away from an automatically chosen direct-I/O WAL writer if the file system is not known to make direct
+/// writes durable.
 pub(super) fn ensure_durable_writer(manifest: &mut Manifest, dir: &Path) {
     let writer = trial::safe_writer(dir, manifest.writer, manifest.writer_why == CONFIGURED);
     if writer != manifest.writer {

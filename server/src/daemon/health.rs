@@ -1,12 +1,12 @@
-//! `tercetd --check-ready`: a health check for an image that has no shell and no curl.
+//! `tercetd --check-ready`: a health check for a container image that has no shell and no curl.
 //!
-//! It loads the same configuration as the node, so it finds the HTTP address whichever source sets it.
+//! The check loads the same configuration as the node, so it finds the HTTP address regardless of where that is set.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long the node may take to accept, and to answer.
+/// The timeout for connecting to the node, and for its response.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of response bytes that are read.
 const ANSWER_BYTES_MAX: u64 = 16 << 10;
@@ -19,7 +19,7 @@ pub struct Unready {
     why: String,
 }
 
-/// Asks `/readyz` of the node that listens on `http`.
+/// Requests `/readyz` from the node that listens on the address `http`.
 pub fn check(http: SocketAddr) -> Result<(), Unready> {
     let address = match http.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, http.port()).into(),

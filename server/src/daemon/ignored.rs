@@ -1,4 +1,5 @@
-//! Warnings about flags that have no effect on a node that belongs to a cluster. Each names the way to change the value.
+//! Warnings about flags that are ignored once a node belongs to a cluster. Each warning explains how to change the
+//! value instead.
 
 use super::LOG_TARGET;
 use crate::config::{Bytes, Config, REPLICATION, Wal};
@@ -9,10 +10,10 @@ use node::storage::data_dir::Manifest;
 use node::storage::wal::Writer;
 use tracing::warn;
 
-/// The remedy for a value that is fixed in the data directory.
+/// The advice shown for a setting that cannot change once the data directory exists.
 const REPLACE: &str = "To change it, start the node with an empty data directory, and run `tercet cluster replace-node`";
 
-/// Logs the warnings for a node that is about to serve.
+/// Warns at startup about flags that the cluster's or the data directory's stored settings override.
 pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
     let meta = manifest.record().members();
     let cluster = of_cluster(config, manifest, &meta);
@@ -21,7 +22,8 @@ pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
     }
 }
 
-/// The cache size of each shard, as far as this node knows the cluster's settings.
+/// The cache size of each shard, in bytes. It comes from the cluster settings in `meta` if they exist, and otherwise
+/// from the manifest.
 pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
     match meta.has_settings() {
         true => meta.settings().cache_total_bytes / u64::from(meta.target_shards()),
@@ -43,7 +45,7 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
             Bytes(cache)
         ));
     }
-    // A new cluster rises to the highest level by itself.
+    // Assume `level_max` for a new cluster, which raises its feature level automatically.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
     if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::SCALING) {
         let role = if config.is_voting { "" } else { " and --non-voting" };
@@ -63,7 +65,8 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     warnings
 }
 
-/// The number of shards that this node has a replica of, or its equal share if it is not placed yet.
+/// The number of shards that have a replica on this node. If the placement does not list the node yet, the number is
+/// estimated by spreading all replicas evenly over the nodes.
 fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
     let placed = meta.placement().map(|it| engine::machine::meta::sum_by_node(it, |_| 1));
     placed.and_then(|it| it.get(&manifest.node).copied()).unwrap_or_else(|| {

@@ -29,11 +29,11 @@ const BIND_AGAIN: Duration = Duration::from_millis(20);
 /// The exit code after a second termination signal.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 
-/// A node that belongs to a cluster and does not serve yet.
+/// A node that has joined a cluster but is not serving requests yet.
 pub(super) struct Node {
     pub config: Config,
     pub started: Instant,
-    /// Locked as long as the node runs.
+    /// The data directory, which stays locked as long as the node runs.
     pub dir: Arc<DataDir>,
     pub manifest: Manifest,
     pub listener: TcpListener,
@@ -60,8 +60,8 @@ pub(super) fn join(
         let manifest = dir.read(config.node)?;
         Ok((Arc::new(dir), manifest))
     };
-    // An existing directory is locked first, so that a second start of a running node names that process, not its ports.
-    // A new directory is created last, so that a port in use leaves nothing behind.
+    // Lock an existing directory before binding, so that a duplicate start reports the running process, not a busy
+    // port. Create a new directory after binding, so that a busy port leaves nothing behind.
     let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
     let listener = bind("the data plane", "listen", config.listen)?;
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
@@ -98,7 +98,7 @@ pub(super) fn join(
         joined => joined.map_err(Failure::Join)?,
     };
     super::ignored::warn_of_flags(&config, &manifest);
-    startup.set("it reads its journals and snapshots");
+    startup.set("it reads its write-ahead logs and snapshots");
     Ok(Some(Node {
         config,
         started,
@@ -169,8 +169,8 @@ fn warn_if_moved(manifest: &Manifest, advertised: &str) {
     }
 }
 
-/// Binds an address, retrying briefly while it is in use. The kernel releases a killed process's io_uring, and with it
-/// the listening sockets, shortly after the process has exited.
+/// Binds an address, retrying for `BIND_WITHIN` while it is in use. A quick restart needs the retries: a killed
+/// process's io_uring keeps its listening sockets open until shortly after the process has exited.
 fn bind(
     what: &'static str,
     flag: &'static str,

@@ -22,7 +22,7 @@ pub fn completions(shell: Shell) -> Result<(), Unwritten> {
     print(&script)
 }
 
-/// Prints the effective settings as TOML, and their warnings to the standard error.
+/// Prints the effective settings as TOML. Warnings about the settings go to standard error.
 pub fn settings(config: &Config) -> Result<(), Unwritten> {
     for warning in config.warnings.iter().chain(&config.exposure()) {
         crate::telemetry::logs::last_line(&format!("tercetd: warning: {warning}"));

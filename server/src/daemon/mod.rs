@@ -98,7 +98,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
             security.as_deref(),
             make,
             &mut |text| {
-                // A report that nobody reads must not abort the recovery.
+                // Ignore write errors, so that a closed standard output does not abort the recovery.
                 let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
             },
         )?);

@@ -1,4 +1,4 @@
-//! The data plane's parameters that follow from the configuration, the manifest and the host.
+//! Derives the data plane's parameters from the configuration, the manifest and the host.
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -15,7 +15,7 @@ use node::net::ConnectionLimits;
 use node::storage::data_dir::Manifest;
 use tracing::{info, warn};
 
-/// The CPU of each thread, or `None` where the kernel shall choose.
+/// Returns the CPU to pin each data thread to, or `None` if the threads are not pinned.
 pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     match pin {
         Pin::None => None,
@@ -32,7 +32,9 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     }
 }
 
-/// The descriptors that the node with this record needs. Nodes that join or grow later use the reserve of links.
+/// Collects the quantities that determine how many file descriptors this node needs. Only current peers are counted.
+/// `descriptors::connection_limits` reserves twice as many links, which leaves room for nodes and engines that are
+/// added later.
 pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
     let members = record.members();
     let peers = || members.nodes().filter(|it| it.node != record.node).map(|it| it.engines.max(1));
@@ -48,7 +50,8 @@ pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::N
     }
 }
 
-/// The limits that the open-file limit allows: connections of each data thread, gateway threads, and principals per gateway thread.
+/// Divides the file descriptors between data and gateway threads. Returns the connection limits per data thread, the
+/// number of gateway threads, and the maximum number of principals per gateway thread.
 pub(super) fn divide_files(
     config: &Config,
     manifest: &Manifest,

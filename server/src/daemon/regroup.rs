@@ -1,4 +1,5 @@
-//! The engine count of a member that starts: it follows the cores or `--engines`, as far as the cluster and the host allow.
+//! Changes a member's engine count at startup to match its cores or `--engines`, as far as the cluster and the host
+//! allow.
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -10,8 +11,8 @@ use node::storage::data_dir::{DataDir, Manifest};
 use std::time::Instant;
 use tracing::{info, warn};
 
-/// Regroups the data directory if it should have another number of engines, and returns its manifest. If that is not possible,
-/// the node keeps its engines and logs the reason.
+/// Redistributes the data directory's shards if the engine count should change, and returns the resulting manifest. If
+/// the change is not possible, the node keeps its engines and logs the reason.
 pub(super) fn regroup(
     config: &Config,
     dir: &DataDir,

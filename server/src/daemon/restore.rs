@@ -1,4 +1,4 @@
-//! `tercetd restore`: checks the settings against a backup, and creates a data directory from it.
+//! `tercetd restore`: checks the settings against a backup, and creates a data directory from the backup.
 
 use super::LOG_TARGET;
 use super::data_dir::blank;
@@ -17,7 +17,7 @@ use tracing::warn;
 pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
     let backup = Backup::open(&arguments.file, &arguments.identity)?;
     let (shards, cache_bytes_max) = size(config, backup.source())?;
-    // Without --engines the count follows --cores, and is capped by the shards as it is at a first start.
+    // Without --engines, use one engine per core but no more engines than shards, as a new node does.
     let engines = config.engines_asked.unwrap_or(config.engines.min(shards));
     if engines > shards {
         return Err(Failure::Config(ConfigError::Invalid(format!(
@@ -46,7 +46,8 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
     Ok(())
 }
 
-/// The new cluster's number of shards and the cache size of each. By default the cache keeps its total size.
+/// Returns the restored cluster's shard count, and the cache size per shard in bytes. Without `--cache-size`, the
+/// backup's total cache size is divided among the new shards.
 fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
     let (count, least) = (source.layout.count(), source.shards_min());
     let shards = config.shards_asked.unwrap_or(least);

@@ -1,7 +1,8 @@
-//! The security mode that a data directory remembers, so that a lost setting cannot expose the data.
+//! Records the security mode in the data directory, so that a lost setting cannot expose the data.
 //!
-//! A node without a node secret is open by default. That default is refused for a directory that has been secured, which
-//! only an explicit `--security open` opens again. The mode `optional` is never a default, so it needs no check.
+//! A node without a node secret defaults to open mode. If its directory has been secured before, the node refuses to
+//! start with that default, and needs an explicit `--security open`. The mode `optional` is never a default, so it
+//! needs no such check.
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -9,7 +10,8 @@ use crate::config::{ConfigError, SecurityConfig, SecurityMode};
 use node::storage::data_dir::{DataDir, Manifest};
 use tracing::warn;
 
-/// Refuses to open a secured directory by default, and otherwise records the mode.
+/// Records the security mode in the data directory. Fails if a previously secured directory would become open by
+/// default: opening it requires an explicit `--security open`.
 pub(super) fn enforce(
     config: &SecurityConfig,
     dir: &DataDir,
@@ -28,7 +30,7 @@ pub(super) fn enforce(
     record(config.mode, dir)
 }
 
-/// Records the mode, unless it is unchanged.
+/// Records the security mode in the data directory, if the mode has changed.
 pub(super) fn record(mode: SecurityMode, dir: &DataDir) -> Result<(), Failure> {
     let mode = mode.to_string();
     if dir.security()?.as_ref() != Some(&mode) {
@@ -37,7 +39,8 @@ pub(super) fn record(mode: SecurityMode, dir: &DataDir) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The reason why a directory counts as secured. After an upgrade or a restore, only the policy may show it.
+/// Returns the reason why a directory counts as secured, if it does. After an upgrade or a restore no mode may be
+/// recorded, and principals in the access policy are then the only evidence.
 fn why_secured(recorded: Option<&str>, has_principals: bool) -> Option<&'static str> {
     match recorded.map(str::parse::<SecurityMode>) {
         Some(Ok(SecurityMode::Open)) => None,

@@ -1,4 +1,5 @@
-//! The second phase of startup, and shutdown: open the engines, run both planes, and wait for them to end.
+//! The second phase of startup, and shutdown: open the engines, run the data and control planes, and wait for them to
+//! end.
 
 use super::LOG_TARGET;
 use super::data_dir::ensure_durable_writer;
@@ -24,12 +25,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// How long the data plane may take to end, once it was asked to.
+/// The time allowed for the data plane to stop after a stop request.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// The exit code if the data plane does not stop in time.
 const EXIT_NOT_STOPPED: i32 = 75;
 
-/// Starts both planes and waits until the node is to stop, or can't go on.
+/// Runs the data and control planes until a stop is requested or a fatal error occurs.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     ensure_durable_writer(&mut node.manifest, node.dir.path());
     node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
@@ -108,7 +109,7 @@ fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot>
     })
 }
 
-/// Removes the snapshots that no engine asked for when it was opened.
+/// Removes the snapshot files that no engine loaded at startup.
 fn remove_unnamed_snapshots(engine_dirs: &[PathBuf], named: &Named) -> Result<(), Failure> {
     for (engine, engine_dir) in (0..).zip(engine_dirs) {
         let named = named.lock().expect("nobody panics while holding it");

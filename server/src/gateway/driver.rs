@@ -13,14 +13,15 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep};
 
-/// Connects a client. On the control thread, which serves only the console, the client gets its own I/O thread.
+/// Connects a client. On a gateway thread, a task on that thread does the client's I/O. On the control thread, where
+/// only the console uses it, the client gets its own I/O thread.
 pub async fn connect(config: Config) -> Result<Client, Error> {
     if !http::is_gateway_thread() {
         return config.start().await;
     }
     let (client, driver) = config.start_driven()?;
-    // The replacement for this deprecated call is `unsafe`. Its condition holds: a driver owns one descriptor for as
-    // long as it lives.
+    // The replacement for this deprecated call is `unsafe`. Its safety requirement is met here: a driver owns the same
+    // descriptor for as long as it lives.
     #[allow(deprecated, reason = "this crate has no unsafe code")]
     let driver = AsyncFd::with_interest(driver, Interest::READABLE)
         .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;
@@ -32,7 +33,7 @@ pub async fn connect(config: Config) -> Result<Client, Error> {
 async fn drive(mut driver: AsyncFd<Driver>) {
     let mut timer = pin!(sleep(Duration::ZERO));
     poll_fn(|context| {
-        // The poll that is pending registers the waker for the next event.
+        // Poll until `Pending`, because only that result registers the waker for the next event.
         let mut is_readable = false;
         while let Poll::Ready(ready) = driver.poll_read_ready(context) {
             ready.expect("the runtime outlives its tasks").clear_ready();
@@ -41,7 +42,8 @@ async fn drive(mut driver: AsyncFd<Driver>) {
         let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
             return Poll::Ready(());
         };
-        // A timer that fires early costs one idle iteration, which is cheaper than resetting it in every iteration.
+        // Reset the timer only if it has fired or would fire too late. Firing early costs one idle iteration, which is
+        // cheaper than a reset in every iteration.
         let due = Instant::now() + rest;
         if timer.is_elapsed() || due < timer.deadline() {
             timer.as_mut().reset(due);

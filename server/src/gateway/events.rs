@@ -26,7 +26,8 @@ pub fn event(name: &str, data: &str) -> Bytes {
     format!("event: {name}\n{lines}\n").into()
 }
 
-/// Responds with events until they end, `within` has passed, or the node stops.
+/// Responds with a stream of server-sent events. The stream ends when the events run out, `within` has passed, or the
+/// node stops.
 pub fn stream(
     gateway: &Rc<Gateway>,
     events: impl stream::Stream<Item = Bytes> + 'static,

@@ -43,16 +43,16 @@ use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::SESSION_TTL_MS_MAX;
 
-/// The memory of the node's near cache for anonymous callers, in bytes.
+/// The memory limit of the node's near cache for anonymous callers, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
-/// The memory of the near cache of each principal's gateway, in bytes.
+/// The near cache's memory limit in each principal's gateway, in bytes.
 const OWN_NEAR_BYTES_MAX: usize = 1 << 20;
 
-/// The resources that all gateways of a node share, because their limits are the node's.
+/// The resources that all gateways of a node share, because they are limited per node and not per thread.
 #[derive(Default)]
 pub struct Shared {
     shares: Shares,
-    /// For anonymous callers only. It uses the client of the gateway that needed it first.
+    /// The near cache for anonymous callers. It uses the client of the first gateway that needed it.
     near: OnceCell<NearCache>,
     legacy: OnceCell<Legacy>,
 }
@@ -63,7 +63,7 @@ pub struct Gateway {
     shared: Arc<Shared>,
     principal: PrincipalId,
     share: Share,
-    /// The near cache, unless the principal is anonymous.
+    /// This principal's near cache, created on first use. Anonymous callers use `Shared::near` instead.
     near: OnceCell<NearCache>,
     link: OnceCell<Link>,
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
@@ -73,13 +73,14 @@ pub struct Gateway {
 }
 
 struct Link {
-    /// A stopping node does not close it, because that would wait for engines that have stopped. Its sessions own nothing, and expire.
+    /// The gateway's client. It is not closed at shutdown, because closing would wait for engines that have stopped.
+    /// Its sessions own nothing, and expire.
     client: ManuallyDrop<Client>,
     delegate: Delegate,
 }
 
 impl Gateway {
-    /// A gateway that connects to its cluster on the first request.
+    /// Creates a gateway. It connects to the cluster on the first request.
     fn new(site: Arc<Site>, shared: Arc<Shared>, principal: PrincipalId) -> Gateway {
         Gateway {
             share: shared.shares.of(Some(principal).filter(|it| site.guard.is_tenant(*it))),
@@ -94,7 +95,7 @@ impl Gateway {
         }
     }
 
-    /// The node, once it has started.
+    /// Returns the state of the running node. Fails while the node is still starting.
     pub fn serving(&self) -> Result<&Serving, Problem> {
         let starts = || Problem::of(Code::NotReady, self.site.startup.why());
         self.site.serving.get().ok_or_else(starts)
@@ -115,17 +116,17 @@ impl Gateway {
         self.is_retired.get()
     }
 
-    /// The means to call any node with the principal's rights.
+    /// Returns a transport that connects to any node with the principal's rights.
     pub fn transport(&self) -> Transport {
         self.transport_for(self.principal)
     }
 
-    /// This gateway's client. The first request makes it.
+    /// Returns this gateway's client, connecting it on first use.
     pub async fn client(&self) -> Result<Client, Problem> {
         Ok(Client::clone(&self.link().await?.client))
     }
 
-    /// The near cache. Anonymous callers share the node's.
+    /// Returns this principal's near cache. All anonymous callers share one per node.
     pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
         let (near, bytes_max) = match self.principal {
             PrincipalId::ANONYMOUS => (&self.shared.near, NEAR_BYTES_MAX),
@@ -155,7 +156,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Makes a call that blocks, on a thread of its own.
+    /// Runs a blocking function on a new thread, and awaits its result.
     pub async fn blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,
@@ -164,7 +165,7 @@ impl Gateway {
         let (sender, receiver) = async_channel::bounded(1);
         let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
             let _turn = turn;
-            // The caller may have been cancelled.
+            // Ignore a failed send, which means that the caller was cancelled.
             let _gone = sender.send_blocking(call());
         });
         thread.map_err(|why| Problem::of(Code::Busy, format!("cannot start a thread: {why}")))?;
@@ -183,8 +184,9 @@ impl Gateway {
         futures_lite::future::or(wait, stops).await
     }
 
-    /// Fails if too many response bytes are buffered. Call this before a request whose large response could not be
-    /// refused afterwards.
+    /// Fails with `Busy` if the node has too many response bytes waiting to be written. Call this before running a
+    /// request that changes state and may have a large response. Once such a request has taken effect, its response can
+    /// no longer be refused.
     pub fn has_room_for_answers(&self) -> Result<(), Problem> {
         if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }

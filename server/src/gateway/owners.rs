@@ -1,7 +1,9 @@
-//! The two ways in which a gateway acts for a caller's session, lock or delivery.
+//! The two ways in which a gateway acts on an HTTP caller's session, lock or delivery.
 //!
-//! From feature level 15 on it calls on their behalf, in sessions of its own ([`client::gateway`]). Older nodes cannot do that. Until
-//! the last one is upgraded, it borrows the caller's session and numbers its calls by the wall clock ([`client::proxy`]).
+//! - From cluster feature level 15 on, the gateway sends requests in its own sessions, on the caller's behalf
+//!   (`client::gateway`).
+//! - Below that level, some nodes may not support such requests. The gateway then sends requests in the caller's
+//!   session, and derives their sequence numbers from the wall clock (`client::proxy`).
 
 use super::{Gateway, Problem};
 use client::Client;
@@ -17,15 +19,17 @@ use wire::auth::PrincipalId;
 /// The number of topic handles that a gateway keeps. Each caches its topic's policy.
 const TOPICS_MAX: usize = 1024;
 
-/// The node's client below feature level 15. There is only one, because its calls are numbered by the node's id.
+/// The client that acts for callers below feature level 15. A node has only one, because call sequence numbers are
+/// derived from the node's ID.
 pub(super) struct Legacy {
-    /// It is never closed, so the messages that it received stay in flight when the node stops.
+    /// The client. It is never closed, so the messages that it received stay in flight when the node stops.
     client: ManuallyDrop<Client>,
     proxy: client::proxy::Gateway,
 }
 
 impl Gateway {
-    /// The client that calls on behalf of others. Below feature level 15 its calls fail, and name the level that they need.
+    /// Returns the client that sends requests on behalf of HTTP callers. If the cluster is below feature level 15,
+    /// those requests fail with an error that names the required level.
     pub async fn delegate(&self) -> Result<&Delegate, Problem> {
         Ok(&self.link().await?.delegate)
     }
@@ -42,7 +46,7 @@ impl Gateway {
         self.delegate().await.map(Some)
     }
 
-    /// A caller's session, below feature level 15.
+    /// Returns a proxy that acts for the caller's session `id`. Used below feature level 15.
     pub async fn borrowed(
         &self,
         id: [u8; 16],
@@ -51,8 +55,10 @@ impl Gateway {
         Ok(self.legacy().await?.proxy.session(id, numbering))
     }
 
-    /// A queue or a topic for callers without a session. Its deliveries belong to a lease of their own, so they share no credit with
-    /// other queues, and outlast this node.
+    /// Returns a queue or topic handle for callers without a session.
+    ///
+    /// From feature level 15 on, each handle has its own lease, which owns the messages that are received through it.
+    /// Those messages therefore share no in-flight limit with other queues, and stay in flight if this node stops.
     pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
         let delegate = self.delegate_if_upgraded().await?;
         if let Some(topic) = self.topics.borrow().get(name) {
@@ -70,7 +76,8 @@ impl Gateway {
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {
-        // Below feature level 16 only the built-in principals exist. Both may use all data, so they can share this client.
+        // Only the built-in anonymous and admin principals may share this client, because both may use all data. No
+        // other principal exists below feature level 16.
         if self.principal > PrincipalId::ADMIN {
             return Err(Problem::of(Code::LevelTooLow, Code::LevelTooLow.advice()));
         }

@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 use std::fmt;
 use wire::Code;
 
-/// An error that is sent as a problem document.
+/// An error that is sent to an HTTP caller as a JSON problem document.
 #[derive(Clone, Debug)]
 pub struct Problem {
     status: StatusCode,
     /// The error code.
     pub code: Code,
     detail: String,
-    /// Further members of the document.
+    /// Additional fields of the JSON problem document.
     more: Vec<(&'static str, Value)>,
 }
 
@@ -32,41 +32,42 @@ impl Problem {
         Problem::new(status_of(code), code, detail)
     }
 
-    /// The request does not fit its schema.
+    /// Creates the problem for a request that does not match its schema.
     pub fn malformed(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::BAD_REQUEST, Code::BadMessage, detail)
     }
 
-    /// The request matches its schema, but its values are invalid.
+    /// Creates the problem for a request that matches its schema, but has invalid values.
     pub fn invalid(detail: impl Into<String>) -> Problem {
         Problem::of(Code::BadMessage, detail)
     }
 
-    /// The result that the request's `Idempotency-Key` stands for is no longer valid.
+    /// Creates the problem for a reused `Idempotency-Key` whose original result is no longer valid.
     pub fn key_used() -> Problem {
         let why = "this Idempotency-Key was already used for this request, and its result has \
             expired. Use a new key";
         Problem::of(Code::SequenceStale, why)
     }
 
-    /// The cause and the remedy.
+    /// The human-readable message, with the cause and the remedy.
     pub fn detail(&self) -> &str {
         &self.detail
     }
 
-    /// Adds a member to the document.
+    /// Adds an extra JSON field to the problem document.
     pub fn and(mut self, name: &'static str, value: Value) -> Problem {
         self.more.push((name, value));
         self
     }
 
-    /// Marks the request as partly applied. Its status then keeps proxies from retrying it as if it had no effect.
+    /// Marks the request as partly applied, by changing the status to 409. A proxy could otherwise retry the request as
+    /// if it had had no effect. An `OutcomeUnknown` problem keeps its status.
     pub fn in_part(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
     }
 
-    /// Adds the reason why this node is not ready, if there is one, to a server error.
+    /// If this is a 5xx problem and the node is not ready, appends the reason for the unreadiness to the message.
     pub async fn with_node_state(mut self, gateway: &Gateway) -> Problem {
         if let (true, Ok(serving)) = (self.status.is_server_error(), gateway.serving())
             && let Some(why) = (serving.gather)().await.unready(&serving.facts)
@@ -81,7 +82,7 @@ impl Problem {
         problem(self.status, self.code, &self.detail, self.more)
     }
 
-    /// The JSON Schema of the document.
+    /// Returns the JSON Schema of a problem document.
     pub fn schema() -> Value {
         let text = |what: &str| json!({ "type": "string", "description": what });
         json!({
@@ -147,7 +148,7 @@ impl From<client::Error> for Problem {
                     messages. Open a new session, or acquire the lock again";
                 Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
             }
-            // The HTTP API keeps the code that its releases used for this error.
+            // For compatibility, keep the error code that earlier releases of the HTTP API returned.
             client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };
@@ -165,7 +166,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The status of a code. After 429 and 503 nothing was done; after 504 it may have been.
+/// Maps an error code to its HTTP status. After 429 or 503 the request had no effect; after 504 its outcome is unknown.
 pub fn status_of(code: Code) -> StatusCode {
     use Code::*;
     match code {

@@ -11,23 +11,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use wire::auth::PrincipalId;
 
-/// Event streams of one node. Those that watch cache entries have a call open in each shard.
+/// The maximum number of open event streams per node. A stream that watches the cache keeps a call open in each shard.
 pub const STREAMS_MAX: usize = 2_048;
-/// Threads that make blocking calls at a time.
+/// The maximum number of threads that run blocking calls at once.
 const BLOCKING_MAX: usize = 8;
-/// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
+/// The cluster-wide limit on sessions that gateways open per second. It keeps ended sessions from filling a shard,
+/// which has room for 500,000 sessions and remembers each for 20 minutes after it ends.
 pub const SESSIONS_PER_SECOND: f64 = 200.0;
 /// The burst size: the number of sessions that one node may open at once after an idle period.
 pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
 /// The fraction of a limit that one principal may use.
 const SHARE: f64 = 0.75;
 
-/// The use of the limits by the whole node, or by one principal.
+/// The streams, blocking threads and session allowance in use by the whole node, or by one principal.
 pub struct Usage {
     fraction: f64,
     streams: AtomicUsize,
     threads: Arc<Semaphore>,
-    /// The number of sessions that may be opened, and the time at which that was computed.
+    /// The token bucket for new sessions: the number that may still be opened, and the time of the last refill.
     sessions: Mutex<(f64, Instant)>,
 }
 
@@ -37,7 +38,7 @@ pub struct Shares {
     principals: Mutex<HashMap<PrincipalId, Arc<Usage>>>,
 }
 
-/// The limits that apply to one gateway.
+/// The usage limits that apply to one gateway: the node's limits, and those of the gateway's principal, if any.
 #[derive(Clone)]
 pub struct Share {
     node: Arc<Usage>,
@@ -57,7 +58,8 @@ impl Usage {
         })
     }
 
-    /// Takes `count` sessions from this node's part of the cluster's rate. Returns the number that were available.
+    /// Refills the token bucket for new sessions, and takes `count` tokens if it has that many. Returns the number of
+    /// tokens before any were taken. Each of the cluster's `nodes` refills at an equal part of `SESSIONS_PER_SECOND`.
     fn take_sessions(&self, count: f64, nodes: usize) -> f64 {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let earned = sessions.1.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
@@ -81,7 +83,8 @@ impl Default for Shares {
 }
 
 impl Shares {
-    /// The limits for a tenant's gateways on all threads, or for a caller without a share.
+    /// Returns the limits for a principal, which its gateways on all threads share. With `None`, only the node's limits
+    /// apply.
     pub fn of(&self, tenant: Option<PrincipalId>) -> Share {
         let own = tenant.map(|principal| {
             let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,7 +96,8 @@ impl Shares {
 }
 
 impl Share {
-    /// A permit for a stream. A principal may use three quarters of what the others leave.
+    /// Takes a permit for an event stream, if one is available. A principal may use three quarters of the streams that
+    /// other callers are not using.
     pub fn stream(&self) -> Option<StreamPermit> {
         let all = self.node.streams.fetch_add(1, Relaxed);
         let own = self.own.as_ref().map(|own| own.streams.fetch_add(1, Relaxed));
@@ -102,7 +106,8 @@ impl Share {
         (all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0)).then_some(permit)
     }
 
-    /// Waits for the right to run a blocking call.
+    /// Waits until a blocking call may start. Returns the principal's permit, if it has a limit of its own, and the
+    /// node's permit.
     pub async fn thread(&self) -> (Option<SemaphoreGuardArc>, SemaphoreGuardArc) {
         let own = match &self.own {
             Some(own) => Some(own.threads.acquire_arc().await),
@@ -111,7 +116,8 @@ impl Share {
         (own, self.node.threads.acquire_arc().await)
     }
 
-    /// Counts a session that is about to be opened in a cluster of `nodes`. Returns false if too many were opened recently.
+    /// Charges one new session to the rate limits. `nodes` is the cluster's size. Returns false if too many sessions
+    /// were opened recently.
     pub fn session(&self, nodes: usize) -> bool {
         self.own.iter().chain([&self.node]).all(|usage| usage.take_sessions(1.0, nodes) >= 1.0)
     }

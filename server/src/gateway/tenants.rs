@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::auth::PrincipalId;
 
-/// How long a principal's gateway is kept without use.
+/// The idle time after which a principal's gateway is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The interval at which idle gateways, and those of removed principals, are closed.
+/// The interval between sweeps that close idle gateways and the gateways of removed principals.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// The gateways of one thread, each with a `T`.
+/// One thread's gateways, one per principal. Each has its own state `T` for the API or the console.
 pub struct Tenants<T> {
-    /// The gateway of anonymous callers. It connects only if one calls.
+    /// The gateway of anonymous callers. It connects to the cluster on first use.
     pub gateway: Rc<Gateway>,
     anonymous: Rc<T>,
     known: RefCell<HashMap<PrincipalId, Tenant<T>>>,
@@ -31,15 +31,15 @@ pub struct Tenants<T> {
 struct Tenant<T> {
     gateway: Rc<Gateway>,
     state: Rc<T>,
-    /// The number of references to `gateway` while nothing uses it.
+    /// The `Rc` count of `gateway` when it is idle. A higher count means that it is in use.
     references: usize,
-    /// The latest rights under which the gateway was used.
+    /// The identity, including its rights, with which the gateway was last used.
     identity: Arc<Identity>,
     used: Instant,
 }
 
 impl<T> Tenant<T> {
-    /// Whether a request, a stream or a console feed uses it.
+    /// True if a request, a stream or a console feed is using this principal's gateway.
     fn is_in_use(&self) -> bool {
         Rc::strong_count(&self.state) > 1 || Rc::strong_count(&self.gateway) > self.references
     }
@@ -52,7 +52,7 @@ impl<T> Drop for Tenant<T> {
 }
 
 impl<T: 'static> Tenants<T> {
-    /// `make` creates the state that goes with each gateway.
+    /// Creates the table of per-principal gateways. `make` creates the state that is stored with each gateway.
     pub fn new(
         site: Arc<Site>,
         shared: Arc<Shared>,
@@ -73,7 +73,7 @@ impl<T: 'static> Tenants<T> {
         tenants
     }
 
-    /// The state that acts with a caller's rights.
+    /// Returns the state `T` of the caller's principal, creating it if necessary.
     pub fn of(&self, caller: &Caller) -> Result<Rc<T>, Problem> {
         match &caller.standing {
             Standing::Anonymous => Ok(Rc::clone(&self.anonymous)),

@@ -5,7 +5,7 @@ use crate::security::testing::Secured;
 use std::rc::{Rc, Weak};
 use std::time::Instant;
 
-/// Runs a test with the tenants of a gateway thread, which keeps at most 2 principals.
+/// Runs a test with a gateway thread's `Tenants`, limited to 2 principals at a time.
 fn with_tenants(test: impl FnOnce(Secured, &Tenants<Rc<Gateway>>)) {
     let node = Secured::new(SecurityMode::Optional);
     let site = serving_site(Arc::clone(&node.guard));

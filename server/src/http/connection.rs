@@ -28,8 +28,8 @@ use wire::Code;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The size above which a response counts as large, in bytes.
 const SMALL_BYTES_MAX: usize = 32 << 10;
-/// The time for which input is discarded before a close. Unread bytes would reset the connection, and could lose the
-/// last response.
+/// The maximum time for which a closing connection reads and discards input. Closing a socket with unread bytes sends a
+/// TCP reset, which could make the client lose the last response.
 const LINGER: Duration = Duration::from_secs(1);
 const USE_TLS: &str =
     "this node requires TLS. Use https://, with the cluster's CA file (ca.pem) and a token";
@@ -42,7 +42,7 @@ pub async fn converse(
     front: &Front,
     handshakes: &Handshakes,
 ) {
-    // A failure only costs latency: a response may then wait for a delayed ACK.
+    // Ignore a failure, which only costs latency: a response may then wait for a delayed ACK.
     let _ = tcp.set_nodelay(true);
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
@@ -74,7 +74,7 @@ pub async fn converse(
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX).half_close(true);
     let mut connection = http.serve_connection(Socket::new(stream, slot, at_eof), service);
-    // A connection that was evicted while idle must not start another request.
+    // Poll for eviction first, so that a connection that was evicted while idle cannot start another request.
     let ended =
         or(async { Err(slot.evicted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
@@ -107,19 +107,21 @@ fn asks_to_wait(request: &Request<Incoming>) -> bool {
     request.uri().query().is_some_and(has_wait) || request.headers().contains_key("prefer")
 }
 
-/// Whether this is a request to the API as a browser's `EventSource` sends it.
+/// True if this is an API request in the form that a browser's `EventSource` sends.
 fn is_event_source(request: &Request<Incoming>) -> bool {
     request.method() == Method::GET
         && request.headers().get(ACCEPT).is_some_and(|it| it == "text/event-stream")
         && request.uri().path().starts_with("/v1/")
 }
 
-/// Changes an error response so that its client can recover.
+/// Adapts an error response for clients that could not otherwise retry: those with a certificate, and a browser's
+/// `EventSource`.
 fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
     match answer.status().as_u16() {
-        // Only a new connection can present a renewed certificate.
+        // Close the connection, because a client can present a renewed certificate only on a new one.
         401 if visitor.has_certificate() => closing(answer),
-        // An EventSource reconnects after the end of a stream, but never after an error status.
+        // Send a temporary error as the only event of a stream. An EventSource reconnects after a stream ends, but
+        // never after an error status.
         429 | 503 | 504 if is_event_source => as_last_event(answer),
         _ => answer,
     }
@@ -140,7 +142,7 @@ async fn answer(
         site.guard.on_plain_text();
         return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
     }
-    // Monitoring occupies no slot.
+    // Monitoring requests use reserved connection slots, so the limit on busy slots does not apply.
     let slots = || if watched.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
     let caller =
         match visitor.identify(request.method(), request.uri().path(), request.headers(), slots) {
@@ -154,7 +156,8 @@ async fn answer(
         };
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
-    // The slot is occupied first: a stopping node then either waits for this request, or has refused it.
+    // Mark the slot busy before checking for shutdown. A stopping node then either sees the busy slot and waits for
+    // this request, or refuses the request below.
     let has_slot = slot.occupy();
     if site.is_stopping() {
         let why = Code::Stopping.advice();
@@ -186,7 +189,8 @@ fn closing(mut answer: Answer) -> Answer {
     answer
 }
 
-/// Writes a final response without hyper, if there is one, and waits for the client to close.
+/// Writes the final response `last`, if any, directly to the stream (bypassing hyper). Then waits for the client to
+/// close.
 async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
@@ -203,7 +207,7 @@ async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
     Ok(())
 }
 
-/// A body that tells its slot when hyper is done with it.
+/// A response body that notifies its connection's slot when hyper has consumed it.
 struct Tracked {
     body: Body,
     slot: Arc<Slot>,
@@ -222,7 +226,8 @@ impl hyper::body::Body for Tracked {
         if !is_stream {
             return frame;
         }
-        // hyper polls for a chunk only when it has written nearly all earlier ones, so only this chunk is counted.
+        // Count only this chunk as unwritten, because hyper polls for a chunk only when it has written nearly all
+        // earlier ones.
         let bytes = match &frame {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,

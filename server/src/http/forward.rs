@@ -14,10 +14,10 @@ use hyper::{Response, StatusCode};
 use std::io;
 use wire::Code;
 
-/// The gateway threads' end.
+/// The sending end of the forwarding channel, used by the gateway threads.
 pub struct Forwarder(Sender<Forwarded>);
 
-/// The control thread's end.
+/// The receiving end of the forwarding channel, used by the control thread.
 pub struct Requests(Receiver<Forwarded>);
 
 struct Forwarded {
@@ -32,17 +32,17 @@ enum SentBody {
     Stream(Receiver<io::Result<Bytes>>),
 }
 
-/// Creates both ends. A connection has one request at a time, which bounds the queue.
+/// Creates the forwarding channel. Each connection has one request at a time, which bounds the queue.
 pub fn channel() -> (Forwarder, Requests) {
     let (sender, receiver) = async_channel::unbounded();
     (Forwarder(sender), Requests(receiver))
 }
 
 impl Forwarder {
-    /// Returns the control thread's response.
+    /// Forwards a request to the control thread, and returns its response.
     pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
         let (reply, replied) = async_channel::bounded(1);
-        // If the control thread has ended, `reply` is dropped here.
+        // If the control thread has ended, the send fails and drops `reply`, so the receive below fails too.
         drop(self.0.try_send(Forwarded { head, caller, reply }));
         let Ok(response) = replied.recv().await else {
             let why = Code::Stopping.advice();

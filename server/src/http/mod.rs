@@ -67,28 +67,29 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A boxed future that stays on its thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
-/// Answers all other paths, on a gateway thread, and applies their access rules. Its future is dropped when the caller goes away.
+/// The handler for all paths except the monitoring paths. It runs on a gateway thread, and applies the access rules.
+/// Its future is dropped if the caller disconnects.
 pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
-/// Answers the requests that a front passes to [`Site::forward`], on the control thread.
+/// The handler, on the control thread, for requests that a `Front` passes to `Site::forward`.
 pub type Pages = Box<dyn Fn(Parts, Caller) -> Later<Answer>>;
-/// Admits a connection of another port, or refuses it with `None`. It runs on the control thread.
+/// A callback that admits a connection to the Redis port, or refuses it with `None`. It runs on the control thread.
 pub type Admit = Box<dyn Fn(&TcpStream) -> Option<Conversation> + Send>;
 type MakeFront = Arc<dyn Fn(Arc<Site>) -> Front + Send + Sync>;
 
 /// The constructors of the request handlers. Each is called on the thread that runs its handler.
 pub struct Handlers {
-    /// Called once for each gateway thread.
+    /// Creates the `Front` handler, once for each gateway thread.
     pub front: MakeFront,
-    /// Called once.
+    /// Creates the `Pages` handler, once, on the control thread.
     pub pages: Box<dyn FnOnce(Arc<Site>) -> Pages + Send>,
 }
 
-/// The HTTP port, before it is served.
+/// The HTTP port when it is listening but not yet serving requests.
 pub struct Port {
-    /// The node, as this port's handlers see it.
+    /// The node state that this port's handlers share.
     pub site: Arc<Site>,
     listener: Async<TcpListener>,
-    /// The Redis port, which shares the gateway threads.
+    /// The listener for the Redis port. Its connections run on the same gateway threads as HTTP connections.
     redis: Option<(Async<TcpListener>, Admit)>,
     threads: Threads,
     forwarded: Requests,
@@ -104,7 +105,7 @@ impl Port {
         guard: Arc<Guard>,
         Handlers { front, pages }: Handlers,
     ) -> io::Result<Port> {
-        // Enlarge the backlog, so that a burst of clients need not retransmit SYNs. A failure only delays them.
+        // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are only delayed.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, forwarder));
@@ -112,15 +113,16 @@ impl Port {
         Ok(Port { site, listener: Async::new(listener)?, redis: None, threads, forwarded, pages })
     }
 
-    /// Serves the Redis port too.
+    /// Adds the Redis port's listener, whose connections are served on the same gateway threads.
     pub fn add_redis(&mut self, listener: TcpListener, admit: Admit) -> io::Result<()> {
-        // The longest backlog that the system allows.
+        // A backlog of -1 requests the system's maximum.
         let _ = rustix::net::listen(&listener, -1);
         self.redis = Some((Async::new(listener)?, admit));
         Ok(())
     }
 
-    /// Does the control thread's part, until the task is dropped.
+    /// Accepts connections, enforces their timeouts and answers forwarded requests. Runs on the control thread until
+    /// the task is dropped.
     pub async fn serve(self) {
         let Port { site, listener, redis, threads, forwarded, pages } = self;
         let (slots, pages) = (Slots::new(Arc::clone(&site.usage)), pages(Arc::clone(&site)));
@@ -160,7 +162,8 @@ async fn accept(
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);
                 }
-                // Slots are freed by other threads, so a flood of connections would otherwise never let this task yield.
+                // Yield after each connection. Other threads keep freeing slots, so during a flood of connections this
+                // loop might never wait, and would starve the control thread's other tasks.
                 futures_lite::future::yield_now().await;
             }
             Err(e) => {

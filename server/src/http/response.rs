@@ -1,4 +1,4 @@
-//! HTTP responses: their bodies, and problem documents.
+//! HTTP response bodies, including the problem documents that describe errors.
 
 use crate::security::Refusal;
 use futures_lite::{Stream, StreamExt, stream};
@@ -25,12 +25,12 @@ enum Pieces {
 }
 
 impl Body {
-    /// A body that is fully in memory.
+    /// Creates a body that is fully in memory.
     pub fn whole(bytes: impl Into<Bytes>) -> Body {
         Body(Pieces::Whole(bytes.into()))
     }
 
-    /// A streamed body, produced as fast as the client reads it.
+    /// Creates a streamed body, which is produced only as fast as the client reads it.
     pub fn stream(pieces: impl Stream<Item = Bytes> + 'static) -> Body {
         Body::fallible(pieces.map(Ok))
     }
@@ -41,7 +41,8 @@ impl Body {
         Body(Pieces::Stream(Box::pin(pieces)))
     }
 
-    /// Ends a stream early, with the last piece or the error that `end` returns.
+    /// Returns a body that stops streaming when `end` completes. The result of `end` becomes the body's last piece, or
+    /// its error.
     pub(super) fn until(self, end: impl Future<Output = io::Result<Bytes>> + 'static) -> Body {
         let Pieces::Stream(mut pieces) = self.0 else { return self };
         let mut end = Some(Box::pin(end));
@@ -57,7 +58,7 @@ impl Body {
         }))
     }
 
-    /// The body's bytes, unless it is streamed.
+    /// Returns the body's bytes, or `None` for a streamed body.
     pub(super) fn bytes(&self) -> Option<&Bytes> {
         match &self.0 {
             Pieces::Whole(bytes) => Some(bytes),
@@ -101,14 +102,15 @@ pub fn respond(status: StatusCode, media_type: &'static str, body: impl Into<Byt
     answer
 }
 
-/// An answer without a body.
+/// Builds a response without a body.
 pub fn nothing(status: StatusCode) -> Answer {
     let mut answer = Response::new(Body::whole(""));
     *answer.status_mut() = status;
     answer
 }
 
-/// Builds a problem document (RFC 9457) with an error code and `more` members. Statuses 429 and 503 get `Retry-After`.
+/// Builds a problem document (RFC 9457) with an error code and the extra JSON members in `more`. Statuses 429 and 503
+/// get a `Retry-After` header.
 pub fn problem(
     status: StatusCode,
     code: Code,
@@ -138,7 +140,7 @@ pub fn problem(
     answer
 }
 
-/// The problem document for a caller who is refused.
+/// Builds the error response for a refused caller.
 pub fn refused(Refusal { code, detail }: &Refusal) -> Answer {
     let status = match code {
         Code::NotAllowed => StatusCode::FORBIDDEN,
@@ -149,7 +151,7 @@ pub fn refused(Refusal { code, detail }: &Refusal) -> Answer {
     problem(status, *code, detail, [])
 }
 
-/// Turns a problem document into an event stream that has it as its only event.
+/// Converts an error response into an event stream whose only event is the problem document.
 pub(super) fn as_last_event(mut problem: Answer) -> Answer {
     *problem.status_mut() = StatusCode::OK;
     problem.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));

@@ -1,6 +1,7 @@
-//! Ends the waits and streams of a caller whose credential is revoked or expires.
+//! Ends the waiting requests and the streams of a caller whose credential is revoked or expires.
 //!
-//! Engines cannot do that, because the gateway's connections belong to the principal, not to one of its tokens.
+//! The engines cannot do this. A gateway's connections identify only the principal, so an engine does not know which of
+//! the principal's tokens a request used.
 
 use super::response::{Answer, refused};
 use super::sleep;
@@ -23,7 +24,7 @@ pub async fn while_valid(
     identity: &Arc<Identity>,
     answer: impl Future<Output = Answer>,
 ) -> Answer {
-    // A wait outlasts a loss of permissions, because the engine checks it again.
+    // A waiting request is not cancelled when permissions shrink, because the engine rechecks them.
     let cancelled = async {
         let Refusal { code, detail } = withdrawn(guard, identity, |_| true).await;
         let detail = format!("{detail}. The request was in progress, and may have had an effect");
@@ -48,7 +49,8 @@ pub async fn while_valid(
     })
 }
 
-/// Waits until the credential is no longer valid, or its identity no longer `suffices`.
+/// Waits until the credential is no longer valid, or until its identity changes to one that `suffices` rejects. Returns
+/// the refusal to send to the caller.
 async fn withdrawn(
     guard: &Guard,
     identity: &Arc<Identity>,

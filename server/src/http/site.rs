@@ -17,16 +17,16 @@ use std::sync::{Arc, OnceLock};
 /// Asks the engines for their state. Any thread may call it.
 pub type Gather = Box<dyn Fn() -> Later<Gathered> + Send + Sync>;
 
-/// The node, as HTTP sees it.
+/// The node state that the HTTP and Redis handlers share across threads.
 pub struct Site {
     /// The progress of the node's startup.
     pub startup: Startup,
-    /// Its access control.
+    /// The node's access control.
     pub guard: Arc<Guard>,
-    /// Set once the node has started.
+    /// The state of the running node; unset until startup completes.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
-    /// The number of connections of other ports that have commands in progress.
+    /// The number of Redis connections that have commands in progress.
     others_busy: AtomicUsize,
     control: Forwarder,
     /// A channel that carries nothing, and is closed when the node stops.
@@ -37,7 +37,7 @@ pub struct Site {
 pub struct Serving {
     /// The node's fixed properties.
     pub facts: Arc<Facts>,
-    /// The query for the node's current state.
+    /// A function that queries the node's current state.
     pub gather: Gather,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
@@ -72,7 +72,7 @@ impl Site {
         let _closed = self.stop.1.recv().await;
     }
 
-    /// Whether more than [`super::slots::ANSWERS_BYTES_MAX`] of answers wait to be written.
+    /// True if the total size of unwritten responses exceeds `ANSWERS_BYTES_MAX`.
     pub fn is_clogged(&self) -> bool {
         self.usage.is_clogged()
     }
@@ -82,7 +82,8 @@ impl Site {
         self.usage.busy() > 0 || self.others_busy.load(SeqCst) > 0
     }
 
-    /// Makes a stopping node wait for a connection of another port, until the result is dropped.
+    /// Marks a Redis connection as busy until the returned guard is dropped. A stopping node waits for busy
+    /// connections.
     pub fn answering(&self) -> impl Drop {
         struct Answering<'a>(&'a AtomicUsize);
         impl Drop for Answering<'_> {
@@ -94,7 +95,7 @@ impl Site {
         Answering(&self.others_busy)
     }
 
-    /// Has the control thread answer a request whose access rule was applied.
+    /// Forwards a request to the control thread, and returns its response. The request must already be authorized.
     pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
         self.control.forward(head, caller).await
     }

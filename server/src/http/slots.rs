@@ -1,11 +1,11 @@
 //! The limit on HTTP connections, and their timeouts.
 //!
-//! Each connection occupies a slot. It is *busy* while the front owes it a response, and *idle* otherwise. When all slots are
-//! taken, the connection that has been idle longest is closed. [`SLOTS_RESERVED`] slots are never busy, so neither silent
-//! connections nor long polls can lock out a health probe.
+//! Each connection occupies a slot. The slot is *busy* while an API or console request is being answered, and *idle*
+//! otherwise. When all slots are taken, the connection that has been idle longest is closed to make room. At least
+//! `SLOTS_RESERVED` slots are never busy, so neither silent connections nor long polls can lock out a health probe.
 //!
-//! The control thread hands out the [`Slots`] and enforces the timeouts. A gateway thread updates only its connection's [`Slot`]
-//! and the counters in [`Usage`], so requests on different threads share no lock.
+//! The control thread hands out the `Slots` and enforces the timeouts. A gateway thread updates only its connection's
+//! `Slot` and the counters in `Usage`, so requests on different threads share no lock.
 
 use crate::descriptors::SLOTS_RESERVED;
 use engine::share::Fill;
@@ -20,22 +20,24 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// The idle timeout of a connection. It exceeds the one minute after which proxies close theirs.
+/// The idle timeout of a connection. It is longer than the usual one-minute idle timeout of proxies, so that the proxy
+/// closes first.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
-/// How long a TLS handshake, or a request's head, may take from its first byte on.
+/// The time allowed for a TLS handshake, or for a request's line and headers, counted from the first byte.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// The time for which a client may read nothing of its response.
+/// The write timeout. A connection is closed if its client reads none of a pending response for this long.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// The total size of unwritten responses above which large ones are refused, in bytes.
+/// The limit on the total size of unwritten responses, in bytes. Above this limit, large responses are refused.
 pub const ANSWERS_BYTES_MAX: usize = 256 << 20;
-/// The minimum idle time before a connection can be evicted, since its request may not have been read yet.
+/// The minimum idle time before a connection can be evicted. A connection that only just became idle may have an unread
+/// request.
 const GRACE: Duration = Duration::from_millis(100);
 /// The interval at which a new connection retries while all slots are taken.
 const FULL_RETRY: Duration = Duration::from_millis(1);
 /// The interval at which the timeouts of all connections are checked.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// The use of slots by all threads of the node.
+/// Node-wide counters of connection slots and of unwritten response bytes.
 pub struct Usage {
     most: usize,
     taken: AtomicUsize,
@@ -44,27 +46,28 @@ pub struct Usage {
     freed: Event,
 }
 
-/// The control thread's list of all slots.
+/// The control thread's list of all HTTP connection slots.
 pub struct Slots {
     usage: Arc<Usage>,
-    /// [`Slots::watch`] removes the entries of closed connections.
+    /// The slot of every connection. `Slots::watch` removes the entries of closed connections.
     all: RefCell<Vec<Weak<Slot>>>,
-    /// The slots that were idle when this list was made, and since when; the longest idle comes last. A slot that has become
-    /// idle later is younger than all of these, so the list is valid until it is used up.
+    /// The eviction candidates: the slots that were idle when this list was built, each with the time it became idle,
+    /// longest idle last. Any slot that became idle later ranks behind all of them, so the list is rebuilt only when it
+    /// is empty.
     candidates: RefCell<Vec<(Instant, Weak<Slot>)>>,
 }
 
-/// One connection's slot.
+/// One connection's entry in the HTTP server's limited set of connection slots.
 pub struct Slot {
     usage: Arc<Usage>,
     state: Mutex<State>,
 }
 
 struct State {
-    /// `None` while the slot is busy.
+    /// The time at which the connection became idle, or `None` while it is busy.
     idle_since: Option<Instant>,
     exchange: Exchange,
-    /// The time since which the client has read none of the pending output.
+    /// The time at which writing stalled because the client stopped reading, or `None` if writing is not stalled.
     stalled: Option<Instant>,
     answer_bytes: usize,
     evicted: Option<Evicted>,
@@ -75,10 +78,10 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exchange {
     None,
-    /// The request's head has been arriving since this time.
+    /// The request line and headers began to arrive at this time, and are still incomplete.
     Head(Instant),
     Answering,
-    /// hyper has all of the answer, and writes it.
+    /// hyper has taken the whole response, and is still writing it.
     Answered,
 }
 
@@ -87,7 +90,7 @@ enum Exchange {
 pub enum Evicted {
     /// The client sends no request, or does not read its response.
     Silent,
-    /// The request's head did not arrive in time.
+    /// The request line and headers did not arrive in time.
     Slow,
 }
 
@@ -103,7 +106,7 @@ impl Usage {
         self.busy.load(SeqCst)
     }
 
-    /// The use of the slots that may be busy.
+    /// The number of busy slots relative to their limit, which excludes the reserved slots.
     pub fn fill(&self) -> Fill {
         Fill::of(self.busy(), self.most - SLOTS_RESERVED)
     }
@@ -184,14 +187,15 @@ impl Slot {
         }
     }
 
-    /// The TLS handshake is complete. The first request's head has its own time limit.
+    /// Records that the TLS handshake is complete. The handshake's duration then does not count against the time limit
+    /// for the first request's headers.
     pub fn on_handshake(&self) {
         let mut state = self.state();
         state.exchange = Exchange::None;
         state.set_idle(&self.usage);
     }
 
-    /// Records that a request's head is complete.
+    /// Records that a request's start line and headers have fully arrived.
     pub fn on_request(&self) {
         let mut state = self.state();
         state.exchange = Exchange::Answering;
@@ -210,7 +214,7 @@ impl Slot {
         state.idle_since.is_none()
     }
 
-    /// Records the memory that the response occupies until it is written.
+    /// Records the size of the response, which stays in memory until the response has been written.
     pub fn set_answer_bytes(&self, bytes: usize) {
         self.state().set_answer_bytes(&self.usage, bytes);
     }
@@ -219,7 +223,7 @@ impl Slot {
         self.usage.is_clogged()
     }
 
-    /// hyper has all of the answer.
+    /// Records that hyper has taken the whole response body.
     pub fn on_answered(&self) {
         self.state().exchange = Exchange::Answered;
     }
@@ -230,7 +234,7 @@ impl Slot {
         state.stalled = wrote.is_pending().then(|| state.stalled.unwrap_or_else(Instant::now));
     }
 
-    /// hyper has written all that it has.
+    /// Records that hyper has written all its buffered output to the socket.
     pub fn on_flushed(&self) {
         let mut state = self.state();
         if state.exchange == Exchange::Answered {
@@ -269,7 +273,7 @@ impl State {
     fn set_answer_bytes(&mut self, usage: &Usage, bytes: usize) {
         let before = std::mem::replace(&mut self.answer_bytes, bytes);
         if bytes != before {
-            // Atomic addition wraps, so this also subtracts.
+            // If the size shrinks, the difference wraps around, and adding it lowers the total.
             usage.answers_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
         }
     }

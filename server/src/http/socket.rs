@@ -2,9 +2,10 @@
 //!
 //! # The end of input
 //!
-//! A client that has hung up looks the same as one that has closed only its sending side, as `nc -N` does (RFC 9112, 9.6).
-//! hyper is told to assume the latter, and then reads nothing during a request. So the socket itself watches for the end,
-//! whenever hyper flushes it, and [`AtEof`] decides.
+//! The end of input is ambiguous. The client may have disconnected, or it may have closed only its sending side and
+//! still expect a response, as `nc -N` does (RFC 9112, 9.6). hyper is configured to assume such a half-close, so it
+//! does not read during a request, and would not notice a disconnect. `Socket` therefore checks for the end of input
+//! whenever hyper flushes it. `AtEof` determines whether the current request is then cancelled.
 
 use super::slots::Slot;
 use super::stream::Stream;
@@ -18,21 +19,23 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How much is read at a time, in bytes.
+/// The size of the read buffer, in bytes.
 const READ_BYTES: usize = 4096;
 /// The byte range of the status code in a response's first line.
 const STATUS_AT: Range<usize> = 9..12;
-/// The time after a request's last byte within which the end of input counts as a half-close.
+/// An end of input that arrives within this time after a request's last byte counts as a TCP half-close.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(100);
 
-/// The effect of the end of input on the current request.
+/// Selects what happens to the current request when the socket reaches end of input.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AtEof {
     /// The response is still sent.
     Finish,
-    /// The request is cancelled. This applies to waits and streams, which would otherwise outlast their client.
+    /// The request is cancelled. This applies to waiting requests and streams, which would otherwise keep running after
+    /// the client disconnects.
     Cancel,
-    /// It is cancelled if the end comes later than [`HALF_CLOSE_WITHIN`], as after a client's timeout.
+    /// The request is cancelled if the input ends more than `HALF_CLOSE_WITHIN` after its last byte, which suggests
+    /// that the client timed out.
     CancelIfLate,
 }
 
@@ -43,9 +46,9 @@ pub struct Socket<'a> {
     /// so that a problem document can replace it.
     pub withheld: Option<StatusCode>,
     slot: &'a Slot,
-    /// The buffer for reads, since hyper's own buffer is not initialized.
+    /// An intermediate buffer for socket reads. It is needed because hyper's own buffer is uninitialized memory.
     buffer: Box<[u8; READ_BYTES]>,
-    /// The part of `buffer` that hyper has not taken.
+    /// The part of `buffer` that hyper has not read yet.
     unread: Range<usize>,
     read_at: Instant,
     at_eof: &'a Cell<AtEof>,
@@ -57,7 +60,7 @@ impl<'a> Socket<'a> {
         Socket { stream, withheld: None, slot, buffer, unread: 0..0, read_at, at_eof }
     }
 
-    /// Reads into the empty buffer, which stays empty at the end of input.
+    /// Reads from the socket into the buffer, which must be empty. At the end of input, the buffer stays empty.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let mut buffer = ReadBuf::new(&mut self.buffer[..]);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
@@ -68,14 +71,16 @@ impl<'a> Socket<'a> {
         Poll::Ready(Ok(()))
     }
 
-    /// Fails if the client has given up its request.
+    /// Checks for the end of input without blocking. Fails with `ConnectionAborted` if the input has ended and `at_eof`
+    /// calls for cancelling the request.
     fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let at_eof = self.at_eof.get();
         if at_eof == AtEof::Finish || !self.unread.is_empty() || self.poll_fill(cx)?.is_pending() {
             return Ok(());
         }
         if !self.unread.is_empty() {
-            // hyper may be waiting for these bytes.
+            // The check read data instead of the end of input. Wake the task, because hyper may be waiting for that
+            // data.
             cx.waker().wake_by_ref();
         } else if at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN {
             return Err(ErrorKind::ConnectionAborted.into());

@@ -1,6 +1,6 @@
-//! A connection's byte stream, with or without TLS. The first byte tells which.
+//! A connection's byte stream, with or without TLS. The first byte received shows whether the client uses TLS.
 //!
-//! The handshakes of a thread take turns, and together use at most half of its time. A crowd that connects at once
+//! A thread runs its TLS handshakes in turn, and spends at most half of its time on them. A burst of new connections
 //! therefore delays other handshakes, but not the requests of established connections.
 
 use super::sleep;
@@ -18,13 +18,14 @@ use tokio::net::TcpStream;
 
 /// The amount of ciphertext that is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
-/// The amount of plaintext that is encrypted ahead of the socket, in bytes.
+/// The maximum number of plaintext bytes to encrypt at a time. It bounds the ciphertext that waits for the socket.
 const WRITE_BYTES: usize = 64 << 10;
-/// How far a thread's handshakes may run ahead of their share of its time.
+/// TLS handshakes have a budget of half of a thread's time. They may run this far ahead of that budget before they are
+/// delayed.
 const BURST: Duration = Duration::from_millis(2);
 const NO_TLS: &str = "this node's security is open, so it does not use TLS. Connect with http://, or start the node with --node-secret";
 
-/// A connection.
+/// A TCP connection, with its TLS state if it uses TLS.
 pub struct Stream {
     tcp: TcpStream,
     tls: Option<Box<Tls>>,
@@ -33,14 +34,15 @@ pub struct Stream {
 struct Tls {
     session: Session,
     outcome: Handshake,
-    /// Plaintext that has not been read.
+    /// Decrypted bytes that the caller has not read yet.
     received: Vec<u8>,
-    /// Ciphertext, of which `written` bytes are on the socket.
+    /// Outgoing ciphertext. Its first `written` bytes have already been written to the socket.
     unsent: Vec<u8>,
     written: usize,
 }
 
-/// One thread's budget for handshakes: the time from which the next step of a handshake is within its share.
+/// One thread's rate limiter for TLS handshakes. It stores the earliest time at which another handshake step fits the
+/// thread's time budget.
 pub struct Handshakes(Mutex<Instant>);
 
 impl Default for Handshakes {
@@ -50,7 +52,7 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Runs one step of a handshake when its turn has come.
+    /// Runs one step of a handshake, once the thread's time budget allows it.
     pub(super) async fn run<T>(&self, step: impl FnOnce() -> T) -> T {
         let mut free_at = self.0.lock().await;
         let ahead = free_at.saturating_duration_since(Instant::now());
@@ -65,8 +67,8 @@ impl Handshakes {
 }
 
 impl Stream {
-    /// Waits for the first byte, and completes the TLS handshake if that byte begins one. The slot's timeouts bound both;
-    /// without a slot, the caller must.
+    /// Waits for the client's first byte, and completes a TLS handshake if that byte begins one. The timeouts of `slot`
+    /// cover both steps. If `slot` is `None`, the caller must apply its own timeout.
     pub async fn open(
         mut tcp: TcpStream,
         slot: Option<&Slot>,
@@ -103,7 +105,7 @@ impl Stream {
         self.tls.as_ref().map(|tls| tls.outcome.clone())
     }
 
-    /// Whether the stream has accepted bytes that are not on the socket yet.
+    /// True if TLS output is still buffered, waiting to be written to the socket.
     pub fn has_unsent(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| !tls.unsent.is_empty())
     }
@@ -129,7 +131,7 @@ impl Tls {
                 received
             };
             let received = turns.run(step).await;
-            // After an error, this sends the alert.
+            // Send even after an error, so that the client receives the TLS alert.
             let sent = poll_fn(|context| self.poll_send(tcp, context)).await;
             received.and(sent)?;
         }
@@ -141,7 +143,7 @@ impl Tls {
         received.map_err(|why| io::Error::new(ErrorKind::InvalidData, why.to_string()))
     }
 
-    /// Writes all of the session's output to the socket.
+    /// Writes all pending output of the TLS session to the socket.
     fn poll_send(&mut self, tcp: &mut TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.session.take_output(&mut self.unsent);
         while self.written < self.unsent.len() {
@@ -152,7 +154,7 @@ impl Tls {
         }
         self.written = 0;
         self.unsent.clear();
-        // An idle connection does not keep the buffer of a large response.
+        // Shrink the buffer, so that an idle connection does not keep the memory of a large response.
         self.unsent.shrink_to(READ_BYTES);
         Poll::Ready(Ok(()))
     }
@@ -170,7 +172,8 @@ impl AsyncRead for Stream {
             let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
             let mut buffer = ReadBuf::uninit(&mut buffer);
             ready!(Pin::new(&mut *tcp).poll_read(cx, &mut buffer))?;
-            // HTTP and RESP state the length of each request, so an end without close_notify truncates nothing unnoticed.
+            // Accept a TCP close without TLS's close_notify as the end of input. This is safe because HTTP and RESP
+            // state the length of each request, so their parsers detect truncation.
             if buffer.filled().is_empty() {
                 break;
             }
@@ -194,7 +197,7 @@ impl AsyncWrite for Stream {
         ready!(tls.poll_send(tcp, cx))?;
         let count = bytes.len().min(WRITE_BYTES);
         tls.session.send(&bytes[..count]);
-        // What the socket does not take now leaves with the next write or flush.
+        // Any ciphertext that the socket does not accept now is sent by the next write or flush.
         let _pending = tls.poll_send(tcp, cx)?;
         Poll::Ready(Ok(count))
     }

@@ -1,9 +1,11 @@
 //! The gateway threads, which serve the connections of the HTTP and Redis ports.
 //!
-//! Each is a single-threaded tokio runtime with a [`Front`](super::Front) of its own. A connection goes to the thread that has the
-//! fewest, and stays there. The first thread starts with the process. Each further one starts when all others have a connection.
+//! Each is a single-threaded tokio runtime with a [`Front`](super::Front) of its own. A connection goes to the thread
+//! that has the fewest, and stays there. The first thread starts with the process. Each further one starts when all
+//! others have a connection.
 //!
-//! The threads end with the process. They drop nothing before, so a stopping node does not give back what its callers hold.
+//! The threads run until the process exits and never drop their state, so a stopping node does not release its callers'
+//! locks or messages.
 
 use super::connection::converse;
 use super::site::Site;
@@ -24,21 +26,21 @@ pub struct Threads {
     site: Arc<Site>,
     make_front: MakeFront,
     running: Vec<Thread>,
-    /// Whether a thread has failed to start. No more are tried then.
+    /// True once a thread has failed to start. After that, no further threads are started.
     has_failed: bool,
 }
 
 struct Thread {
-    /// The connection slots bound this queue.
+    /// The queue of connections assigned to this thread. The connection limits bound its length.
     queue: Sender<Accepted>,
-    /// Each of the thread's connections holds a clone.
+    /// A reference count of the thread's connections: each holds a clone.
     load: Arc<()>,
 }
 
-/// Serves a connection of another port on a gateway thread.
+/// A function that serves one Redis connection on a gateway thread.
 pub type Conversation = Box<dyn FnOnce(tokio::net::TcpStream, Rc<Handshakes>) -> Later<()> + Send>;
 
-/// The way in which a connection is served.
+/// The protocol of an accepted connection, with the state needed to serve it.
 pub enum Role {
     Http(Arc<Slot>),
     Other(Conversation),
@@ -51,7 +53,7 @@ struct Accepted {
 }
 
 impl Threads {
-    /// Starts the first thread.
+    /// Creates the set of gateway threads, and starts the first one.
     pub fn start(site: Arc<Site>, make_front: MakeFront) -> io::Result<Threads> {
         let mut threads = Threads { site, make_front, running: Vec::new(), has_failed: false };
         threads.add()?;
@@ -131,7 +133,7 @@ pub fn is_gateway_thread() -> bool {
     Handle::try_current().is_ok()
 }
 
-/// Runs a task to its end on this thread.
+/// Spawns a detached task on this thread's executor.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
     if is_gateway_thread() {
         tokio::task::spawn_local(task);
@@ -143,7 +145,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 /// Waits for `duration` on this thread's timers.
 pub async fn sleep(duration: Duration) {
     if is_gateway_thread() {
-        // The box keeps the futures of requests small. Few of them ever sleep.
+        // Boxing the timer keeps request futures small. The allocation is rare, because few requests sleep.
         Box::pin(tokio::time::sleep(duration)).await;
     } else {
         executor::sleep(duration).await;

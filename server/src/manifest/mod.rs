@@ -14,14 +14,14 @@ use node::storage::data_dir::{Codec, DecodeError, FORMAT, Manifest, unhex, unhex
 use node::storage::wal::Writer;
 use serde::{Deserialize, Serialize};
 
-/// The codec with which the server opens every data directory.
+/// The manifest's encoder and decoder, which the server uses for every data directory.
 pub const CODEC: Codec = Codec { encode: print, decode: parse };
 
-/// Written while the cluster is at the oldest feature level.
+/// The manifest format version that is written while the cluster is at the oldest feature level.
 const FORMAT_OLDEST: u32 = 2;
 const CHECKSUM: &str = "checksum = ";
 
-/// The manifest as it is written.
+/// The manifest's TOML representation.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Form {
@@ -31,7 +31,7 @@ struct Form {
     incarnation: String,
     engines: u32,
     shards: u32,
-    /// Not written by the first development versions, which all had 64 MiB.
+    /// The cache budget per shard, in bytes. Early development versions omitted this key, and always used 64 MiB.
     #[serde(default = "cache_bytes_default")]
     cache_bytes_max: u64,
     segment_bytes: u64,
@@ -40,7 +40,7 @@ struct Form {
     /// [`Manifest::nodes`], in hex. Not written before format 2.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     nodes: String,
-    /// Not written while it is empty.
+    /// The indexes of the engines that were rebuilt after damage. The key is omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     renewed: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

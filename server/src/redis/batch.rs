@@ -1,4 +1,4 @@
-//! Requests that the connections of one thread and principal share.
+//! Batching of the commands of one thread's connections into shared requests, separately for each principal.
 //!
 //! A batch is sent by a task of its own, which runs after the tasks that are already queued. So the commands that arrive in one
 //! iteration of the event loop share one request to each shard, and one log entry.
@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
-/// The number of batches of one kind that may be in flight to a shard. A later one collects items while it waits.
+/// The maximum number of batches of one kind in flight to a shard. The next batch keeps collecting items while it
+/// waits.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// The size of a list of operations or keys.
@@ -23,7 +24,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// Whether one request can carry it.
+    /// True if a list of this size fits in one request.
     pub fn fits(self) -> bool {
         self.items <= APPLY_OPS_MAX && self.bytes <= APPLY_BYTES_MAX
     }
@@ -37,7 +38,7 @@ impl std::ops::Add for Size {
     }
 }
 
-/// The batches of one kind of request, whose result is a `T`.
+/// The batches of one kind of request (reads or writes), indexed by shard. `T` is the result of one batch.
 pub struct Batches<T>(RefCell<Vec<Lane<T>>>);
 
 struct Lane<T> {
@@ -46,17 +47,17 @@ struct Lane<T> {
 }
 
 struct Batch<T> {
-    /// `None` once it is sent.
+    /// The encoded items, or `None` once the batch has been sent.
     encoded: RefCell<Option<Vec<u8>>>,
     size: Cell<Size>,
     result: OnceCell<Result<T, Error>>,
     waiting: RefCell<Vec<Waker>>,
 }
 
-/// A caller's place in a batch.
+/// A handle with which a caller awaits a batch's result, and finds its own items in that result.
 pub struct Ticket<T> {
     batch: Rc<Batch<T>>,
-    /// The number of items before the caller's.
+    /// The index of the caller's first item in the batch.
     pub offset: usize,
 }
 
@@ -67,8 +68,9 @@ impl<T> Default for Batches<T> {
 }
 
 impl<T: 'static> Batches<T> {
-    /// Adds items to a shard's open batch, or starts one, in which they come first if `is_first` asks for that. `encode` appends
-    /// the items. `sender` is called for a new batch, and returns the function that will send it.
+    /// Adds items to a shard's open batch, or to a new one if they do not fit. `is_first` forces a new batch, so that
+    /// these items come first. `encode` appends the items. `sender` is called for a new batch, and returns the function
+    /// that will send it.
     pub fn add<S: AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static>(
         &self,
         shard: u32,
@@ -118,7 +120,7 @@ impl<T> Ticket<T> {
     pub async fn result(&self) -> &Result<T, Error> {
         let mut is_waiting = false;
         poll_fn(|context| {
-            // A ticket stays in its task, so the first waker remains valid.
+            // Register the waker only once: a ticket never moves to another task, so the first waker remains valid.
             if self.batch.result.get().is_none() && !std::mem::replace(&mut is_waiting, true) {
                 self.batch.waiting.borrow_mut().push(context.waker().clone());
             }

@@ -1,21 +1,23 @@
-//! The limit on the memory that all connections of the port use together, and each principal's part of it.
+//! The limit on the total buffer memory of the Redis port's connections, and each principal's part of it.
 //!
-//! A principal may use three quarters of what the others leave. Anonymous callers are bound only by the node's limit.
+//! A principal may use three quarters of the memory that other principals are not using. Anonymous callers are bound
+//! only by the node's limit.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use wire::auth::PrincipalId;
 
-/// The bytes that a [`Share`] may have whatever the others do.
+/// The number of bytes that each `Share` may use without being charged to the budget.
 pub const FREE_BYTES: usize = 128 << 10;
-/// The bytes that all shares may have beyond [`FREE_BYTES`] each.
+/// The node-wide limit on the total size of all `Share` reservations, not counting the first `FREE_BYTES` of each.
 const NODE_BYTES_MAX: usize = 512 << 20;
 
-/// The bytes that are in use, for each principal that uses any.
+/// Maps each principal to the number of bytes charged to it. Principals with no charge have no entry.
 #[derive(Default)]
 pub struct Budget(Mutex<HashMap<PrincipalId, usize>>);
 
-/// The bytes of one connection's buffers, or of the values that one command has read so far.
+/// A memory reservation in the `Budget`: for one connection's buffers, or for the values that one command has read so
+/// far.
 pub struct Share<'a> {
     budget: &'a Budget,
     principal: PrincipalId,
@@ -27,7 +29,8 @@ impl Budget {
         Share { budget: self, principal, charged: 0 }
     }
 
-    /// Replaces one of a principal's charges. Returns whether the principal was within its limit before.
+    /// Changes the bytes that one `Share` charges to `principal` from `old` to `new`, even if that exceeds the
+    /// principal's limit. Returns true if the principal was below its limit before the change.
     fn replace(&self, principal: PrincipalId, old: usize, new: usize) -> bool {
         let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = used.remove(&principal).unwrap_or(0);
@@ -38,21 +41,21 @@ impl Budget {
 }
 
 impl Share<'_> {
-    /// Sets its size. Returns false if it has grown although its principal is at its limit.
+    /// Sets the share's size. Returns false if the share grew while its principal was at its limit.
     pub fn resize(&mut self, bytes: usize) -> bool {
         let new = bytes.saturating_sub(FREE_BYTES);
         let old = std::mem::replace(&mut self.charged, new);
         new == old || self.budget.replace(self.principal, old, new) || new < old
     }
 
-    /// Moves its bytes to another principal. The next [`resize`](Self::resize) charges them.
+    /// Reassigns the share to another principal, which the next `resize` charges.
     pub fn assign(&mut self, principal: PrincipalId) {
         if principal != self.principal {
             *self = self.budget.share(principal);
         }
     }
 
-    /// Whether it is over [`FREE_BYTES`].
+    /// True if the share is larger than `FREE_BYTES`.
     pub fn is_charged(&self) -> bool {
         self.charged > 0
     }

@@ -1,4 +1,5 @@
-//! The list of this node's connections, and `CLIENT`. A caller sees only its own principal's, unless it is an administrator.
+//! The registry of this node's Redis connections, and the `CLIENT` command. A caller sees only its own principal's
+//! connections, unless it is an administrator.
 
 use super::login::Permit;
 use crate::security::Caller;
@@ -15,10 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use wire::cache::ops::parse_integer;
 
-/// The length of a connection's name, and of its library's name and version, in bytes.
+/// The maximum length of a connection's name, and of its library's name and version, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The connections of the port.
+/// The registry of the Redis port's open connections.
 pub struct Clients {
     pub most: usize,
     state: Mutex<State>,
@@ -30,7 +31,7 @@ struct State {
     totals: Totals,
 }
 
-/// Counts since the node started.
+/// The Redis port's connection and command counts since the node started.
 #[derive(Clone, Copy, Default)]
 pub struct Totals {
     pub open: usize,
@@ -45,7 +46,7 @@ struct Client {
     addresses: [SocketAddr; 2],
     since: Instant,
     commands: AtomicU64,
-    /// Closing it ends the connection.
+    /// A channel that `CLIENT KILL` closes to end the connection. Nothing is sent on it.
     kill: Sender<Infallible>,
     details: Mutex<Details>,
 }
@@ -60,7 +61,7 @@ struct Details {
     protocol: Protocol,
 }
 
-/// A connection's entry in the list, which ends when this is dropped.
+/// A connection's entry in `Clients`. Dropping it removes the entry.
 pub struct Registration {
     clients: Arc<Clients>,
     client: Arc<Client>,
@@ -73,12 +74,12 @@ pub enum Replies {
     #[default]
     On,
     Off,
-    /// The number of replies that are still to be left out.
+    /// The number of upcoming replies to suppress.
     Skip(u8),
 }
 
 impl Replies {
-    /// Whether the next reply is sent.
+    /// Returns true if the next reply should be sent. In `Skip` mode, the call counts that reply as skipped.
     pub fn admits_next(&mut self) -> bool {
         let before = *self;
         if let Replies::Skip(count) = before {
@@ -93,7 +94,7 @@ impl Clients {
         Clients { most, state: Mutex::default() }
     }
 
-    /// Adds a connection, unless the port is full.
+    /// Registers a connection. Returns `None` if the Redis port is at its connection limit.
     pub fn register(self: &Arc<Self>, addresses: [SocketAddr; 2]) -> Option<Registration> {
         let mut state = lock(&self.state);
         if state.open.len() >= self.most {
@@ -117,7 +118,7 @@ impl Clients {
 }
 
 impl Registration {
-    /// The use of the port by all other connections.
+    /// Returns how close the Redis port is to its connection limit, not counting this connection.
     pub fn others(&self) -> Fill {
         Fill::of(lock(&self.clients.state).open.len().saturating_sub(1), self.clients.most)
     }
@@ -134,17 +135,17 @@ impl Registration {
         self.client.addresses[1]
     }
 
-    /// Waits until another connection has closed this one.
+    /// Waits until another connection closes this one with `CLIENT KILL`.
     pub async fn killed(&self) {
         let _closed = self.killed.recv().await;
     }
 
-    /// Counts a command. Only the connection's own task does.
+    /// Counts a command. No atomic increment is needed, because only the connection's own task calls this.
     pub fn count(&self) {
         self.client.commands.store(self.client.commands.load(Relaxed) + 1, Relaxed);
     }
 
-    /// Records the connection's state.
+    /// Records the connection's user, database and protocol, for `CLIENT LIST`.
     pub fn publish(&self, caller: &Caller, database: u8, protocol: Protocol) {
         let mut details = lock(&self.client.details);
         (details.database, details.protocol) = (database, protocol);
@@ -183,7 +184,7 @@ impl Client {
         )
     }
 
-    /// Whether it passes a filter of `CLIENT KILL` or `CLIENT LIST`.
+    /// True if this connection matches a filter of `CLIENT KILL` or `CLIENT LIST`.
     fn matches(&self, filter: &[u8], value: &[u8]) -> Result<bool, Reply> {
         Ok(match &filter.to_ascii_lowercase()[..] {
             b"id" => {
@@ -208,7 +209,7 @@ impl Client {
     }
 }
 
-/// Runs `CLIENT`.
+/// Runs the Redis `CLIENT` command.
 pub fn command(
     own: &Registration,
     permit: &Permit,
@@ -255,9 +256,9 @@ pub fn command(
         (b"reply", Some(b"off"), [_]) => *replies = Replies::Off,
         (b"reply", Some(b"skip"), [_]) if matches!(replies, Replies::Off) => {}
         (b"reply", Some(b"skip"), [_]) => *replies = Replies::Skip(2),
-        // No connection is evicted, and no database evicts keys by default.
+        // Both settings are no-ops: no connection is evicted, and by default no database evicts keys.
         (b"no-evict" | b"no-touch", Some(b"on" | b"off"), [_]) => {}
-        // No command blocks, and there is no tracking.
+        // These replies are constant, because blocking commands and client tracking are not supported.
         (b"unblock", _, [_] | [_, _]) => return Ok(Reply::Integer(0)),
         (b"getredir", _, []) => return Ok(Reply::Integer(-1)),
         (b"trackinginfo", _, []) => {
@@ -296,7 +297,7 @@ fn kill(own: &Registration, permit: &Permit, filters: &[Bytes]) -> Result<i64, R
     Ok(count)
 }
 
-/// A name that cannot pass for other fields of `CLIENT LIST`.
+/// Validates a client-supplied name, so that it cannot forge other fields in the output of `CLIENT LIST`.
 fn printable(what: &str, name: &[u8]) -> Result<String, Reply> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Reply::error(format!(

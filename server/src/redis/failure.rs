@@ -1,13 +1,15 @@
-//! The replies for requests that failed. `TIMEOUT` is the only one after which a write may have had an effect.
+//! The Redis error replies for failed cluster requests. After `TIMEOUT`, a write may have taken effect. After any other
+//! error, the failed request had no effect.
 
 use crate::gateway::Problem;
 use resp::{Combine, Reply};
 use wire::Code;
 
-/// The codes of errors that come from the cluster, and not from a key's value.
+/// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to errors that a key's
+/// value causes.
 const CODES: [&str; 7] = ["TIMEOUT", "TRYAGAIN", "LOADING", "OOM", "NOPERM", "NOAUTH", "CROSSSLOT"];
 
-/// The reply for a failed request.
+/// Converts a failed request's error into a Redis error reply.
 pub fn of(problem: impl Into<Problem>) -> Reply {
     let problem = problem.into();
     let code = match problem.code {
@@ -21,12 +23,18 @@ pub fn of(problem: impl Into<Problem>) -> Reply {
     Reply::error(format!("{code} {}", problem.detail()))
 }
 
-/// The error for a group of writes of which any failed in the cluster. It says so if others were applied.
+/// Summarizes the replies to a group of writes. Only the errors in `CODES` count as failures. Returns:
+///
+/// - `None` if no write failed;
+/// - the `TIMEOUT` error if there is one;
+/// - one of the errors if every write failed;
+/// - otherwise an error that says that the command was only partly applied.
 pub fn of_writes(replies: &[Reply]) -> Option<Reply> {
     of_failures(replies, cluster_error)
 }
 
-/// The same for transactions, none of whose errors leaves a write behind except `TIMEOUT`.
+/// Like `of_writes`, but for transactions, where every error counts as a failure. A failed transaction has written
+/// nothing, unless its error is `TIMEOUT`.
 pub fn of_transactions(replies: &[Reply]) -> Option<Reply> {
     of_failures(replies, error_text)
 }

@@ -7,7 +7,7 @@ use resp::{Pattern, Protocol, Reply, errors};
 use wire::cache::redis::DATABASES;
 use wire::limits::VALUE_BYTES_MAX;
 
-/// The reply to `HELLO`.
+/// Builds the reply to `HELLO`.
 pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
     let fields = [
         ("server", Reply::bulk("redis")),
@@ -64,7 +64,7 @@ pub fn config(port: &Port, args: &[Bytes]) -> Result<Reply, Reply> {
         (b"get", []) => Err(errors::arity("config|get")),
         (b"get", patterns) => {
             let (mut rest, mut found) = (Vec::from(settings(port)), Vec::new());
-            // A parsed pattern is much larger than its text, so only one exists at a time.
+            // Parse one pattern at a time to bound memory, because a parsed pattern is much larger than its text.
             for text in patterns {
                 let pattern = Pattern::new(&text.to_ascii_lowercase())?;
                 let asked = rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes()));
@@ -79,7 +79,7 @@ pub fn config(port: &Port, args: &[Bytes]) -> Result<Reply, Reply> {
     }
 }
 
-/// The Redis settings that correspond to the port's behavior.
+/// Returns the Redis configuration settings, with values that describe how this Redis port behaves.
 fn settings(port: &Port) -> [(&'static str, String); 12] {
     [
         ("appendfsync", "always".into()),

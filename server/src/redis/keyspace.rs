@@ -10,11 +10,11 @@ use wire::cache::redis::{self, DATABASES};
 use wire::layout::SHARDS_MAX;
 use wire::limits::NAME_BYTES_MAX;
 
-/// The number of pages after which `SCAN` returns although it has found too few keys.
+/// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
-/// The memory of the keys that `KEYS` returns, in bytes.
+/// The maximum memory of the keys that `KEYS` returns, in bytes.
 const KEYS_BYTES_MAX: usize = 64 << 20;
-/// The prefix that all databases share.
+/// The key prefix that all Redis databases share.
 const ALL_DATABASES: &[u8] = b"redis";
 
 /// Runs a command on a database.
@@ -50,13 +50,13 @@ pub async fn run(
     }
 }
 
-/// Deletes the keys with a prefix that `selects` accepts.
+/// Deletes the keys that start with `prefix` and for which `selects` returns true.
 pub async fn delete(
     store: &Store,
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // If earlier pages had keys, one reply for them is put first, so that a failure is reported as partial.
+    // `earlier` keeps one successful reply from previous pages, so that a later failure is reported as partial.
     let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
     loop {
         let replies = match next_page(&mut rest).await {
@@ -106,7 +106,7 @@ async fn scan(
     while let Some(keys) = next_page(&mut rest).await? {
         found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
         pages += 1;
-        // At a position that does not fit into a cursor, the scan goes on to one that does.
+        // If the position does not fit in a 64-bit cursor, keep scanning until one does.
         let packed = rest.as_ref().map(List::cursor).and_then(|Cursor { shard, place }| {
             Some(place.checked_mul(shards)? + u64::from(shard))
         });
@@ -129,7 +129,7 @@ async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Repl
     Ok(Some(page.lines.into_iter().map(|line| line.key).collect()))
 }
 
-/// The prefix of all stored keys that can match.
+/// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal start of the pattern.
 fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
     prefix.iter().copied().chain(pattern.prefix()).take(NAME_BYTES_MAX).collect()
 }

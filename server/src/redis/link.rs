@@ -13,21 +13,25 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::auth::PrincipalId;
 
 const READ_BYTES_MIN: usize = 2 << 10;
-/// The input that is read ahead while replies wait. Some clients write a whole pipeline before they read.
+/// The maximum number of input bytes that are read ahead while replies wait to be written. Some clients write a whole
+/// pipeline before they read any reply, so without read-ahead both sides would block.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// The time after which a client that reads none of its replies is disconnected.
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// How long input is discarded before a close. Unread bytes would reset the connection, and the last reply with it.
+/// The maximum time for which a closing connection reads and discards input. Closing a socket with unread bytes sends a
+/// TCP reset, which could make the client lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A connection.
+/// A Redis connection's socket, buffers and memory reservation.
 pub struct Link<'a> {
     stream: Stream,
     pub input: BytesMut,
     pub output: Vec<u8>,
-    /// The memory of a command that has arrived in part, and of a queued transaction, in bytes.
+    /// The bytes that the connection holds outside `input` and `output`: a partly received command, and the commands
+    /// queued since `MULTI`.
     pub held_bytes: usize,
-    /// The time at which the connection ends, while its client has not authenticated. Nothing is read ahead meanwhile.
+    /// The time at which the connection is closed unless its client authenticates. While it is set, no input is read
+    /// ahead.
     pub login_deadline: Option<Instant>,
     read_bytes: usize,
     has_ended: bool,
@@ -133,7 +137,7 @@ impl<'a> Link<'a> {
     }
 }
 
-/// Fails if the work is not done at the deadline.
+/// Runs `work`, and fails with a timeout if it has not finished by `deadline`.
 async fn until(
     deadline: Option<Instant>,
     work: impl Future<Output = io::Result<()>>,

@@ -1,7 +1,8 @@
-//! A connection's credential, and the checks of its permissions.
+//! A Redis connection's credential, and the checks of its permissions.
 //!
-//! Engines check every request too. But they refuse a request as a whole, and connections share requests, so a forbidden command
-//! must not get into one.
+//! The engines check permissions too, but they refuse a request as a whole. One request batches the commands of several
+//! connections, so a forbidden command would make all of them fail. Each command is therefore checked here, before it
+//! is batched.
 
 use super::clients::Registration;
 use super::failure;
@@ -14,10 +15,10 @@ use tls::Handshake;
 use wire::Code;
 use wire::auth::{Denial, Need, PrincipalId, Scope, Verb, Verbs, rules};
 
-/// The user that clients name when they have only a password.
+/// The user name that Redis clients send when they have only a password.
 const DEFAULT_USER: &[u8] = b"default";
 
-/// One connection's authentication.
+/// The authentication state of one Redis connection.
 pub struct Login<'a> {
     visitor: Visitor<'a>,
     client: &'a Registration,
@@ -25,7 +26,7 @@ pub struct Login<'a> {
     pub permit: Permit,
 }
 
-/// A caller's rights at one moment.
+/// A snapshot of a caller's rights.
 #[derive(Clone)]
 pub struct Permit {
     guard: Arc<Guard>,
@@ -52,18 +53,18 @@ impl<'a> Login<'a> {
         self.visitor.lacks_tls()
     }
 
-    /// Follows revocations, expiry and changed permissions.
+    /// Rechecks the credential, to pick up a revocation, its expiry or changed permissions.
     pub fn refresh(&mut self) {
         self.permit.caller = self.visitor.present(&self.token, || self.client.others());
     }
 
-    /// Forgets the token.
+    /// Discards the connection's authentication token.
     pub fn reset(&mut self) {
         self.token = Box::default();
         self.refresh();
     }
 
-    /// The error for a connection that has not authenticated although it must.
+    /// Fails if the connection must authenticate and has no valid credential.
     pub fn check(&self) -> Result<(), Reply> {
         match &self.permit.caller.standing {
             Standing::Refused(Refusal { code: Code::CredentialMissing, .. }) => {
@@ -74,13 +75,14 @@ impl<'a> Login<'a> {
         }
     }
 
-    /// As [`Login::check`], before a command that would need a credential if the node required one.
+    /// Like `check`, but also records an anonymous client in the node's list of clients without a credential. Call it
+    /// before any command that would need a credential under `--security required`.
     pub fn check_command(&self) -> Result<(), Reply> {
         self.visitor.note_if_anonymous(&self.permit.caller.standing, "Redis");
         self.check()
     }
 
-    /// Runs `AUTH`. After an error, the earlier credential stays in use.
+    /// Runs `AUTH`. If it fails, the connection keeps its previous credential.
     pub fn authenticate(&mut self, user: Option<&[u8]>, token: &[u8]) -> Result<(), Reply> {
         if self.permit.guard.tls().is_none() && user.is_none() {
             return Err(Reply::error(
@@ -113,7 +115,7 @@ impl<'a> Login<'a> {
 }
 
 impl Permit {
-    /// The owner of the caller's tasks on the Lua threads.
+    /// The key under which the Lua scheduler queues this caller's tasks.
     pub fn owner(&self) -> Owner {
         let principal = self.caller.identity().map_or(PrincipalId::ANONYMOUS, |it| it.principal);
         Owner { principal, connection: self.connection }
@@ -145,7 +147,8 @@ impl Permit {
         self.guard.audit.action(&self.caller, "redis command", command, Outcome::Received);
     }
 
-    /// Checks that the caller has one of the verbs on a stored key.
+    /// Checks that the caller has at least one of the permissions `verbs` on `key`, which includes its database's
+    /// prefix.
     pub fn key(&self, verbs: Verbs, key: &[u8]) -> Result<(), Reply> {
         self.require(Need { verbs, scope: Scope::Name(key) })
     }

@@ -55,10 +55,10 @@ use tokio::net::TcpStream;
 
 /// The time in which a client must finish its TLS handshake and authenticate, where the node requires that.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
-/// The silence after which TCP probes a connection, as in Redis.
+/// The idle time after which TCP keepalive probes start, as in Redis.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
-/// The state that all connections of the port share.
+/// The state shared by all connections to the Redis port.
 struct Port {
     site: Arc<Site>,
     gateways: Arc<gateway::Shared>,
@@ -68,11 +68,12 @@ struct Port {
 }
 
 thread_local! {
-    /// This gateway thread's stores.
+    /// This gateway thread's `Store` for each principal.
     static STORES: OnceCell<Rc<Tenants<Store>>> = const { OnceCell::new() };
 }
 
-/// Returns the function that admits up to `connections` clients at once.
+/// Returns the callback that accepts or refuses each Redis connection. It allows up to `connections` concurrent
+/// clients.
 pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
     let (gateways, scripts, budget) = Default::default();
     let clients = Arc::new(Clients::new(connections));
@@ -93,12 +94,13 @@ pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
 }
 
 async fn serve(port: &Port, tcp: TcpStream, handshakes: &Handshakes, client: &Registration) {
-    // The connection works without these options.
+    // Ignore errors, because the connection also works without these socket options.
     let _ = tcp.set_nodelay(true);
     let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
     let _ = rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER);
     let guard = &port.site.guard;
-    // Pools open connections that they use much later, so only a handshake that has begun must finish in time.
+    // Unless security is required, wait for the first byte before starting the timeout, because a pooled connection may
+    // stay silent for a long time.
     if !guard.is_required() && tcp.peek(&mut [0]).await.is_err() {
         return;
     }
@@ -120,7 +122,7 @@ impl Port {
     }
 }
 
-/// The context of a command that runs now.
+/// Returns the context for parsing a command: the selected database and the current wall-clock time.
 fn context(database: u8) -> resp::Context {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     resp::Context { database, now_us: i64::try_from(since.as_micros()).unwrap_or(i64::MAX) }

@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH`, and the routing of parts that need a transaction.
+//! `MULTI`, `EXEC` and `WATCH`. This module also groups command parts into transactions, when they need one.
 
 use super::login::Permit;
 use super::store::Store;
@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::auth::rules;
 
-/// The memory of the commands that `MULTI` queues, in bytes.
+/// The maximum memory of the commands that `MULTI` queues, in bytes.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The number of hash tags in each transaction of a `MULTI` that is divided.
+/// The number of hash tags per transaction, when a large `MULTI` is split into several transactions.
 const TAGS_PER_JOB: usize = 32;
-/// The number of those transactions that run at once.
+/// The maximum number of one command's transactions that run concurrently.
 const JOBS_AT_ONCE: usize = 16;
-/// The values that one command may read, in bytes.
+/// The maximum total size of the values that one command may read, in bytes.
 pub const READ_BYTES_MAX: usize = 64 << 20;
 
-/// The commands since `MULTI`.
+/// The commands queued since `MULTI`.
 #[derive(Default)]
 pub struct Multi {
     queued: Vec<(&'static Spec, Vec<Bytes>)>,
@@ -28,11 +28,12 @@ pub struct Multi {
     pub is_spoiled: bool,
 }
 
-/// A queued command, after the commands on keys have run.
+/// The state of a queued command after `EXEC` has run the commands on keys.
 pub enum Step {
-    /// It has its reply.
+    /// The command has finished with this reply.
     Done(Reply),
-    /// It concerns no single key, and is still to run. It is kept as text, which can be much smaller than the parsed command.
+    /// A command that does not act on individual keys, such as `SELECT` or `SCAN`, and has yet to run. Its raw
+    /// arguments are kept, because they can be much smaller than the parsed command.
     Due(&'static Spec, Vec<Bytes>),
 }
 
@@ -44,12 +45,13 @@ impl Multi {
             return Err(Reply::error("ERR the commands of a transaction exceed 64 MiB"));
         }
         self.bytes += bytes;
-        // The copies keep no input buffer alive.
+        // Copy the arguments, so that they do not keep the whole input buffer alive.
         self.queued.push((spec, args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()));
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Runs the queued commands on keys together. Returns `None` if a watched key has changed.
+    /// Runs those queued commands that act on individual keys. Returns one `Step` per queued command, in order; the
+    /// caller must run those that are still `Due`. Returns `None` if a watched key has changed.
     pub async fn exec(
         self,
         store: &Rc<Store>,
@@ -77,7 +79,8 @@ impl Multi {
                     match command {
                         Command::Keyspace(_) => has_keyspace = true,
                         Command::Select(database) => context.database = database,
-                        // A later `EVALSHA` of this transaction runs before the script is stored.
+                        // Cache the script now. `SCRIPT LOAD` is deferred until the commands on keys have run, so an
+                        // `EVALSHA` later in this transaction would not find it.
                         Command::Script(ScriptCommand::Load(source)) => {
                             permit.scripts().map_err(discarded)?;
                             store.scripts.remember(&source);
@@ -107,7 +110,7 @@ fn discarded(cause: Reply) -> Reply {
     Reply::error([&b"EXECABORT Transaction discarded because of: "[..], &cause].concat())
 }
 
-/// Runs parts so that at least those of each hash tag are atomic. With watched keys, all are.
+/// Runs command parts. Parts with the same hash tag run atomically; if any keys are watched, all parts do.
 pub async fn run_together(
     store: &Rc<Store>,
     permit: &Permit,
@@ -132,7 +135,8 @@ pub async fn run_together(
     failure::of_writes(&replies).filter(|_| class == Class::Apply).map_or(Ok(Some(replies)), Err)
 }
 
-/// Runs one transaction in each shard, or several if the parts have many hash tags and none joins two.
+/// Runs one transaction per shard. If the parts have many hash tags and no part spans two tags, a shard's parts are
+/// split into several transactions.
 async fn run_by_shard(
     store: &Rc<Store>,
     permit: &Permit,

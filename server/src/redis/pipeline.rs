@@ -1,6 +1,9 @@
-//! Consecutive scripts of a pipeline. Some libraries send all calls of a process over one connection, so these must share commits.
+//! Runs the consecutive scripts of one pipelined connection together, so that they share commits. Some client libraries
+//! send all calls of a process over one connection, where each script would otherwise wait for the previous script's
+//! commit.
 //!
-//! The scripts of one hash tag form a job, and so keep their order. The jobs of different tags have no key in common, and run at once.
+//! Scripts with the same hash tag form one transaction (a `Job`), which keeps their order. Jobs with different tags
+//! have no key in common, so they run concurrently.
 
 use super::login::Permit;
 use super::scripts;
@@ -10,19 +13,22 @@ use resp::{Part, Reply, errors};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The number of scripts that run together.
+/// The maximum number of pipelined scripts that run together.
 pub const SCRIPTS_MAX: usize = 64;
-/// The size of a job's replies for each of its scripts, in bytes. Larger replies are produced one by one, as the client reads them.
+/// The reply size allowed per script in a job, in bytes. If a job's replies exceed this times its number of scripts,
+/// the job has no effect. Its scripts are then rerun one at a time, at the pace at which the client reads the replies.
 const REPLY_BYTES: usize = 64 << 10;
 
-/// Whether a command is a script whose keys have one hash tag.
+/// True if a command may share a job with other pipelined commands: it must be a script whose keys all have the same
+/// hash tag.
 pub fn may_join(parts: &[Part]) -> bool {
     let [script @ Part::Script(_)] = parts else { return false };
     let keys = script.keys();
     !keys.is_empty() && keys.iter().all(|key| wire::name::tag(key) == script.tag())
 }
 
-/// Runs scripts, and returns their replies. Those with `None` have had no effect, and must run one by one.
+/// Runs scripts, and returns their replies. A script whose reply is `None` had no effect, and must be run again by
+/// itself.
 pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Option<Reply>> {
     let (mut replies, mut by_tag) = (vec![None; parts.len()], BTreeMap::new());
     for (at, part) in parts.iter().enumerate() {
@@ -50,7 +56,7 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Opti
     replies
 }
 
-/// Whether a job has had no effect, and some of its scripts may succeed alone.
+/// True if the error means that a job exceeded a limit and had no effect, so its scripts may succeed individually.
 fn is_over_limit(error: &Reply) -> bool {
     [errors::REPLY_TOO_LARGE, errors::TRANSACTION_TOO_SLOW, errors::GROUP_TOO_LARGE, errors::OOM]
         .contains(error)

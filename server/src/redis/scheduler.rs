@@ -1,7 +1,7 @@
 //! The order in which the Lua threads take tasks.
 //!
-//! Principals take turns, and so do the connections of each. A connection runs one task at a time, and a principal at most
-//! [`PRINCIPAL_THREADS_MAX`], so the endless scripts of one leave threads to the others.
+//! Scheduling is round-robin among principals, and among the connections of each principal. A connection runs one task
+//! at a time. A principal runs at most `PRINCIPAL_THREADS_MAX` tasks, so its slow scripts cannot occupy every thread.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -9,19 +9,19 @@ use wire::auth::PrincipalId;
 
 /// The number of Lua threads.
 pub const THREADS_MAX: usize = 8;
-/// The threads that one principal may use. Anonymous callers may use all.
+/// The maximum number of Lua threads that one principal may use at once. Anonymous callers may use all.
 const PRINCIPAL_THREADS_MAX: usize = THREADS_MAX * 3 / 4;
 
-/// The origin of a task.
+/// The principal and the connection that submitted a task.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Owner {
     pub principal: PrincipalId,
     pub connection: u64,
 }
 
-/// The tasks that wait or run.
+/// A round-robin scheduler of the waiting and running Lua tasks.
 pub struct Scheduler<T> {
-    /// The waiting tasks of each owner that has a waiting or a running one.
+    /// Maps each owner to its waiting tasks. An entry exists while the owner has a waiting or a running task.
     tasks: HashMap<Owner, VecDeque<T>>,
     /// The owners that have a waiting task and no running one, grouped by principal. No group is empty.
     ready: VecDeque<VecDeque<Owner>>,
@@ -35,7 +35,7 @@ impl<T> Default for Scheduler<T> {
 }
 
 impl<T> Scheduler<T> {
-    /// Adds a task. Returns whether it is its owner's only one, and so needs a further thread.
+    /// Adds a task. Returns true if the owner had no other task, so that one more thread can be put to work.
     pub fn push(&mut self, owner: Owner, task: T) -> bool {
         match self.tasks.entry(owner) {
             Entry::Occupied(mut tasks) => {

@@ -1,4 +1,4 @@
-//! The scripts that are known by their digests, and the run of one script.
+//! Stores Lua scripts, looks them up by SHA-1 digest, and runs them.
 //!
 //! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches the scripts that it has seen.
 
@@ -13,9 +13,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use wire::cache::redis::SCRIPTS;
 
-/// The size of the node's cache of scripts, in bytes. A full cache is emptied.
+/// The maximum size of the node's script cache, in bytes. When the cache is full, all scripts are evicted.
 const CACHE_BYTES_MAX: usize = 16 << 20;
-/// The bytes that a cached script counts for in addition to its source.
+/// The overhead charged for each cached script, in bytes, in addition to the size of its source.
 const ENTRY_BYTES: usize = 256;
 const DIGEST_BYTES: usize = 40;
 
@@ -35,7 +35,7 @@ struct Cache {
 impl Scripts {
     /// Caches a script on this node.
     pub fn remember(&self, source: &[u8]) -> Script {
-        // The copy keeps no connection's buffer alive.
+        // Copy the source, so that the cache does not keep a connection's input buffer alive.
         let (script, mut cache) = (Script::new(Bytes::copy_from_slice(source)), lock(&self.cache));
         if cache.bytes > CACHE_BYTES_MAX {
             *cache = Cache::default();
@@ -47,7 +47,7 @@ impl Scripts {
     }
 }
 
-/// The script of a call, or `None` for an unknown digest.
+/// Returns the script that an `EVAL` or `EVALSHA` names, or `None` for an unknown digest.
 pub async fn of_call(store: &Store, eval: &Eval) -> Result<Option<Script>, Reply> {
     match eval.is_digest {
         true => find(store, &eval.script).await,
@@ -63,7 +63,7 @@ async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
     }
     match store.run_one(Part::get(key(&digest))).await {
         error @ Reply::Error(_) => Err(error),
-        // Any caller who may run scripts can write that key, so the digest is checked.
+        // Verify the digest, because any caller who may run scripts can overwrite the stored source.
         Reply::Bulk(source) => {
             Ok(Some(store.scripts.remember(&source)).filter(|it| it.sha().as_bytes() == digest))
         }
@@ -101,7 +101,8 @@ pub async fn command(
     }
 }
 
-/// Runs a script on an overlay. One that exceeds a limit leaves the overlay as it was.
+/// Runs a script on `overlay`, the transaction's local copy of its keys. If the script exceeds a sandbox limit, its
+/// changes to the overlay are undone.
 pub fn run(
     sandbox: &mut Sandbox,
     script: &Script,

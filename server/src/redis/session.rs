@@ -1,7 +1,8 @@
-//! One connection's commands, in order.
+//! Parses and runs the commands of one Redis connection, in order.
 //!
-//! Consecutive reads, blind writes or scripts are collected in a run and sent together. A run ends before any other command,
-//! so the commands on one key take effect in the order in which they were sent.
+//! Consecutive commands of the same kind are collected in a batch (a *run*) and sent together. The kinds are reads,
+//! scripts, and blind writes, which need no prior read. A batch completes before a command of another kind starts, so
+//! the commands on one key take effect in the order in which they were sent.
 
 use super::batch::Size;
 use super::budget::FREE_BYTES;
@@ -22,7 +23,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// The values that a run of several commands may read, in bytes. Beyond that they run one by one, as fast as the client reads.
+/// The maximum total size of the values that a batch of pipelined commands may read, in bytes. Beyond that, the
+/// commands run one by one, as fast as the client reads.
 const RUN_READ_BYTES_MAX: usize = 2 << 20;
 const USE_TLS: &str =
     "ERR this node requires TLS. Use rediss://, with the cluster's CA file (ca.pem) and a token";
@@ -38,7 +40,7 @@ pub struct Session<'a> {
     replies: Replies,
     database: u8,
     run: Run,
-    /// The scripts that wait to be sent. There are none while `run` has commands.
+    /// The script calls that wait to be sent. This is empty while the `run` field has pending commands.
     scripts: Vec<Part>,
     multi: Option<Multi>,
     watches: Watches,
@@ -49,15 +51,16 @@ pub struct Session<'a> {
 #[derive(Default)]
 struct Watches {
     keys: Vec<Watched>,
-    /// Whether a `WATCH` has failed. A client that pipelines has not seen that error, so its `EXEC` must not run.
+    /// True if a `WATCH` has failed, which aborts the next `EXEC`. A pipelining client sends `EXEC` before it sees the
+    /// error, so its transaction would otherwise run unguarded.
     has_failed: bool,
 }
 
-/// Commands of one class that wait to be sent.
+/// A batch of consecutive pipelined commands that wait to be sent: either all reads or all blind writes.
 #[derive(Default)]
 struct Run {
     is_write: bool,
-    /// Whether it has a write that is no deletion.
+    /// True if the batch contains a write other than a deletion.
     has_update: bool,
     size: Size,
     parts: Vec<Part>,
@@ -112,7 +115,7 @@ impl<'a> Session<'a> {
                 self.note_login();
                 self.link.read().await?;
             }
-            // This comes first: a stopping node then either waits for these commands, or has not begun them.
+            // Register as busy before checking for a stop, so that a shutdown waits for any command that starts.
             let _answering = self.port.site.answering();
             if self.port.site.is_stopping() {
                 break;
@@ -159,7 +162,9 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns whether the client may run commands. If not, it has a limited time to authenticate.
+    /// Returns true if the client is logged in, and so may run commands. Clears the login deadline of a logged-in
+    /// client, and starts one for any other client that has none yet. Also charges the connection's buffer memory to
+    /// its principal.
     fn note_login(&mut self) -> bool {
         let is_logged_in = self.login.check().is_ok();
         if let Some(identity) = self.login.permit.caller.identity() {
@@ -173,7 +178,7 @@ impl<'a> Session<'a> {
     /// Checks and parses a command, or queues it after `MULTI`.
     fn parse(&mut self, args: &[Bytes], context: Context) -> Result<Command, Reply> {
         let spec = Spec::of(args).inspect_err(|_| {
-            // A web page can make a browser send such a request, with commands in its body.
+            // Close on an HTTP request: a web page could make a browser send one with Redis commands in its body.
             self.is_closing |=
                 [&b"post"[..], b"host:"].iter().any(|it| args[0].eq_ignore_ascii_case(it));
         })?;
@@ -193,10 +198,11 @@ impl<'a> Session<'a> {
         Ok(command)
     }
 
-    /// Returns whether an earlier run had to be finished.
+    /// Adds a read or a blind write to the pending batch. Returns true if earlier commands had to be run first.
     async fn add_to_run(&mut self, data: Data) -> io::Result<bool> {
         let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
-        // A deletion may release a lock, so it must not overtake a write in another shard.
+        // Start a new batch between reads and writes, and before a deletion that follows another kind of write. Shards
+        // apply a batch independently, so a deletion that releases a client's lock could otherwise overtake that write.
         let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
         let must_wait = !self.scripts.is_empty()
             || !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());
@@ -211,7 +217,7 @@ impl<'a> Session<'a> {
         Ok(must_wait)
     }
 
-    /// Returns whether an earlier run had to be finished.
+    /// Adds a script to the pending scripts. Returns true if earlier commands had to be run first.
     async fn add_script(&mut self, data: Data) -> io::Result<bool> {
         let must_wait = !self.run.parts.is_empty() || self.scripts.len() == pipeline::SCRIPTS_MAX;
         if must_wait {
@@ -248,7 +254,7 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let run = std::mem::take(&mut self.run);
-        // The next run is likely to be as long. A run has a limited size.
+        // Preallocate for a next batch of similar length. The size limit of a batch bounds this memory.
         self.run.parts.reserve_exact(run.commands.len());
         self.run.commands.reserve_exact(run.commands.len());
         let limit = if run.commands.len() > 1 { RUN_READ_BYTES_MAX } else { READ_BYTES_MAX };
@@ -263,7 +269,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Runs consecutive commands of a run, and replies to them. Returns false instead if they read more than `limit`.
+    /// Runs `commands`, a contiguous slice of `run.commands`, and writes their replies. Returns false without replying
+    /// if they read more than `limit` bytes.
     async fn send(
         &mut self,
         run: &Run,
@@ -327,7 +334,7 @@ impl<'a> Session<'a> {
         Ok(Reply::Array(replies))
     }
 
-    /// Runs a command other than `EXEC` by itself.
+    /// Runs a single command, which must not be `EXEC`.
     async fn execute(&mut self, command: Command) -> Result<Reply, Reply> {
         let permit = &self.login.permit;
         match command {
@@ -407,7 +414,7 @@ impl<'a> Session<'a> {
         self.stores.of(&self.login.permit.caller).map_err(failure::of)
     }
 
-    /// Updates what `CLIENT LIST` shows.
+    /// Updates this connection's entry in the `CLIENT LIST` output.
     fn publish(&self) {
         self.client.publish(&self.login.permit.caller, self.database, self.protocol);
     }

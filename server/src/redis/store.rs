@@ -1,4 +1,5 @@
-//! Runs reads and blind writes for one thread and principal. Parts are sent to their shards in atomic groups.
+//! Runs reads and blind writes (those that need no prior read) for one thread and principal. Commands arrive split into
+//! `Part`s. Parts that must be atomic form a group, which is sent to its shard in one request.
 
 use super::batch::{Batches, Size, Ticket};
 use super::budget::Budget;
@@ -18,16 +19,16 @@ use wire::Code;
 use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
 use wire::limits::APPLY_OPS_MAX;
 
-/// The number of requests that one connection has in flight.
+/// The maximum number of shard requests that one connection has in flight.
 const CHUNKS_AT_ONCE: usize = 32;
-/// How often keys are routed again after a split has moved some of them.
+/// The maximum number of times that keys are rerouted after a shard split has moved some of them.
 pub const REROUTES_MAX: u32 = 50;
-/// The pause before that, in which the client learns the new layout.
+/// The pause before keys are rerouted, in which the client learns the new shard layout.
 pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
 const SHORT_OF_MEMORY: &str =
     "TRYAGAIN the Redis clients of this principal or node have used up their buffers";
 
-/// The index of a part, and whether it belongs to the atomic group of the one before.
+/// The index of a command part, and whether the part is in the same atomic group as the previous one.
 pub type Member = (usize, bool);
 
 /// One thread's access to the cluster, with one principal's rights.
@@ -40,7 +41,7 @@ pub struct Store {
     reads: Batches<Snapshot>,
 }
 
-/// Groups of one shard that fit into a request.
+/// The command parts that are sent to one shard in one request, in their atomic groups.
 struct Chunk {
     shard: u32,
     size: Size,
@@ -51,7 +52,7 @@ struct Chunk {
 struct Run<'a> {
     parts: &'a [Part],
     replies: Vec<Reply>,
-    /// The members that are still to be sent.
+    /// The parts that are still to be sent.
     due: Vec<Member>,
     reroutes: u32,
     read_bytes: usize,
@@ -63,13 +64,15 @@ impl Store {
         Store { gateway, scripts, queues, budget, writes, reads }
     }
 
-    /// The client, which connects on the first call.
+    /// Returns the gateway's client, connecting it on first use.
     pub async fn delegate(&self) -> Result<&Delegate, Reply> {
         self.gateway.delegate().await.map_err(failure::of)
     }
 
-    /// Runs parts of one class other than `Transaction`, and returns their replies. Parts of one shard keep their order if they
-    /// fit into one request together. It returns `None` once more than `read_bytes_max` were read.
+    /// Runs command parts that are all reads or all blind writes, as `class` says. `members` lists them in their atomic
+    /// groups. Parts for one shard keep their order if they fit into one request.
+    ///
+    /// Returns one reply per part, or `None` if the values read exceed `read_bytes_max` bytes.
     pub async fn run(
         &self,
         class: Class,
@@ -123,14 +126,14 @@ impl Store {
         Some(run.replies)
     }
 
-    /// Runs one read or operation.
+    /// Runs a single read or blind write, and returns its reply.
     pub async fn run_one(&self, part: Part) -> Reply {
         let parts = [part];
         let replies = self.run(Class::of(&parts), &parts, vec![(0, false)], usize::MAX).await;
         replies.and_then(|mut it| it.pop()).expect("there is no limit")
     }
 
-    /// Sends operations on one shard, which must fit into a request.
+    /// Sends cache operations whose keys are all in one shard. The operations must fit in one request.
     pub fn apply<'a>(
         &self,
         delegate: &Delegate,
@@ -145,8 +148,10 @@ impl Store {
         self.writes.add(shard, size, false, |out| ops.for_each(|op| op.write(out)), sender)
     }
 
-    /// Reads keys of one shard, which must fit into a request. A reply has a limited size, so it may lack the last keys.
-    /// With `is_first`, no other caller's keys come before these.
+    /// Adds keys to their shard's next batch of reads. The keys must belong to one shard, and fit into one request.
+    ///
+    /// The shard's reply has a size limit, so it may omit the batch's last keys. `is_first` starts a new batch, so that
+    /// other callers' values cannot use up that limit first.
     pub fn fetch<'a>(
         &self,
         delegate: &Delegate,
@@ -167,7 +172,7 @@ impl Store {
 }
 
 impl Run<'_> {
-    /// Routes the due groups. Returns `None` if one is too large for a request.
+    /// Divides the unsent atomic groups into requests by shard. Returns `None` if a group is too large for one request.
     fn take_chunks(&mut self, delegate: &Delegate) -> Option<Vec<Chunk>> {
         let (layout, mut chunks) = (delegate.layout(), Vec::<Chunk>::new());
         let due = std::mem::take(&mut self.due);
@@ -240,7 +245,7 @@ impl Run<'_> {
     }
 }
 
-/// Whether a request had no effect because a split has separated its keys.
+/// True if a request had no effect because a shard split has put its keys in different shards.
 pub fn is_moved(error: &Error) -> bool {
     error.code() == Some(Code::BatchApart)
 }
@@ -249,7 +254,7 @@ pub fn stored(entry: &Fetched) -> Stored {
     Stored { version: entry.version, left_ms: entry.left_ms, value: entry.value.clone() }
 }
 
-/// The size of parts in a request. A read counts as an operation.
+/// The item count and the bytes that `parts` take in a request. A read is sized like a write with an empty value.
 pub fn size_of_parts<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Size {
     parts.into_iter().fold(Size::default(), |sum, part| {
         let value_bytes = part.op().map_or(0, |(_, op)| op.value().len());

@@ -1,7 +1,13 @@
-//! Commands that read and then write: scripts, `WATCH`, and those such as `GETSET`.
+//! Optimistic transactions, for commands that read and then write: scripts, `EXEC` after `WATCH`, `GETSET` and the
+//! like.
 //!
-//! Jobs wait in a queue for the hash tag of their first key. The queue's task takes many at once, fetches their keys, runs them
-//! in order on an overlay, and commits their changes with checks of every key that they used. After a conflict it starts again.
+//! Each transaction is a `Job`, and waits in the queue for the hash tag of its first key. The queue's task repeats
+//! these steps:
+//!
+//! 1. It takes several jobs, and fetches their keys into an overlay, which is a local copy.
+//! 2. It runs the jobs in order on the overlay.
+//! 3. It commits their changes, on condition that no key that they used has changed. After a conflict, the jobs are
+//!    retried.
 
 use super::login::Permit;
 use super::store::{REROUTE_PAUSE, Store, is_moved, size_of_ops, stored};
@@ -21,42 +27,45 @@ use std::time::{Duration, Instant};
 use wire::cache::ops::{Failure, Keyed, Op};
 use wire::limits::APPLY_OPS_MAX;
 
-/// The number of keys of one commit, which has a check and a write for each.
+/// The maximum number of keys in one commit. Each key needs two operations: a version check and a write.
 pub const KEYS_MAX: usize = APPLY_OPS_MAX / 2;
 const JOBS_MAX: usize = 256;
-/// A job is given up after this many attempts, or at its first conflict after this time.
+/// The retry limits: a job fails after `ATTEMPTS_MAX` attempts, or at its first conflict after `RETRIES_FOR`.
 const ATTEMPTS_MAX: u32 = 1_000;
 const RETRIES_FOR: Duration = Duration::from_secs(5);
-/// The time after which an attempt runs no further job. The overlay's TTLs stand still meanwhile.
+/// The time for which one attempt keeps starting jobs. The remaining jobs wait for the next attempt. It is short
+/// because the TTLs that were fetched into the overlay do not count down, and so become stale.
 const RUNS_FOR: Duration = Duration::from_millis(50);
-/// The time after which a job runs no further part, and fails.
+/// A job's time limit. Once it has passed, the job fails instead of running its next part.
 const JOB_TIME_MAX: Duration = Duration::from_secs(1);
-/// A busy queue pauses after this many commits, so that the queues of other nodes and threads can commit to its keys.
+/// The number of consecutive commits after which a job queue's task pauses. Without the pause, transactions on the same
+/// keys from other nodes and threads could conflict indefinitely.
 const COMMITS_IN_A_ROW: u32 = 8;
 
-/// The replies of a job's parts, `None` if a watched key has changed, or the error of the whole job.
+/// The result of a job: the replies to its parts, `Ok(None)` if a watched key has changed, or an error reply for the
+/// whole job.
 pub type Done = Result<Option<Vec<Reply>>, Reply>;
 
-/// A key as `WATCH` found it.
+/// A watched key, with its state at the time of `WATCH`.
 pub struct Watched {
     pub key: Bytes,
     pub version: u64,
-    /// The position of the key's shard at the time of `WATCH`.
+    /// The shard's watermark at the time of `WATCH`. Every later change in the shard has a higher one.
     pub mark: u64,
 }
 
-/// Parts that run atomically.
+/// One transaction: command parts that run atomically.
 pub struct Job {
     pub parts: Vec<Part>,
     /// The script of each [`Part::Script`] in order, or `None` for an unknown digest.
     pub scripts: Vec<Option<Script>>,
-    /// The size of its replies at which it fails, in bytes.
+    /// The limit on the total size of the job's replies, in bytes. The job fails if it exceeds this.
     pub reply_bytes_max: usize,
     pub watched: Vec<Watched>,
     pub permit: Permit,
 }
 
-/// The waiting jobs of each hash tag. A queue exists while its task runs.
+/// The queue of waiting jobs for each hash tag. A queue exists only while the task that drains it is running.
 #[derive(Default)]
 pub struct Queues(RefCell<HashMap<Vec<u8>, VecDeque<Waiting>>>);
 
@@ -65,14 +74,15 @@ struct Waiting {
     done: Sender<Done>,
     since: Instant,
     attempts: u32,
-    /// Whether it must run without others, because they were over a limit together.
+    /// True if the job must run by itself, because an attempt together with other jobs exceeded a limit.
     is_alone: bool,
 }
 
-/// The reason why an attempt had no effect.
+/// The reason why an attempt to run a transaction had no effect.
 enum Setback {
     Conflict,
-    /// The jobs may succeed one by one. A single job fails with this reply.
+    /// The attempt exceeded a limit. If it had several jobs, each is retried alone. If it had only one, that job fails
+    /// with this reply.
     OverLimit(Reply),
     Request(Error),
 }
@@ -82,7 +92,7 @@ impl Job {
         self.parts.iter().flat_map(Part::keys).chain(self.watched.iter().map(|it| &it.key))
     }
 
-    /// Runs the parts. A job that exceeds a limit leaves the overlay as it was.
+    /// Runs the job's parts against the overlay. A job that exceeds a limit leaves the overlay unchanged.
     fn run(&self, overlay: &mut Overlay, mut sandbox: Option<&mut Sandbox>) -> Done {
         if !self.watched.iter().all(|it| overlay.is_unchanged(&it.key, it.version)) {
             return Ok(None);
@@ -115,7 +125,7 @@ impl Job {
     }
 }
 
-/// Starts a job, and returns the channel of its result.
+/// Starts a job, and returns the channel on which its result will arrive.
 pub fn submit(store: &Rc<Store>, job: Job) -> Receiver<Done> {
     let (done, result) = async_channel::bounded(1);
     let tag = job.keys().next().map(|key| wire::name::tag(key).to_vec());
@@ -178,7 +188,7 @@ impl Queues {
     }
 }
 
-/// Makes one attempt, answers the jobs that have ended, and returns the others.
+/// Makes one attempt to run the jobs, replies to those that have finished, and returns those that must be retried.
 async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
     let delegate = match store.delegate().await {
         Ok(delegate) => delegate,
@@ -211,7 +221,7 @@ async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
     }
 }
 
-/// Answers the jobs that `fails` selects with an error, and returns the others.
+/// Sends `error` to each job for which `fails` returns true, and returns the remaining jobs.
 fn fail(mut jobs: Vec<Waiting>, error: &Reply, fails: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
     for job in jobs.extract_if(.., |job| fails(job)) {
         let _connection_closed = job.done.try_send(Err(error.clone()));
@@ -219,7 +229,8 @@ fn fail(mut jobs: Vec<Waiting>, error: &Reply, fails: impl Fn(&Waiting) -> bool)
     jobs
 }
 
-/// Runs and commits the first jobs, and returns their results.
+/// Fetches the jobs' keys, runs the jobs in order until `RUNS_FOR` has passed, and commits their changes. Returns the
+/// results of the jobs that ran, which are a prefix of `waiting`.
 async fn attempt(
     store: &Store,
     delegate: &Delegate,
@@ -272,7 +283,8 @@ async fn fetch(
     Err(Setback::OverLimit(errors::GROUP_TOO_LARGE))
 }
 
-/// Whether a key that was absent at `WATCH` has been written since. Its version does not show that if it was deleted again.
+/// True if a key that was absent at `WATCH` may have been written since. Comparing versions would miss a key that was
+/// created and deleted again.
 async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
     for watched in job.watched.iter().filter(|it| it.version == 0) {
         if delegate.may_have_changed(&watched.key, watched.mark, mark).await? {

@@ -5,12 +5,12 @@ use lua::{Limits, Sandbox};
 use resp::Reply;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-/// The stack that the sandbox needs, in bytes.
+/// The stack size that the Lua sandbox needs, in bytes.
 const STACK_BYTES: usize = 8 << 20;
 
 type Task = Box<dyn FnOnce(&mut Sandbox) + Send>;
 
-/// A node's Lua threads. One starts when all others are busy, and ends with the process.
+/// A node's pool of Lua threads. A new thread starts when all others are busy, and runs until the process exits.
 #[derive(Default)]
 pub struct Workers {
     state: Mutex<State>,
@@ -24,7 +24,7 @@ struct State {
 }
 
 impl Workers {
-    /// Runs a task on a Lua thread, in its owner's turn.
+    /// Queues a task for the Lua threads, and waits for its result.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         owner: Owner,

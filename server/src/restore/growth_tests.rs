@@ -29,7 +29,7 @@ fn request<'a>(machine: &mut Machine, request: impl Into<Request<'a>>) {
     apply(machine, request.facts().kind(), &body);
 }
 
-/// One of a cluster's 2 initial shards. Each of its queues has one message, whose payload is the queue's name.
+/// Builds one of a cluster's 2 initial shards. Each of its queues has one message, whose payload is the queue's name.
 pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     let mut machine = Machine::new(machine_config(OLD, cache_bytes, random_secret()));
     apply(&mut machine, kind::LEVEL, &Level::NEWEST.encode());
@@ -53,7 +53,8 @@ pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     machine
 }
 
-/// Freezes shard 0, and has it take a half if one is given.
+/// Applies the split entry that freezes shard 0. If `half` is given, the state machine then keeps only that half of its
+/// names.
 pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     let mut payload = Vec::new();
     Cut::encode(Range { shard: 0, modulus: 2 }, 1, &[], &mut payload);
@@ -62,7 +63,7 @@ pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     machine
 }
 
-/// The files of a machine's sealed pages, and its snapshot.
+/// Encodes a state machine as it is stored on disk. Returns the files of its sealed pages, and its snapshot.
 pub(super) fn stored(group: GroupId, mut machine: Machine) -> (Vec<(u64, Vec<u8>)>, Vec<u8>) {
     let sealed = machine.page_updates().drain(..).filter_map(|event| match event {
         PageEvent::Sealed(page, bodies) => {
@@ -101,7 +102,8 @@ fn backup_of(dir: &Path, shards: Vec<Machine>) -> PathBuf {
     dir.join("backup")
 }
 
-/// Restores a backup, and checks that each shard has exactly the messages of its queues, and no other body in its page files.
+/// Restores a backup. Checks that each shard has exactly its own queues' messages, and that its page files contain no
+/// other message bodies.
 pub(super) fn check_restore(file: &Path, shards: u32) -> Result<(), RestoreError> {
     let temp = TempDir::new();
     let dir = DataDir::take(temp.path(), CODEC)?;

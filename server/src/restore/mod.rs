@@ -47,7 +47,7 @@ use tracing::{info, warn};
 use wire::backup::{BackupError, Head, Parser, Part, Section};
 use wire::topology::engine_of_group;
 
-/// How much of a backup is read at a time, in bytes.
+/// The size of each read from a backup file, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
 /// An error of `tercetd restore`.
@@ -56,7 +56,7 @@ pub enum RestoreError {
     /// The file can't be read.
     #[error("E124 cannot read the backup {file:?}: {why}. Check its path and permissions")]
     Unreadable {
-        /// The file.
+        /// The path of the backup.
         file: PathBuf,
         /// The operating system's error.
         why: io::Error,
@@ -64,7 +64,7 @@ pub enum RestoreError {
     /// The file is encrypted, and no key for it is available.
     #[error("E129 cannot decrypt the backup {file:?}: {what}")]
     Encrypted {
-        /// The file.
+        /// The path of the backup.
         file: PathBuf,
         /// The cause and the remedy.
         what: String,
@@ -72,7 +72,7 @@ pub enum RestoreError {
     /// The file is corrupt or truncated.
     #[error("E125 {file:?} is not a valid backup: {what}. Use another copy or another backup")]
     Damaged {
-        /// The file.
+        /// The path of the backup.
         file: PathBuf,
         /// The description of the damage.
         what: String,
@@ -82,12 +82,12 @@ pub enum RestoreError {
         "E126 this version cannot read the backup {file:?}: {what}. Restore it with the version that wrote it"
     )]
     OtherVersion {
-        /// The file.
+        /// The path of the backup.
         file: PathBuf,
-        /// The part that this version does not support.
+        /// The part of the backup that this version does not support.
         what: String,
     },
-    /// The data directory is refused.
+    /// The data directory cannot be used for a restore.
     #[error(transparent)]
     Dir(#[from] DirError),
     /// Writing to the data directory failed.
@@ -292,7 +292,7 @@ impl Backup {
     }
 }
 
-/// The error for a snapshot that is intact in the file but cannot be decoded.
+/// Builds the error for a snapshot that was read intact from the backup file but cannot be decoded.
 fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
     let (file, what) = (file.to_owned(), format!("group {group}: {why}"));
     match why {
@@ -362,7 +362,8 @@ fn create_wal(
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });
     }
-    // Write the records, and then a mark that confirms that they are durable.
+    // The first iteration writes the records. The next writes a mark, which tells WAL recovery that those records were
+    // synced.
     while let Some(Write { slot, offset, position, .. }) = wal.seal() {
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;
         segment.write_all_at(wal.in_flight(), offset)?;

@@ -12,14 +12,17 @@ use wire::topology::engine_of_group;
 pub(super) struct EngineDirs(pub(super) Vec<PathBuf>);
 
 impl EngineDirs {
-    /// The directory of a group's engine.
+    /// Returns the directory of the engine that hosts `group`.
     pub(super) fn of(&self, group: GroupId) -> &Path {
         let engines = u32::try_from(self.0.len()).expect("engines are limited");
         &self.0[engine_of_group(group.0, engines) as usize]
     }
 
-    /// Gives `group` its part of the pages that were saved under `source`. If the two groups are the same, that
-    /// overwrites the pages, so the source must be processed last.
+    /// Writes the page files of the new `group`, keeping only that group's message bodies. The bodies are read from the
+    /// pages listed in `saved`, which belong to the backup's group `source`.
+    ///
+    /// If `group` is `source`, the original pages are overwritten or removed. So when `source` is divided into several
+    /// groups, call this function for `source` itself last.
     pub(super) fn divide_pages(
         &self,
         source: GroupId,
@@ -40,7 +43,7 @@ impl EngineDirs {
         Ok(())
     }
 
-    /// Saves a group's snapshot, once its pages are durable.
+    /// Saves a group's snapshot after the page files that it refers to are durable.
     pub(super) fn save(
         &self,
         group: GroupId,

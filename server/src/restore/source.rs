@@ -1,4 +1,4 @@
-//! The file that a restore reads: a backup as it is, or encrypted to an age key.
+//! The input file of a restore: a backup, either unencrypted or encrypted to an `age` key.
 //!
 //! An encrypted backup is decrypted as it is read, so its plain text is never stored outside the data directory.
 
@@ -51,7 +51,8 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     }
 }
 
-/// Classifies a failed read. Decryption reports altered and truncated files as I/O errors.
+/// Converts a read error into a `RestoreError`. Some I/O errors mean a damaged backup, because that is how decryption
+/// reports an altered or truncated file.
 pub(super) fn failed(path: &Path, why: io::Error) -> RestoreError {
     let file = path.to_owned();
     match why.kind() {

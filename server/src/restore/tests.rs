@@ -216,7 +216,7 @@ fn each_refusal_of_a_file_has_its_number() {
     newer[8..12].copy_from_slice(&sum.to_le_bytes());
     fs::write(&file, &newer).unwrap();
     assert_eq!(number(&file), "E126");
-    // The file is intact, but its snapshots are from another cluster than its header names.
+    // The file is intact, but its header and its snapshots name different clusters.
     let other = machine_config(ClusterId([8; 16]), CACHE, Secret::new([1; 16]));
     assert_eq!(number(&backup_in(from.path(), other, 1)), "E125");
     assert!(matches!(
@@ -241,7 +241,7 @@ fn damage_to_a_wal_that_was_just_begun_is_noticed() {
     let slices: [(u32, &[u8]); 2] = [(0, &bytes), (1, &blank)];
     let opened = Wal::recover(config.clone(), 1, &slices, None, &mut |_| {});
     assert!(matches!(opened, Err(WalError::Damaged { .. })), "it does not look new");
-    // A completely zeroed WAL is also detected, by the high-water mark.
+    // The high-water mark file also lets recovery detect a completely zeroed WAL.
     let found = high_water::load(temp.path(), 0).unwrap();
     let mark = engine::wal::high_water_mark::read(found.copies()).unwrap();
     let slices: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
@@ -249,7 +249,7 @@ fn damage_to_a_wal_that_was_just_begun_is_noticed() {
     assert!(matches!(opened, Err(WalError::Lost { .. })), "the restore wrote a high-water mark");
 }
 
-/// A backup that is encrypted to a new key, and the identity file of that key.
+/// Writes a backup that is encrypted to a new key. Returns the paths of the backup and of the key's age identity file.
 fn encrypted_backup(dir: &Path) -> (PathBuf, PathBuf) {
     use age::secrecy::ExposeSecret;
     let (file, key) = (whole_backup(dir), age::x25519::Identity::generate());

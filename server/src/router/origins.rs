@@ -21,13 +21,13 @@ impl Origins {
         Origins(each.filter(|origin| !origin.is_empty()).map(String::from).collect())
     }
 
-    /// The request's origin, if it is listed.
+    /// Returns the request's `Origin` header if it is one of the allowed origins.
     pub fn allowed(&self, head: &Parts) -> Option<HeaderValue> {
         let origin = head.headers.get(header::ORIGIN)?;
         self.0.iter().any(|named| named == origin).then(|| origin.clone())
     }
 
-    /// Refuses a write by a foreign page.
+    /// Fails for a write from a web page whose origin is neither this node's nor listed in `--cors-origins`.
     pub fn validate(&self, head: &Parts) -> Result<(), Problem> {
         let text = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
         let Some(origin) = text("origin").filter(|_| !head.method.is_safe()) else { return Ok(()) };

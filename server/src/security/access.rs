@@ -1,4 +1,4 @@
-//! The rule that each HTTP path has, and its enforcement.
+//! The access rules of HTTP paths, and their enforcement.
 
 use super::{Caller, Guard, Refusal, Standing};
 use hyper::Method;
@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use wire::Code;
 use wire::auth::{Denial, Need, PrincipalId, Scope, Verb};
 
-/// The requirement that a path puts on its callers.
+/// The credential or permission that a caller needs for an HTTP path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// None.
+    /// No credential is required.
     Public,
-    /// A valid credential. The response contains nothing of the cluster.
+    /// A valid credential is required, but no permission, because the response contains no cluster data.
     Authenticated,
-    /// A valid credential. The route only calls engines, which check the caller's rights on each name.
+    /// A valid credential is required. The route only calls engines, which check the caller's rights on each name.
     Engine,
     /// The permission `cluster:read`.
     ClusterRead,
@@ -36,7 +36,7 @@ impl Access {
         }
     }
 
-    /// The permission that the node itself checks.
+    /// The permission that the HTTP server checks before it runs the route, or `None` if it checks none.
     pub fn verb(self) -> Option<Verb> {
         match self {
             Access::Public | Access::Authenticated | Access::Engine => None,
@@ -48,7 +48,8 @@ impl Access {
 }
 
 impl Guard {
-    /// Checks a principal's right to a name, for a route that derives its response from a list that engines only filter.
+    /// Checks a principal's right to a name. A route that answers from a listing needs this, because engines omit
+    /// forbidden names from a listing instead of refusing the request.
     pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
         let policy = self.policy.load();
         if principal == PrincipalId::ANONYMOUS
@@ -60,7 +61,7 @@ impl Guard {
         Err(Refusal::new(Code::NotAllowed, Denial::Lacks(need).to_string()))
     }
 
-    /// Counts a Redis command or login that was refused, and audits a sample.
+    /// Counts a refused Redis command or login. A sample of these refusals goes to the audit log.
     pub fn on_redis_refused(&self, caller: &Caller, target: &str, code: Code) {
         let count = if code == Code::NotAllowed {
             &self.counts.denials
@@ -71,7 +72,8 @@ impl Guard {
         self.audit.denied(caller, "redis command", target, code);
     }
 
-    /// Applies a path's rule to a caller. A refusal is counted, and a sample is audited.
+    /// Checks a caller against a path's access rule. Every refusal is counted, and a sample of refusals goes to the
+    /// audit log.
     ///
     /// `path` is the route's pattern, because a request's own path can contain a session id.
     pub fn permit(

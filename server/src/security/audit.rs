@@ -21,11 +21,11 @@ use wire::Code;
 
 /// The target of audit records in the node's log.
 const LOG_TARGET: &str = "audit";
-/// The number of records that may wait for the writer.
+/// The maximum number of audit records that may be queued for writing.
 const QUEUED_MAX: usize = 4_096;
-/// The number of HTTP denials that are recorded in one second.
+/// The maximum number of denials that are recorded per second.
 const DENIALS_PER_SECOND: u32 = 10;
-/// How long a stopping node waits for the queued records to be written.
+/// The maximum time for which a stopping node waits for queued records to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(1);
 
 /// A node's audit log.
@@ -44,11 +44,11 @@ enum Sink {
 
 enum Job {
     Write(String),
-    /// The writer drops the sender once everything before it is written.
+    /// A flush request. The writer drops this sender once all earlier records are written.
     Flush(Sender<()>),
 }
 
-/// One line of the file.
+/// One line of the audit log file.
 #[derive(Serialize)]
 struct Record<'a> {
     time: String,
@@ -96,7 +96,8 @@ impl Audit {
         self.action(caller, action, "console", Outcome::Done);
     }
 
-    /// Records an action at the HTTP or Redis port, whose token and address no engine knows.
+    /// Records an action at the HTTP or Redis port. Engines cannot record it fully, because they know neither the
+    /// caller's token nor its address.
     pub fn action(&self, caller: &Caller, action: &'static str, target: &str, outcome: Outcome) {
         self.write(&event_of(caller, action, target, outcome), caller.address);
     }
@@ -106,7 +107,7 @@ impl Audit {
         self.denied(caller, "http request", route, code);
     }
 
-    /// Records a sample of the refused actions.
+    /// Records a refused action, unless `DENIALS_PER_SECOND` refusals were already recorded in this second.
     pub(super) fn denied(&self, caller: &Caller, action: &'static str, target: &str, code: Code) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
         let event = Event { skipped, ..event_of(caller, action, target, Outcome::Denied(code)) };
@@ -135,7 +136,7 @@ impl Audit {
         let token = event.token.map(|hash| hash.to_string());
         match &self.sink {
             Sink::Off => {}
-            // Both log formats quote and escape a field that is a `str`.
+            // Names cannot forge log lines, because both log formats quote and escape `str` fields.
             Sink::Log => {
                 let address = address.map(tracing::field::display);
                 info!(target: LOG_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
@@ -163,14 +164,14 @@ impl Audit {
     }
 }
 
-/// RFC 3339, in UTC.
+/// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
 fn timestamp(unix_ms: u64) -> String {
     let time =
         i64::try_from(unix_ms).ok().and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
     format!("{:.3}", time.unwrap_or_default())
 }
 
-/// Takes the first [`DENIALS_PER_SECOND`] events of each second.
+/// A rate limiter that admits the first `DENIALS_PER_SECOND` denials of each second, and counts those that it skips.
 struct Sampler {
     since: Instant,
     taken: u32,
@@ -178,7 +179,8 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// Returns the number of events skipped since the last one taken, or `None` if this one is skipped too.
+    /// Decides whether to record an event. Returns the number of events skipped since the last recorded one, or `None`
+    /// to skip this event too.
     fn take(&mut self, now: Instant) -> Option<u64> {
         if now.saturating_duration_since(self.since) >= Duration::from_secs(1) {
             (self.since, self.taken) = (now, 0);
@@ -192,12 +194,12 @@ impl Sampler {
     }
 }
 
-/// The thread that appends to the file.
+/// The thread that appends records to the audit log file.
 struct Writer {
     path: PathBuf,
     file: File,
     lost: Arc<AtomicU64>,
-    /// Whether the last write failed. It may have left half a line.
+    /// True if the last write failed. It may have left a partial line, so the next record starts with a newline.
     has_failed: bool,
 }
 
@@ -222,7 +224,7 @@ impl Writer {
     fn write(&mut self, line: &str) {
         let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
         let named = std::fs::metadata(&self.path).map(identity).ok();
-        // If the new file cannot be created, the record goes to the rotated one.
+        // Reopen the path if log rotation has moved the file. If that fails, keep writing to the rotated file.
         if named != self.file.metadata().map(identity).ok()
             && let Ok(file) = append_to(&self.path)
         {

@@ -36,14 +36,14 @@ pub enum Standing {
 pub struct Refusal {
     /// The error code.
     pub code: Code,
-    /// The cause and the remedy.
+    /// A message that explains why the request was refused and how to fix it.
     pub detail: String,
 }
 
 /// The way in which a request carries its credential. A value of one scheme is never valid in the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scheme {
-    /// A token or a JWT. An empty value stands for the client certificate.
+    /// A token or a JWT. An empty value means that the client certificate is the credential.
     Bearer,
     /// The console's cookie.
     Cookie,
@@ -51,28 +51,29 @@ pub enum Scheme {
 
 /// An authenticated principal, as of one version of the policy.
 pub struct Identity {
-    /// The principal's number.
+    /// The principal's ID.
     pub principal: PrincipalId,
     /// The principal's name.
     pub name: String,
-    /// The token that it presented, or with which it logged in.
+    /// The hash of the token that the caller presented, or used to log in to the console.
     pub(super) token: Option<TokenHash>,
     /// The principal's rights.
     pub rights: Rights,
-    /// The guard's generation at the time of authentication. Identities with the same principal and generation have the same rights.
+    /// The value of `Guard::generation` at authentication. Identities with the same principal and generation have the
+    /// same rights.
     pub generation: u64,
-    /// The quota of connections; 0 = unlimited.
+    /// The principal's connection quota; 0 means unlimited.
     pub(super) connections_max: u32,
-    /// [`u64::MAX`] = never.
+    /// The credential's expiry time in Unix milliseconds; `u64::MAX` means never.
     expires_unix_ms: u64,
     handshake: Handshake,
     pub(super) scheme: Scheme,
-    /// The token, JWT or cookie, kept to authenticate again.
+    /// The token, JWT or cookie that the caller presented. It is kept so that it can be verified again.
     pub(super) presented: Box<[u8]>,
 }
 
 impl Caller {
-    /// Every caller of an open node.
+    /// The anonymous caller, which is used for every request to a node in open mode.
     pub const ANONYMOUS: Caller = Caller { address: None, standing: Standing::Anonymous };
 
     /// The principal, if the request has a valid credential.
@@ -101,7 +102,7 @@ impl Refusal {
 }
 
 impl Guard {
-    /// Verifies a client certificate and a presented value, either of which may be absent.
+    /// Verifies a client certificate and a presented token, JWT or cookie. Either may be absent.
     pub fn authenticate(
         &self,
         handshake: &Handshake,
@@ -115,7 +116,7 @@ impl Guard {
                 false => Standing::Anonymous,
             };
         }
-        // The generation is read first, so a concurrent change leaves the identity outdated, and it is checked again.
+        // Read the generation first, so that a concurrent policy change makes this identity stale and forces a recheck.
         let (generation, now) = (self.generation(), unix_ms());
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
@@ -151,20 +152,22 @@ impl Guard {
         }
     }
 
-    /// Signs a console login for a token or a JWT. Returns `None` if the node's files do not accept it.
+    /// Signs a console login for a token or a JWT. Returns `None` if the credential fails verification with the node's
+    /// keys.
     pub fn sign_login(&self, token: &[u8], lifetime: Duration) -> Option<String> {
         let (tls, now) = (self.tls.as_ref()?, unix_ms());
         let verified = tls.verify(&Handshake::ANONYMOUS, token, now).ok()?;
         tls.sign_login(&Login { verified, expires_unix_ms: now + lifetime.as_secs() * 1000 })
     }
 
-    /// Whether nothing has happened that requires authenticating this identity again.
+    /// True if the identity has not expired, and neither the policy nor a key file has changed since it was
+    /// authenticated.
     pub(super) fn is_current(&self, identity: &Identity) -> bool {
         let expires = identity.expires_unix_ms;
         identity.generation == self.generation() && (expires == u64::MAX || unix_ms() < expires)
     }
 
-    /// The identity as of now, for a request or a stream that is in progress.
+    /// Revalidates the identity of a request or a stream in progress, and returns it with its current rights.
     pub fn refresh(&self, identity: &Arc<Identity>) -> Result<Arc<Identity>, Refusal> {
         if self.is_current(identity) {
             return Ok(Arc::clone(identity));
@@ -172,7 +175,8 @@ impl Guard {
         match self.authenticate(&identity.handshake, identity.scheme, &identity.presented) {
             Standing::Known(now) if now.principal == identity.principal => Ok(now),
             Standing::Refused(refusal) => Err(refusal),
-            // The principal was removed, and another one was given its name.
+            // The credential now resolves to a different principal, because the original was removed and its name
+            // reused. Treat it as revoked.
             _ => Err(Refusal::new(Code::CredentialRevoked, Code::CredentialRevoked.advice())),
         }
     }

@@ -37,26 +37,26 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tracing::{info, warn};
 use wire::auth::{Policy, PrincipalId, Verb};
 
-/// The least interval between two log lines about failed handshakes.
+/// The minimum interval between two log lines about failed TLS handshakes.
 const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// The security state that all threads of the control plane share.
+/// The node's access control state, shared by the control thread and the gateway threads.
 pub struct Guard {
-    /// `None` in open mode.
+    /// The node's certificates and keys; `None` in open mode.
     tls: Option<Arc<tls::Security>>,
     mode: SecurityMode,
     warning: Option<String>,
-    /// `None` until the node has started, and has tried to fetch the current policy.
+    /// A copy of the cluster's access policy; `None` until the node has started and has tried to fetch the current one.
     policy: ArcSwapOption<Policy>,
-    /// Increases with each change that can invalidate a credential.
+    /// A counter that increases with each policy or key file change that can invalidate a credential.
     generation: AtomicU64,
     /// The number of HTTP connections of each principal that has any.
     connections: Mutex<HashMap<PrincipalId, u32>>,
-    /// The recent HTTP and Redis clients without a credential, in optional mode.
+    /// The HTTP and Redis clients that recently connected without a credential while the security mode is optional.
     anonymous: Mutex<AnonymousClients>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
-    /// The warnings about the files in use, which have been logged.
+    /// The warnings about the current key and certificate files that have already been logged.
     file_warnings: Mutex<Vec<String>>,
     failure_logged: Mutex<Option<Instant>>,
     counts: Counts,
@@ -64,7 +64,7 @@ pub struct Guard {
     pub audit: Audit,
 }
 
-/// The counters behind [`HttpCounts`].
+/// The atomic counters whose values are reported as [`HttpCounts`].
 #[derive(Default)]
 struct Counts {
     handshakes: AtomicU64,
@@ -104,12 +104,12 @@ impl Guard {
         self.mode == SecurityMode::Required
     }
 
-    /// The warning for a node that other hosts can use without a credential.
+    /// Returns a warning if other hosts can use this node without a credential.
     pub fn warning(&self) -> Option<&str> {
         self.warning.as_deref()
     }
 
-    /// Replaces the copy of the policy, if its version differs.
+    /// Replaces the local copy of the access policy with `policy`, if their versions differ.
     pub fn set_policy(&self, policy: &Policy) {
         if self.policy.load().as_ref().is_none_or(|known| known.version != policy.version) {
             self.policy.store(Some(Arc::new(policy.clone())));
@@ -117,12 +117,12 @@ impl Guard {
         }
     }
 
-    /// Whether the node is secured, but cannot check credentials yet.
+    /// True if the node is not in open mode and has no access policy yet, so it cannot check credentials.
     pub fn awaits_policy(&self) -> bool {
         self.tls.is_some() && self.policy.load().is_none()
     }
 
-    /// Whether a principal is held to a share of the node's limits.
+    /// True if a principal is limited to a share of the node's resources. Administrators and anonymous callers are not.
     pub fn is_tenant(&self, principal: PrincipalId) -> bool {
         self.policy
             .load()
@@ -139,7 +139,7 @@ impl Guard {
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
         let reloaded = tls.reload().map_err(|why| why.to_string());
-        // While one file is invalid, the others may still change.
+        // Recheck credentials after a failed reload too, because other files may have changed.
         if reloaded != Ok(false) {
             self.generation.fetch_add(1, Release);
         }
@@ -166,7 +166,7 @@ impl Guard {
         self.counts.handshakes.fetch_add(1, Relaxed);
     }
 
-    /// Counts a failed TLS handshake on the HTTP port, and logs a sample of them.
+    /// Counts a failed TLS handshake on the HTTP port. Logging of these failures is rate-limited.
     pub fn on_handshake_failed(&self, from: Option<std::net::SocketAddr>, why: &str) {
         self.counts.handshakes_failed.fetch_add(1, Relaxed);
         let mut logged = lock(&self.failure_logged);
@@ -182,7 +182,7 @@ impl Guard {
         self.counts.plain_text_refused.fetch_add(1, Relaxed);
     }
 
-    /// The state for `/status` and `/metrics`.
+    /// Returns the security status that `/status` and `/metrics` report.
     pub fn status(&self) -> SecurityStatus {
         let certificate = |it: tls::Expiry| Certificate {
             kind: it.kind,

@@ -1,4 +1,4 @@
-//! A guard with a real node secret, for this crate's tests.
+//! Test helpers that create a security `Guard` with a real node secret.
 
 use super::{Caller, Guard, Scheme};
 use crate::config::{Config, SecurityMode, Settings};
@@ -7,14 +7,14 @@ use tls::Handshake;
 use tls::testing::Cluster;
 use wire::auth::{Policy, Token, TokenHash};
 
-/// A started node's guard, and the policy that it has.
+/// A secured node's guard and its access policy.
 pub struct Secured {
     pub cluster: Cluster,
     pub guard: Arc<Guard>,
     policy: Policy,
 }
 
-/// The guard of an open node.
+/// Creates the guard of a node that runs without security.
 pub fn open() -> Arc<Guard> {
     Arc::new(Guard::load(&Config::resolve(Settings::default()).unwrap()).unwrap())
 }

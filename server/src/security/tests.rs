@@ -18,7 +18,7 @@ fn visitor(guard: &Guard) -> Visitor<'_> {
     Visitor::new(guard, None, Some(Handshake::ANONYMOUS))
 }
 
-/// The principal's name, or the code with which the request is refused.
+/// Authenticates a request. Returns the principal's name, or the error code if the request is refused.
 fn who(visitor: &Visitor<'_>, method: Method, headers: &HeaderMap) -> Result<String, Code> {
     let caller = visitor
         .identify(&method, "/console/cluster", headers, || Fill::UNLIMITED)

@@ -1,6 +1,7 @@
-//! The authentication state of one HTTP or Redis connection, and its place in a principal's quota of connections.
+//! The authentication state of one HTTP or Redis connection, and its accounting against a principal's connection quota.
 //!
-//! A proxy may send the requests of several principals over one connection. The connection counts for the latest of them.
+//! A proxy may send the requests of several principals over one connection. The connection then counts against the
+//! principal of the latest authenticated request.
 
 use super::{Caller, Guard, Identity, Refusal, Scheme, Standing, browser, lock};
 use crate::config::SecurityMode;
@@ -20,24 +21,26 @@ use wire::auth::{PrincipalId, Verb};
 
 const FORGED: &str = "a write with the console's cookie must come from the console's own page. Send the token as Authorization: Bearer instead";
 
-/// One connection's state.
+/// The authentication and quota state of one HTTP or Redis connection.
 pub struct Visitor<'a> {
     guard: &'a Guard,
     address: Option<SocketAddr>,
-    /// `None` for a connection without TLS.
+    /// The result of the TLS handshake; `None` for a connection without TLS.
     handshake: Option<Handshake>,
     /// The identity of the latest authenticated request.
     last: RefCell<Option<Arc<Identity>>>,
-    /// The principal in whose quota the connection counts.
+    /// The principal whose connection quota this connection counts against.
     counted: Cell<Option<PrincipalId>>,
-    /// Whether it was admitted beyond that quota, only to renew or release.
+    /// True if the connection was admitted although its principal was at its quota. Such a connection may only make the
+    /// requests that `renews_or_releases` lists.
     exceeds_quota: Cell<bool>,
-    /// Set by the first request without a credential: its place in the list of such clients, unless that was full.
+    /// The connection's label in the list of anonymous clients, or `None` if the list was full. Set by the first
+    /// request without a credential.
     listed: OnceCell<Option<Label>>,
 }
 
 impl<'a> Visitor<'a> {
-    /// A connection from `address`. It has a handshake if it uses TLS.
+    /// Creates the state for a connection from `address`. `handshake` is `None` unless the connection uses TLS.
     pub fn new(
         guard: &'a Guard,
         address: Option<SocketAddr>,
@@ -57,10 +60,11 @@ impl<'a> Visitor<'a> {
         self.handshake.as_ref().is_some_and(|it| it.remote != Remote::Unknown)
     }
 
-    /// Authenticates a request. `slots` is the use of the port by other requests.
+    /// Authenticates a request. `slots` reports how many of the port's connection slots other requests occupy.
     ///
     /// # Errors
-    /// [`Code::Busy`] if the principal is at its quota or share of connections, unless the request renews or releases something.
+    /// [`Code::Busy`] if the principal has reached its connection quota or its share of the slots. A request that
+    /// renews or releases a session, a lock or a delivery may exceed the quota, and gets extra room in the share.
     pub fn identify(
         &self,
         method: &Method,
@@ -88,7 +92,7 @@ impl<'a> Visitor<'a> {
         Ok(Caller { address: self.address, standing })
     }
 
-    /// Authenticates a Redis connection by its latest token, which is empty if it has sent none.
+    /// Authenticates a Redis connection. `token` is the last token that the client sent, or empty if it has sent none.
     pub fn present(&self, token: &[u8], slots: impl FnOnce() -> Fill) -> Caller {
         let standing = match self.authenticate(Scheme::Bearer, token) {
             Standing::Known(identity) if self.counted.get() != Some(identity.principal) => self
@@ -99,7 +103,8 @@ impl<'a> Visitor<'a> {
         Caller { address: self.address, standing }
     }
 
-    /// Lists the connection's client if it would be refused once security is required.
+    /// In optional mode, adds a client without a credential to the list of anonymous clients in `/status`. That list
+    /// shows which clients `--security required` would refuse.
     pub fn note_if_anonymous(&self, standing: &Standing, protocol: &str) {
         if self.guard.mode == SecurityMode::Optional && matches!(standing, Standing::Anonymous) {
             self.listed.get_or_init(|| {
@@ -110,7 +115,14 @@ impl<'a> Visitor<'a> {
         }
     }
 
-    /// Applies the share and the quota of connections. All of a principal's HTTP and Redis connections count as its part of `slots`.
+    /// Counts the connection for a principal, or fails with `Busy` at either of two limits:
+    ///
+    /// - The principal's fair share of the port's connection `slots`. Its HTTP and Redis connections both count.
+    ///   Administrators are exempt.
+    /// - The principal's configured connection quota.
+    ///
+    /// `renews` returns true if the request renews or releases something. Such a request may exceed the quota, and gets
+    /// extra room in the share.
     fn admit(
         &self,
         identity: &Identity,
@@ -172,7 +184,7 @@ impl<'a> Visitor<'a> {
         Ok(())
     }
 
-    /// Stops counting the connection toward a quota.
+    /// Stops counting this connection toward its principal's connection quota.
     pub fn uncount(&self) {
         let Some(principal) = self.counted.take() else { return };
         if let Entry::Occupied(mut open) = lock(&self.guard.connections).entry(principal) {
@@ -193,7 +205,7 @@ impl Drop for Visitor<'_> {
     }
 }
 
-/// Whether an HTTP request keeps or gives back a session, a lock or a delivery. None of these waits.
+/// True if an HTTP request renews or releases a session, a lock or a delivery. Such requests never wait.
 fn renews_or_releases(method: &Method, path: &str) -> bool {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
     matches!(
@@ -212,14 +224,14 @@ fn renews_or_releases(method: &Method, path: &str) -> bool {
     )
 }
 
-/// The value of `Authorization: Bearer`. Other schemes are meant for a proxy, and are ignored.
+/// Returns the token from an `Authorization: Bearer` header. Other schemes are meant for a proxy, and are ignored.
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let (scheme, token) =
         headers.get(AUTHORIZATION)?.as_bytes().split_at_checked("Bearer ".len())?;
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-/// Compares without stopping at the first difference: behind a proxy, the previous token may be another caller's.
+/// Compares tokens in constant time, because behind a proxy the connection's previous token may be another caller's.
 fn is_equal(a: &[u8], b: &[u8]) -> bool {
     let differences = a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b));
     a.len() == b.len() && std::hint::black_box(differences) == 0

@@ -1,15 +1,16 @@
-//! Every server setting is listed in `docker/.env.example`, and Compose passes it to the nodes.
+//! Checks that every server setting is listed in `docker/.env.example`, and that Compose passes it to the nodes.
 
 use super::pages::check_generated;
 use super::server::help;
 use clap::{Arg, CommandFactory};
 use server::config::Arguments;
 
-/// The settings that Compose or the image fixes, because ports, volumes and the other nodes depend on them.
+/// The settings that are hard-coded in the Compose file or the image, because ports, volumes and the other nodes depend
+/// on them.
 const DECIDED: &[&str] =
     &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http", "resp"];
 
-/// Each setting with its name in the environment.
+/// Returns each setting with the name of its environment variable.
 fn settings() -> Vec<(Arg, String)> {
     let named = |arg: &Arg| Some((arg.clone(), arg.get_env()?.to_str()?.to_owned()));
     Arguments::command().get_arguments().filter_map(named).collect()

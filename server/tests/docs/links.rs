@@ -4,10 +4,10 @@ use super::pages::{Page, lines, pages, read, workspace};
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
-/// The page with the table of all pages.
+/// The index page, which lists all other pages.
 const INDEX: &str = "README.md";
 
-/// The targets of a text's links, except external ones.
+/// Returns the targets of the Markdown links in `text`, except HTTP and HTTPS URLs.
 fn targets(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in lines(text) {
@@ -23,12 +23,12 @@ fn targets(text: &str) -> Vec<String> {
     found
 }
 
-/// The line with each `code` left out.
+/// Removes the inline code spans from a line.
 fn without_code(line: &str) -> String {
     line.split('`').step_by(2).collect()
 }
 
-/// The name under which a heading is linked to.
+/// Converts a heading to its link anchor.
 fn anchor(heading: &str) -> String {
     let kept = heading.to_lowercase();
     let kept = kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));

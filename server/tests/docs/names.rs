@@ -1,4 +1,4 @@
-//! Every test and file that a page names exists, so a claim cannot outlive its test.
+//! Checks that every test and file that the manual cites exists, so that a page cannot keep citing a deleted test.
 
 use super::pages::{Page, files, lines, pages, read, workspace};
 use std::collections::BTreeSet;
@@ -30,7 +30,8 @@ fn spans(page: &Page) -> Vec<String> {
     spans.map(String::from).collect()
 }
 
-/// True for a path in the source tree, or the suffix of one: ARCHITECTURE.md names modules relative to their crate.
+/// True if a code span looks like a path in the source tree. A partial path that ends in `.rs` counts too, because
+/// ARCHITECTURE.md names modules relative to their crate.
 fn is_path(span: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '_' | '-');
     let whole = ROOTS.iter().any(|root| span.starts_with(root));
@@ -39,7 +40,7 @@ fn is_path(span: &str) -> bool {
 
 fn is_claim(span: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    // Another test checks the names of metrics.
+    // Exclude metric names, which look like test names. Another test checks them.
     let metric = span.starts_with("tercet_");
     !metric && span.chars().all(plain) && span.split('_').count() >= WORDS_MIN
 }

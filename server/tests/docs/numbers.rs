@@ -1,12 +1,12 @@
-//! The error reference has one row for each numbered error of the server, and no other.
+//! Tests that the error reference has exactly one row for each of the server's numbered errors, and no other rows.
 
 use super::pages::{cells, files, lines, pages, read};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The error reference.
+/// The path of the manual's error reference.
 pub const PAGE: &str = "docs/reference/errors.md";
 
-/// The numbers in a text: an E and three digits.
+/// Finds the error numbers in a text: words that consist of an E and three digits.
 fn numbers(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let number = |word: &&str| {
@@ -34,7 +34,7 @@ fn given() -> BTreeSet<String> {
     sources.flat_map(|path| numbers(&code(path))).collect()
 }
 
-/// Maps each error number to the pages that have a table row starting with it.
+/// Maps each error number to the manual pages that have a table row starting with that number.
 fn rows() -> BTreeMap<String, Vec<String>> {
     let mut rows: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for page in pages() {

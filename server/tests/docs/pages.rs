@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A page, by its path from the workspace.
+/// A page of the manual: its path relative to the workspace, and its text.
 pub struct Page {
     pub path: String,
     pub text: String,
 }
 
-/// The pages outside `docs/`. Benchmark reports are generated, and are not checked.
+/// The pages outside `docs/` that are also checked. Benchmark reports are excluded because they are generated.
 const ALSO: &[&str] = &[
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -30,14 +30,14 @@ pub fn read(path: &str) -> Page {
     Page { path: path.into(), text: text.unwrap_or_else(|e| panic!("{path}: {e}")) }
 }
 
-/// Every page, by path.
+/// Reads every page of the manual.
 pub fn pages() -> Vec<Page> {
     let mut paths: Vec<String> = ALSO.iter().map(|path| path.to_string()).collect();
     paths.extend(files("docs").into_iter().filter(|path| path.ends_with(".md")));
     paths.iter().map(|path| read(path)).collect()
 }
 
-/// Every file under a directory, by its path from the workspace.
+/// Lists every file under a directory, as paths relative to the workspace root.
 pub fn files(under: &str) -> Vec<String> {
     let mut waiting = vec![workspace().join(under)];
     let mut found = Vec::new();
@@ -64,7 +64,8 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The cells of a table's row; `None` for any other line and for the rule under a table's head.
+/// Splits a Markdown table row into cells. Returns `None` for the separator below the header, and for a line that is
+/// not a table row.
 pub fn cells(line: &str) -> Option<Vec<String>> {
     let inside = line.trim().strip_prefix('|')?.strip_suffix('|')?;
     let row: Vec<String> = inside.split('|').map(|cell| cell.trim().to_string()).collect();
@@ -98,7 +99,7 @@ pub fn check_generated(path: &str, name: &str, expected: impl FnOnce(&str) -> St
     fs::write(workspace().join(path), text).expect("a page can be written");
 }
 
-/// A table: its head and its rows.
+/// Renders a Markdown table from a header and rows.
 pub fn table<const N: usize>(
     head: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,

@@ -1,4 +1,4 @@
-//! The reference lists every setting, metric and exit code of the server.
+//! Tests that the reference manual lists every setting, metric and exit code of the server.
 
 use super::numbers::PAGE;
 use super::pages::{cells, check_generated, lines, read, table};
@@ -43,7 +43,7 @@ fn the_reference_lists_every_setting() {
     check_generated(SETTINGS, "settings", |_| table(["setting", "default", "description"], rows));
 }
 
-/// The metrics text of an idle node.
+/// Returns the metrics of an idle node, as a scraper would receive them.
 fn scraped() -> String {
     let facts = Facts {
         node: NodeId(1),
@@ -119,7 +119,7 @@ fn every_exit_code_of_a_number_is_one_that_the_server_explains() {
     }
 }
 
-/// The rows of the table of numbered errors, which include their exit codes.
+/// Returns the rows of the manual's "Server errors" table. Each row includes the error's exit codes.
 fn numbered(page: &str) -> Vec<Vec<String>> {
     let (_, rows) = page.split_once("\n## Server errors\n").expect("the page has the numbers");
     let rows = rows.split("\n## ").next().expect("a split has a first part");
@@ -133,7 +133,7 @@ fn exits(row: &[String]) -> impl Iterator<Item = &str> {
 #[test]
 fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("docs-exits");
-    // The directory exists only after a failed run.
+    // Remove what an earlier, failed run left behind. The error is ignored, because usually there is no such directory.
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("a directory");
     std::fs::write(dir.join("wrong.toml"), "no-such-key = 1\n").expect("a file");

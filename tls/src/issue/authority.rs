@@ -1,4 +1,4 @@
-//! One CA with its key, and the parameters of the certificates that Tercet makes.
+//! A certificate authority with its private key, and the parameters of the certificates that Tercet issues.
 
 use crate::digest::{Fingerprint, hex, random};
 use crate::error::Error;
@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 
-/// Certificates start this far in the past, for machines whose clock is behind.
+/// The time by which the start of a certificate's validity is backdated, so that hosts whose clock is behind accept it.
 pub const BACKDATED_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 86_400_000;
 const CA_LIFETIME_MS: u64 = 3653 * DAY_MS;
@@ -29,7 +29,8 @@ impl Clone for Authority {
 }
 
 impl Authority {
-    /// A new CA. Its name is unique, so that a certificate's issuer names one CA of several.
+    /// Generates a CA. Its name is unique, so that a certificate's issuer field identifies it among several trusted
+    /// CAs.
     pub fn generate() -> Authority {
         let (name, now) = (format!("Tercet CA {}", hex(&random::<8>())), unix_ms());
         let mut params = parameters(&name, now, now + CA_LIFETIME_MS);
@@ -40,7 +41,7 @@ impl Authority {
         Authority { certificate: certificate.into(), key: key.into() }
     }
 
-    /// Checks a CA that was read from a file.
+    /// Creates a CA from a certificate and key that were read from a file, and validates them.
     pub fn new(
         certificate: CertificateDer<'static>,
         key: PrivateKeyDer<'static>,
@@ -56,7 +57,8 @@ impl Authority {
         Fingerprint::of(&self.certificate)
     }
 
-    /// Issues a certificate with a new key, for servers and clients. `names` are DNS names and IP addresses.
+    /// Issues a certificate with a new key. It is valid for both server and client authentication. `names` are DNS
+    /// names and IP addresses.
     #[cfg(feature = "node")]
     pub fn issue(
         &self,
@@ -77,7 +79,7 @@ impl Authority {
     }
 }
 
-/// The parameters of a certificate that is issued at `issued_ms` and expires at `expires_ms`.
+/// Builds the parameters of a certificate that is issued at `issued_ms` and expires at `expires_ms`.
 pub fn parameters(common_name: &str, issued_ms: u64, expires_ms: u64) -> CertificateParams {
     let date = |unix_ms: u64| {
         let date = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());
@@ -91,7 +93,7 @@ pub fn parameters(common_name: &str, issued_ms: u64, expires_ms: u64) -> Certifi
     params
 }
 
-/// An ECDSA P-256 key, which browsers accept too.
+/// Generates an ECDSA P-256 key, a key type that browsers also accept.
 fn new_key() -> KeyPair {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("the provider supports P-256")
 }

@@ -13,26 +13,27 @@ const ADMIN_HASHES: &str = "TERCET ADMIN TOKEN HASHES";
 const PREAMBLE: &str = "Tercet node secret. Anyone who reads this file can act as a node of the cluster.\n\
     Keep it out of data directories and backups. The first CA issues certificates; all are trusted.\n";
 
-/// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA issues; all are trusted.
+/// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA issues the nodes'
+/// certificates. A certificate from any of the CAs is trusted.
 ///
 /// A CA is rotated in three steps, each of which must reach every node before the next: [`NodeSecret::add_ca`],
 /// [`NodeSecret::promote_ca`] and [`NodeSecret::retire_ca`].
 #[derive(Clone)]
 pub struct NodeSecret {
-    /// Never empty.
+    /// The CAs, starting with the one that issues certificates. There is at least one.
     pub(crate) cas: Vec<Authority>,
     admin_hashes: Vec<[u8; 32]>,
 }
 
 impl NodeSecret {
-    /// A secret for a new cluster, and its admin token.
+    /// Generates the secret for a new cluster, and returns it with the initial admin token.
     pub fn generate() -> (NodeSecret, String) {
         let mut secret = NodeSecret { cas: vec![Authority::generate()], admin_hashes: Vec::new() };
         let token = secret.reset_admin();
         (secret, token)
     }
 
-    /// Reads the text of a file.
+    /// Parses the text of a node secret file.
     ///
     /// # Errors
     /// When it is incomplete, damaged, or another kind of file.
@@ -40,7 +41,7 @@ impl NodeSecret {
         NodeSecret::from_bytes(text.as_bytes())
     }
 
-    /// Reads a file in any encoding: one that is not UTF-8 gets an error that says so.
+    /// Parses the bytes of a node secret file. If they are not UTF-8, the error explains that.
     ///
     /// # Errors
     /// As [`NodeSecret::parse`].
@@ -71,7 +72,7 @@ impl NodeSecret {
         Ok(NodeSecret { cas, admin_hashes: admin_hashes.to_vec() })
     }
 
-    /// The text of the file. It contains private keys.
+    /// Encodes the secret as the text of a PEM file. The text contains private keys.
     pub fn to_pem(&self) -> String {
         let mut text = PREAMBLE.to_owned();
         for ca in &self.cas {
@@ -82,12 +83,12 @@ impl NodeSecret {
         text
     }
 
-    /// The fingerprints of the CAs, starting with the one that issues.
+    /// The fingerprints of the CAs, starting with the CA that issues certificates.
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         self.cas.iter().map(Authority::fingerprint).collect()
     }
 
-    /// The certificates of the CAs, without keys: the file for `curl --cacert`.
+    /// Returns the CAs' certificates as PEM, without their keys. The result is suitable for `curl --cacert`.
     pub fn ca_pem(&self) -> String {
         let mut text = String::new();
         self.cas.iter().for_each(|ca| pem::write(&mut text, pem::CERTIFICATE, &ca.certificate));
@@ -99,7 +100,7 @@ impl NodeSecret {
         &self.admin_hashes
     }
 
-    /// Adds a new CA, which is trusted but does not issue yet. Returns its fingerprint.
+    /// Adds a new CA, which is trusted but does not issue certificates yet. Returns its fingerprint.
     pub fn add_ca(&mut self) -> Fingerprint {
         let ca = Authority::generate();
         let fingerprint = ca.fingerprint();
@@ -107,7 +108,7 @@ impl NodeSecret {
         fingerprint
     }
 
-    /// Makes the last CA the one that issues. Returns its fingerprint. With two CAs, a second call undoes the first.
+    /// Makes the last CA issue certificates, and returns its fingerprint. With two CAs, a second call undoes the first.
     ///
     /// # Errors
     /// When there is only one CA.
@@ -117,7 +118,7 @@ impl NodeSecret {
         Ok(self.cas[0].fingerprint())
     }
 
-    /// Removes every CA except the one that issues. Returns their fingerprints.
+    /// Removes every CA except the one that issues certificates. Returns the fingerprints of the removed CAs.
     ///
     /// # Errors
     /// When there is only one CA.
@@ -135,7 +136,7 @@ impl NodeSecret {
         )))
     }
 
-    /// Replaces the initial admin tokens with a new one, and returns it.
+    /// Replaces the initial admin tokens with one new token, and returns that token.
     pub fn reset_admin(&mut self) -> String {
         let token = new_token();
         self.admin_hashes = vec![sha256(token.as_bytes())];

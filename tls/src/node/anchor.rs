@@ -1,17 +1,19 @@
-//! Trust anchors: the entries in a node's security files on which accepted credentials depend.
+//! Trust anchors, which identify the admin token, JWT key or client CA that validated a credential.
 
 use crate::digest::sha256;
 use crate::session::Remote;
 use wire::auth::Credential;
 
-/// The hash of an initial admin token, a JWT key or a client CA. It is the same on every node.
+/// A trust anchor: the initial admin token, JWT key or client CA that validated a credential. It is identified by a
+/// hash, which is the same on every node.
 ///
-/// An open connection keeps its anchor, so checking it after a reload needs no signature.
+/// Each connection stores the anchor of its credential. After reloading its security files, the node only has to check
+/// that they still contain that anchor. It need not verify any signature again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Anchor(pub(super) [u8; 32]);
 
 impl Anchor {
-    /// An anchor that no file contains.
+    /// A placeholder that is never trusted. It is used for a client certificate that no current client CA verifies.
     pub(super) const WITHDRAWN: Anchor = Anchor([0; 32]);
 
     pub(super) fn of(parts: &[&[u8]]) -> Anchor {
@@ -29,16 +31,17 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// A client without a certificate.
+    /// The handshake result for a client that presented no certificate.
     pub const ANONYMOUS: Handshake = Handshake { remote: Remote::Unknown, anchor: None };
 }
 
-/// A credential that the node's files accept. The policy may still refuse it.
+/// A credential that has passed the checks against the node's security files. The cluster's access policy may still
+/// refuse it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verified {
     /// The credential.
     pub credential: Credential,
-    /// The entry that it depends on. A token of the policy has none.
+    /// The trust anchor that validated the credential. A token that is listed in the access policy has none.
     pub anchor: Option<Anchor>,
 }
 

@@ -1,4 +1,5 @@
-//! Turns what a client presents into a [`Credential`]. The engine then checks that against the policy.
+//! Converts the token or certificate that a client presents into a [`Credential`]. The engine then checks the
+//! credential against the access policy.
 
 use super::anchor::{Anchor, Handshake, Verified};
 use super::state::State;
@@ -7,9 +8,10 @@ use crate::session::Remote;
 use wire::Code;
 use wire::auth::{Credential, PrincipalId, TokenHash};
 
-/// The prefix with which a gateway names the principal that it acts for.
+/// The prefix of the credential that a gateway presents when it acts for a principal. The principal follows the prefix.
 const DELEGATION: &[u8] = b"principal:";
-/// The starts of a JSON object in base64, and so of a JWT. The last two have a line ending after the brace.
+/// The prefixes by which a JWT is recognised: the base64 encodings of the start of a JSON object. The last two encode a
+/// line ending after the opening brace.
 const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
 const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
@@ -22,7 +24,7 @@ pub fn identify(
     unix_ms: u64,
 ) -> Result<Verified, (Code, String)> {
     let (remote, anchor) = (&handshake.remote, handshake.anchor);
-    // A token that was read from a file may bring a byte order mark and a line ending.
+    // Strip a byte order mark and surrounding whitespace, which a token may have if it was read from a file.
     let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
     if presented.is_empty() {
         return match remote {
@@ -52,7 +54,7 @@ pub fn identify(
         };
         return jwt.verify(presented, unix_ms);
     }
-    // Hashes are compared, so the time of a comparison reveals nothing about a token.
+    // Compare hashes rather than tokens, so that timing reveals nothing about a valid token.
     let hash = TokenHash(sha256(presented));
     if state.admin_hashes.contains(&hash.0) {
         return Ok(Verified {

@@ -1,4 +1,4 @@
-//! The last good content of each file that a node's security depends on.
+//! Keeps the last valid contents of each file in a node's security settings.
 
 use super::Settings;
 use super::jwt::Verifier;
@@ -14,7 +14,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The largest file that is read, in bytes. A bundle of all public CAs fits.
+/// The maximum size of a file to read, in bytes. It is large enough for a bundle of all public CA certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A value that was parsed from files, and the hashes of those files.
@@ -24,7 +24,8 @@ pub struct Parsed<T> {
 }
 
 impl<T> Parsed<T> {
-    /// Reads the files that these flags name, and parses them unless they are those of `old`.
+    /// Reads and parses `files`, given as (flag name, path) pairs. Returns `None` if their contents have not changed
+    /// since `old`.
     fn read<const N: usize>(
         files: [(&str, &Path); N],
         old: Option<&Parsed<T>>,
@@ -60,7 +61,7 @@ pub struct Files {
     pub certificate: Option<Parsed<Arc<CertifiedKey>>>,
     pub client_cas: Option<Parsed<Vec<CertificateDer<'static>>>>,
     pub jwt: Option<Parsed<Arc<Verifier>>>,
-    /// The number of changes so far.
+    /// A counter that grows whenever a changed file is loaded.
     pub version: u64,
 }
 
@@ -73,7 +74,7 @@ impl Files {
         Ok(files)
     }
 
-    /// Takes over each file that has changed and is usable. Returns the error of the first that is not usable.
+    /// Reloads each file that has changed and is usable. Returns the error of the first unusable file.
     pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
         let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
         let secret = read_secret(settings, Some(&self.secret), client_cas).map(|new| {
@@ -87,7 +88,9 @@ impl Files {
             Parsed::read(files, self.certificate.as_ref(), |it| {
                 let pair = pem::pair(&it[0], &it[1])?;
                 pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
-                // A node still starts with such a certificate, because peers and clients with `ca=` do not use it.
+                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid one. At startup it
+                // is accepted, because the node can still serve its peers and the clients that pin its CA with `ca=`.
+                // They are sent the node's own certificate instead.
                 match (why_invalid(&pair, unix_ms), &self.certificate) {
                     (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
                         Err(Error::config(why))
@@ -116,7 +119,8 @@ impl Files {
         results.into_iter().collect()
     }
 
-    /// Notices about content that is in use, but locks some clients out.
+    /// Warnings about loaded files that will prevent some clients from connecting: an invalid certificate, or unusable
+    /// JWT keys.
     pub fn warnings(&self, unix_ms: u64) -> Vec<String> {
         let invalid = self.certificate.iter().filter_map(|it| why_invalid(&it.value, unix_ms));
         let keys = self.jwt.iter().flat_map(|jwt| jwt.value.warnings.clone());
@@ -124,7 +128,8 @@ impl Files {
     }
 }
 
-/// The reason why a certificate is not valid at this time.
+/// Returns the reason why a certificate is outside its validity period at `unix_ms`, or `None` if there is no such
+/// reason.
 fn why_invalid(pair: &CertifiedKey, unix_ms: u64) -> Option<String> {
     let certificate = parse(pair.cert.first()?).ok()?;
     let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);
@@ -159,7 +164,7 @@ fn read_secret(
     })
 }
 
-/// Refuses a client CA that has the key of a node CA.
+/// Fails if any client CA has the same public key as a node CA.
 fn require_distinct(secret: &NodeSecret, client_cas: &[CertificateDer<'_>]) -> Result<(), Error> {
     for client_ca in client_cas {
         let client_ca = parse(client_ca)?;

@@ -1,4 +1,4 @@
-//! The identity in a certificate that rustls has verified.
+//! Extracts a node's or client's identity from a certificate that rustls has already verified.
 
 use crate::error::{Error, ErrorKind};
 use crate::issue::authority::parse;
@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-/// The DNS name that carries a node's id.
+/// Returns the DNS name that identifies this node id in a certificate.
 pub fn node_name(node: u32) -> String {
     format!("node-{node}.tercet.internal")
 }
@@ -24,8 +24,11 @@ pub fn expires_unix_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
 }
 
-/// Identifies a node. A node CA must have signed its certificate directly. Otherwise the holder of an old CA's key could put
-/// an intermediate with the new CA's name in between, and keep its connections after the old CA is retired.
+/// Returns the node id in a peer's certificate, and the name of the certificate's issuer.
+///
+/// A chain with intermediate certificates is refused. When a CA is retired, the issuer's name decides which connections
+/// are closed. The holder of the old CA's key could otherwise sign an intermediate that has the new CA's name, and so
+/// keep its connections.
 pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let refused = || untrusted("is not a node's. Let each node issue its own from --node-secret");
     let [certificate] = chain else { return Err(refused()) };
@@ -38,7 +41,8 @@ pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
 pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let Some(certificate) = chain.first() else { return Ok((Remote::Unknown, Vec::new())) };
     let certificate = parse(certificate).map_err(|_| untrusted("is malformed"))?;
-    // A client CA may be the parent of a node CA.
+    // A node's certificate can pass client verification, because a client CA may be the parent of a node CA. Reject it
+    // here.
     if node_id(&certificate).is_some() {
         return Err(untrusted("is a node's, which never identifies a client"));
     }

@@ -19,12 +19,13 @@ const REMEDY: &str = "Save the document at the issuer's jwks_uri";
 pub struct Key {
     pub id: Option<String>,
     pub key: DecodingKey,
-    /// The algorithm that the key names, or else all of its type. A JWT cannot choose another.
+    /// The algorithms allowed with this key: the one in its `alg` field, or else all that fit its key type. A JWT
+    /// cannot choose another.
     pub algorithms: Vec<Algorithm>,
     pub anchor: Anchor,
 }
 
-/// Reads a set or a single key. Returns the usable keys, and warnings about the others.
+/// Parses a JWK set or a single JWK. Returns the usable keys, and warnings about the unusable ones.
 pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
     let set: Value = serde_json::from_str(&pem::text(file)?)
         .map_err(|error| Error::config(format!("the file is not JSON ({error}). {REMEDY}")))?;
@@ -35,7 +36,8 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
     };
     let (mut keys, mut warnings) = (Vec::new(), Vec::new());
     for (number, jwk) in (1..).zip(listed) {
-        // Providers publish their encryption keys in the same set.
+        // Skip keys that are not for signing, without a warning. Providers publish their encryption keys in the same
+        // set.
         if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
             continue;
         }
@@ -83,14 +85,14 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
     Ok(Key { id, key, algorithms, anchor: Anchor::of(&[b"jwk", &bytes]) })
 }
 
-/// Decodes a binary field. Some issuers write padding, or the standard alphabet.
+/// Decodes a base64url field. Padding and the standard base64 alphabet are accepted too, because some issuers use them.
 fn field(jwk: &Value, name: &str) -> Result<Vec<u8>, String> {
     let text = jwk[name].as_str().ok_or_else(|| format!("it has no field `{name}`"))?;
     let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     URL_SAFE_NO_PAD.decode(text).map_err(|_| format!("its field `{name}` is not base64url"))
 }
 
-/// Decodes an unsigned integer. Some issuers put a sign byte in front.
+/// Decodes a big-endian unsigned integer. Leading zeros are removed, because some issuers prepend a sign byte.
 fn integer(jwk: &Value, name: &str) -> Result<Vec<u8>, String> {
     Ok(field(jwk, name)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

@@ -1,4 +1,4 @@
-//! The check of a JWT against the issuer's keys.
+//! Verifies a JWT against the issuer's keys.
 
 use super::JwtSettings;
 use super::anchor::{Anchor, Verified};
@@ -10,27 +10,28 @@ use serde_json::Value;
 use wire::Code;
 use wire::auth::Credential;
 
-/// How far an issuer's clock may be ahead, for `nbf`.
+/// The tolerance for an issuer's clock that runs ahead, applied to the `nbf` claim.
 const SKEW_MS: u64 = 60_000;
-/// The most keys that are tried for one JWT. It bounds the work for a JWT without a `kid`.
+/// The maximum number of keys that are tried for one JWT. It bounds the work for a JWT without a `kid`.
 const TRIED_MAX: usize = 4;
 
 pub struct Verifier {
     keys: Vec<Key>,
     validation: Validation,
-    /// Notices about the keys that are not used.
+    /// Warnings about the keys in the file that cannot be used.
     pub warnings: Vec<String>,
 }
 
 impl Verifier {
-    /// Reads a JWKS.
+    /// Creates a verifier from the contents of a JSON Web Key Set (JWKS) file.
     pub fn new(file: &[u8], settings: &JwtSettings) -> Result<Verifier, Error> {
         let (keys, warnings) = jwks::read(file)?;
         let mut validation = Validation::default();
         validation.set_issuer(&[&settings.issuer]);
         validation.set_audience(&[&settings.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        // The library would read the clock; `named` checks the times against the caller's.
+        // The library's expiry check would read the system clock. Instead, `named` checks the claims against the time
+        // that the caller passes.
         validation.validate_exp = false;
         Ok(Verifier { keys, validation, warnings })
     }
@@ -66,7 +67,7 @@ impl Verifier {
     }
 }
 
-/// Checks the times of verified claims.
+/// Checks `exp` and `nbf` of a JWT whose signature is verified, and returns the credential for its subject.
 fn named(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
     let time = |claim: &Value| match claim.as_f64() {
         Some(seconds) => Ok((seconds * 1000.0) as u64),

@@ -14,12 +14,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use wire::auth::{Credential, TokenHash};
 
-/// The content of a login.
+/// The signed content of a console login: a credential and an expiry time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Login {
     /// The credential with which the user logged in.
     pub verified: Verified,
-    /// The end of the login.
+    /// The time at which the login expires.
     pub expires_unix_ms: u64,
 }
 
@@ -28,7 +28,7 @@ pub fn key(ca: &Authority) -> Key {
     Key::new(HMAC_SHA256, derived.as_ref())
 }
 
-/// Returns `None` for a credential that is not a user's.
+/// Encodes and signs a login. Returns `None` for an anonymous or delegated credential.
 pub fn sign(key: &Key, login: &Login) -> Option<String> {
     let (kind, subject, expires) = match &login.verified.credential {
         Credential::Initial(hash) => ("initial", &hash.0[..], u64::MAX),
@@ -42,7 +42,7 @@ pub fn sign(key: &Key, login: &Login) -> Option<String> {
     Some(format!("{signed}.{}", BASE64.encode(hmac::sign(key, signed.as_bytes()))))
 }
 
-/// Returns `None` unless one of the keys signed the text.
+/// Verifies and decodes a login. Returns `None` unless one of `keys` signed it.
 pub fn open(keys: &[Key], text: &[u8]) -> Option<Login> {
     let (signed, tag) = str::from_utf8(text).ok()?.rsplit_once('.')?;
     let tag = BASE64.decode(tag).ok()?;

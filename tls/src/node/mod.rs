@@ -1,8 +1,10 @@
 //! A node's side of security: its files, its certificates, and the credentials that its clients present.
 //!
-//! [`Security`] keeps the last good content of each file, and builds an immutable [`State`] from them. A reload swaps the
-//! state; a connection keeps the one that it started with. It also keeps the [`Anchor`] of its credential, and must be
-//! closed once that is no longer trusted.
+//! [`Security`] keeps the last good content of each security file, and builds an immutable [`State`] from them. A
+//! reload replaces that state for new connections. An open connection keeps the TLS configuration that it started with.
+//!
+//! A connection also stores the [`Anchor`] that validated its credential. It must be closed if a reload removes that
+//! anchor.
 
 mod anchor;
 mod credential;
@@ -33,42 +35,45 @@ use wire::auth::Credential;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use state::CERTIFICATE_LIFETIME_MS;
 
-/// The security settings of a node that is not open.
+/// The settings of a node that runs with security enabled.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Whether plain text and anonymous clients are refused.
+    /// True if plain-text connections and anonymous clients are refused.
     pub required: bool,
     /// The file that `tercet init` wrote.
     pub node_secret: PathBuf,
-    /// Further DNS names and IP addresses for the node's certificate. It always has `localhost`, `127.0.0.1` and `::1`.
+    /// Additional DNS names and IP addresses for the node's certificate. The certificate always includes `localhost`,
+    /// `127.0.0.1` and `::1`.
     pub names: Vec<String>,
-    /// The operator's certificate chain and its key, which clients get instead of the node's certificate.
+    /// The paths of the operator's certificate chain and its key. Clients are shown this chain instead of the node's
+    /// certificate.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The CAs of client certificates.
+    /// The file with the CA certificates that verify client certificates.
     pub client_ca: Option<PathBuf>,
-    /// The source of JWTs.
+    /// The settings for verifying JWTs, or `None` to accept no JWT.
     pub jwt: Option<JwtSettings>,
 }
 
-/// The JWTs that a node accepts.
+/// The settings that determine which JWTs a node accepts.
 #[derive(Clone, Debug)]
 pub struct JwtSettings {
     /// A JWKS file with the issuer's public keys.
     pub keys: PathBuf,
-    /// The required `iss`.
+    /// The value that a JWT's `iss` (issuer) claim must have.
     pub issuer: String,
-    /// The required `aud`.
+    /// The value that a JWT's `aud` (audience) claim must have.
     pub audience: String,
 }
 
-/// The end of the validity of a certificate that a node uses.
+/// The expiry time of one of a node's certificates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
-    /// `node`, `node-ca`, `server` (the operator's chain) or `client-ca`.
+    /// The certificate's role: `node`, `node-ca`, `server` (the operator's chain) or `client-ca`.
     pub kind: &'static str,
-    /// A name that is unique within the kind: the node's DNS name, or the certificate's fingerprint.
+    /// A name that is unique among certificates of the same kind: the node's DNS name, or the certificate's
+    /// fingerprint.
     pub name: String,
-    /// The time, in milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
 }
 
@@ -95,7 +100,8 @@ impl Security {
         Ok(Security { settings, node, files: Mutex::new(files), state })
     }
 
-    /// Reads the files again, and renews the node's certificate at half its life. Returns whether anything changed.
+    /// Reads the security files again, and renews the node's certificate once half of its lifetime has passed. Returns
+    /// true if anything changed.
     ///
     /// # Errors
     /// The first file that is unusable, at every call until it is repaired. Its last good content stays in use. The other
@@ -114,7 +120,7 @@ impl Security {
         refreshed.map(|()| is_due)
     }
 
-    /// Whether plain text and anonymous clients are refused.
+    /// True if plain-text connections and anonymous clients are refused.
     pub fn is_required(&self) -> bool {
         self.settings.required
     }
@@ -124,28 +130,33 @@ impl Security {
         Session::server(self.state.load_full())
     }
 
-    /// Starts the server side of a connection to the HTTP port. It never identifies a node.
+    /// Starts the server side of a connection to the HTTP port. On this port, the remote side is never authenticated as
+    /// a node.
     pub fn accept_http(&self) -> Session {
         Session::server(Arc::new(Http(self.state.load_full())))
     }
 
-    /// A connector that presents the node's certificate and accepts only nodes. It follows reloads. The caller compares
-    /// [`Session::remote`] with the node that it expects.
+    /// Returns a connector for dialing other nodes. It presents this node's certificate, and picks up the new one after
+    /// a reload. It accepts any node of the cluster, so the caller must check that [`Session::remote`] is the node that
+    /// it expects.
     pub fn peer_connector(&self) -> Connector {
         let state = Arc::clone(&self.state);
         let config = Arc::new(move || Arc::clone(&state.load().dialing));
         Connector { config, checks_host: false, identify: Some(identity::node) }
     }
 
-    /// The outcome of a completed handshake.
+    /// Returns the remote identity from a completed handshake and, for a client certificate, the CA that it chains to.
     pub fn handshake(&self, session: &Session) -> Handshake {
         let is_client = matches!(session.remote(), Remote::Client { .. });
         let anchor = is_client.then(|| self.state.load().anchor_of(session.chain()));
         Handshake { remote: session.remote().clone(), anchor }
     }
 
-    /// The credential of a client. `presented` is the credential of its hello or its HTTP bearer value, and takes
-    /// precedence over its certificate: a token, a JWT, or from a node `principal:NUMBER`.
+    /// Verifies a client's credential.
+    ///
+    /// `presented` comes from the client's `Hello` or its HTTP bearer header. It is a token, a JWT, or
+    /// `principal:NUMBER` from a node that acts for that principal. The client's certificate is used only if
+    /// `presented` is empty.
     ///
     /// # Errors
     /// The code and the text with which to refuse the client. The text never quotes `presented`.
@@ -158,7 +169,8 @@ impl Security {
         credential::identify(&self.state.load(), self.is_required(), handshake, presented, unix_ms)
     }
 
-    /// [`Security::verify`] for a connection that makes one request right after its handshake.
+    /// Like [`Security::verify`], but does not check whether the client's CA has been removed since the handshake. Use
+    /// it for a connection that makes one request right after its handshake.
     ///
     /// # Errors
     /// As [`Security::verify`].
@@ -172,7 +184,7 @@ impl Security {
         self.verify(&handshake, presented, unix_ms).map(|it| it.credential)
     }
 
-    /// The text of a console login, or `None` if its credential is not a user's.
+    /// Encodes and signs a console login. Returns `None` for an anonymous or delegated credential.
     pub fn sign_login(&self, login: &Login) -> Option<String> {
         login::sign(&self.state.load().login_keys[0], login)
     }
@@ -193,13 +205,14 @@ impl Security {
         }
     }
 
-    /// Whether a session is a node's whose CA has been retired since the handshake. It must then be closed.
+    /// True if the session's other side is a node whose CA has been retired since the handshake. The session must then
+    /// be closed.
     pub fn is_retired(&self, session: &Session) -> bool {
         matches!(session.remote(), Remote::Node(_))
             && !self.state.load().ca_names.iter().any(|name| name == session.issuer())
     }
 
-    /// Whether the node's files still contain this initial admin token, JWT key or client CA.
+    /// True if the node's security files still contain this initial admin token, JWT key or client CA.
     pub fn trusts(&self, anchor: &Anchor) -> bool {
         self.state.load().anchors.contains(anchor)
     }
@@ -214,7 +227,7 @@ impl Security {
         self.state.load().expiries.clone()
     }
 
-    /// The fingerprints of the node CAs, starting with the one that issues.
+    /// The fingerprints of the node CAs, starting with the CA that issues new certificates.
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         self.state.load().fingerprints.clone()
     }

@@ -1,4 +1,4 @@
-//! The rustls configurations of a node at one moment, built from its files and a new certificate of its own.
+//! An immutable set of rustls configurations, built from a node's security files and a newly issued node certificate.
 
 use super::anchor::Anchor;
 use super::files::Files;
@@ -23,26 +23,27 @@ use std::sync::Arc;
 pub const CERTIFICATE_LIFETIME_MS: u64 = 90 * DAY_MS;
 
 pub struct State {
-    /// For nodes that connect to this one.
+    /// The configuration for incoming connections from other nodes.
     peers: Arc<ServerConfig>,
-    /// For clients that pin a node CA: it presents the node's certificate.
+    /// The configuration for clients that pin a node CA. It presents the node's certificate.
     pinning_clients: Arc<ServerConfig>,
-    /// For other clients: it presents the operator's certificate, if there is one.
+    /// The configuration for clients that do not pin a node CA. It presents the operator's certificate, if there is
+    /// one.
     clients: Arc<ServerConfig>,
-    /// For connecting to other nodes.
+    /// The configuration for outgoing connections to other nodes.
     pub dialing: Arc<ClientConfig>,
     pub jwt: Option<Arc<Verifier>>,
     pub admin_hashes: Vec<[u8; 32]>,
     /// The initial admin tokens, JWT keys and client CAs that are trusted.
     pub anchors: BTreeSet<Anchor>,
     client_cas: Vec<ClientCa>,
-    /// The key of each node CA for console logins, starting with the one that signs.
+    /// The HMAC keys for console logins, one per node CA. The first signs new logins.
     pub login_keys: Vec<aws_lc_rs::hmac::Key>,
     pub fingerprints: Vec<Fingerprint>,
     /// The subjects of the node CAs, in DER.
     pub ca_names: Vec<Vec<u8>>,
     pub expiries: Vec<Expiry>,
-    /// The ALPN name of the issuing CA.
+    /// The ALPN protocol name that identifies the issuing CA.
     pinned_protocol: Vec<u8>,
     files_version: u64,
     issued_ms: u64,
@@ -58,7 +59,8 @@ impl State {
         let secret = &files.secret.value;
         let cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
         let roots = pem::roots(&cas)?;
-        // Nodes know the CAs. A client may know only a fingerprint, so it is sent the CA too.
+        // Build two chains. Peers have the CA certificates, so they get the node's certificate alone (`own`). A client
+        // may know only the CA's fingerprint, so it also gets the CA certificate (`with_ca`).
         let own = issue(&secret.cas[0], node, &settings.names, unix_ms)?;
         let with_ca = CertifiedKey::new(vec![own.cert[0].clone(), cas[0].clone()], own.key.clone());
 
@@ -112,15 +114,19 @@ impl State {
         })
     }
 
-    /// Whether the files have changed, or the certificate is due: at half its life, or because the clock was set back.
+    /// True if this state must be rebuilt: the files have changed, the node's certificate has reached half its
+    /// lifetime, or the clock was set back.
     pub fn is_outdated(&self, files: &Files, unix_ms: u64) -> bool {
         let from = self.issued_ms.saturating_sub(BACKDATED_MS / 2);
         let until = self.issued_ms + CERTIFICATE_LIFETIME_MS / 2;
         files.version != self.files_version || !(from..until).contains(&unix_ms)
     }
 
-    /// The client CA that signed a chain. rustls does not report it, and the names in a chain prove nothing, so the chain is
-    /// verified again.
+    /// Returns the anchor of the client CA that signed `chain`, or `Anchor::WITHDRAWN` if no current client CA verifies
+    /// it.
+    ///
+    /// The chain is verified again, against each CA in turn. rustls does not report which CA it used in the handshake,
+    /// and the issuer names in a chain do not prove who signed it.
     pub fn anchor_of(&self, chain: &[CertificateDer<'_>]) -> Anchor {
         let Some((leaf, rest)) = chain.split_first() else { return Anchor::WITHDRAWN };
         let now = UnixTime::now();
@@ -143,7 +149,7 @@ struct ClientCa {
 impl ClientCa {
     fn new(ca: &CertificateDer<'static>) -> Result<ClientCa, Error> {
         let (parsed, roots) = (parse(ca)?, pem::roots(std::slice::from_ref(ca))?);
-        // A CA that is renewed with the same name and key stays the same anchor.
+        // Hash only the CA's name and public key, so that renewing its certificate does not change the anchor.
         let anchor = Anchor::of(&[parsed.subject().as_raw(), parsed.public_key().raw]);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
         Ok(ClientCa { anchor, verifier: verifier.build().expect("there is one CA") })
@@ -159,7 +165,7 @@ impl Choose for State {
     }
 }
 
-/// Chooses the TLS configuration for the HTTP port, which accepts no peers.
+/// Chooses the TLS configuration for the HTTP port. That port does not accept connections from peer nodes.
 pub struct Http(pub Arc<State>);
 
 impl Choose for Http {
@@ -172,7 +178,8 @@ fn offers(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
     hello.alpn().is_some_and(|mut offered| offered.any(|it| it == protocol))
 }
 
-/// Issues a node's certificate. The name with its id comes first, because the first such name counts.
+/// Issues a node's certificate. The DNS name that encodes the node id comes first, because peers take the id from the
+/// first name of that form.
 fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<CertifiedKey, Error> {
     let mut names = vec![identity::node_name(node)];
     for name in more.iter().map(String::as_str).chain(["localhost", "127.0.0.1", "::1"]) {
@@ -207,7 +214,8 @@ fn add_expiries(
     Ok(())
 }
 
-/// A configuration without a `protocol` ignores ALPN, so an HTTP client falls back to HTTP/1.1.
+/// Builds a TLS 1.3 server configuration without session resumption. `protocol` is the ALPN name to negotiate. With
+/// `None`, ALPN is ignored, so an HTTP client falls back to HTTP/1.1.
 fn server_config(
     pair: Arc<CertifiedKey>,
     verifier: Arc<dyn ClientCertVerifier>,

@@ -228,7 +228,8 @@ fn removing_a_client_ca_withdraws_only_its_own_certificates() {
     let client_ca = Some(cluster.write("clients.pem", [kept.pem(), removed.pem()].concat()));
     let node = Security::load(Settings { client_ca, ..cluster.settings(true) }, 1).unwrap();
     let sessions = [&kept, &removed].map(|ca| {
-        // Sending the other CA along must not make it the anchor.
+        // Both clients append the certificate of `kept` to their chain. That must not make `kept` the anchor of a
+        // certificate that `removed` signed.
         let (certificate, key) = ca.issue("billing", &[], 600);
         let identity = Some(([certificate, kept.pem()].concat(), key));
         let connector = Connector::new(Trust::Fingerprints(node.fingerprints()), identity);

@@ -1,4 +1,4 @@
-//! Reading and reloading files.
+//! Tests of reading and reloading TLS files.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Trust in servers and peers, and the bytes of a session.
+//! Tests of server and peer certificate verification, and of data transfer through a TLS session.
 
 use super::*;
 use crate::node::CERTIFICATE_LIFETIME_MS;

@@ -1,4 +1,4 @@
-//! Tests of sessions between connectors and nodes, in memory.
+//! In-memory tests of TLS sessions between connectors and nodes.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 mod credentials;

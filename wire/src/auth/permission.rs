@@ -1,4 +1,4 @@
-//! Verbs, and permissions: a verb on a name prefix.
+//! Verbs (kinds of action) and permissions. A permission allows one verb on all names with a given prefix.
 
 use crate::text::Readable;
 use alloc::format;
@@ -19,7 +19,7 @@ macro_rules! verbs {
             /// Every verb.
             pub const ALL: &[Verb] = &[$(Verb::$name,)*];
 
-            /// The name by which users write the verb.
+            /// The verb's user-facing name, such as `queue:push`.
             pub fn slug(self) -> &'static str {
                 match self { $(Verb::$name => $slug,)* }
             }
@@ -59,7 +59,7 @@ verbs! {
 }
 
 impl Verb {
-    /// Whether the verb applies to names. The others apply to the whole cluster.
+    /// True if the verb applies to names, false if it applies to the whole cluster.
     pub fn takes_prefix(self) -> bool {
         !matches!(
             self,
@@ -107,7 +107,7 @@ impl Verbs {
         Verbs(self.0 | other.0)
     }
 
-    /// Whether the sets have a verb in common.
+    /// True if the sets have a verb in common.
     #[inline]
     pub const fn intersects(self, other: Verbs) -> bool {
         self.0 & other.0 != 0
@@ -135,7 +135,7 @@ impl fmt::Display for Verbs {
     }
 }
 
-/// A verb on all names that start with a prefix. It is written `VERB` or `VERB=PREFIX`.
+/// The right to use one verb on all names that start with a prefix. It is written `VERB` or `VERB=PREFIX`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Permission {
     /// The allowed action.
@@ -150,12 +150,12 @@ impl Permission {
         Permission { verb, prefix: prefix.as_ref().to_vec() }
     }
 
-    /// The verbs that this permission gives.
+    /// Returns the verbs that this permission allows. `cluster:admin` allows all verbs.
     pub fn verbs(&self) -> Verbs {
         if self.verb == Verb::ClusterAdmin { Verbs::ALL } else { self.verb.into() }
     }
 
-    /// Whether this permission allows `verb` on `name`.
+    /// True if this permission allows `verb` on `name`.
     pub fn allows(&self, verb: Verb, name: &[u8]) -> bool {
         self.verbs().intersects(verb.into()) && name.starts_with(&self.prefix)
     }
@@ -186,7 +186,8 @@ impl FromStr for Permission {
     fn from_str(text: &str) -> Result<Permission, String> {
         let (verb, prefix) = text.split_once('=').unwrap_or((text, ""));
         let verb: Verb = verb.parse()?;
-        // An unset shell variable must not grant all names.
+        // Reject `VERB=`. It can result from an unset shell variable, and its empty prefix would grant the verb on all
+        // names.
         if prefix.is_empty() && text.contains('=') {
             return Err(format!("the prefix is empty. To allow all names, write {verb} alone"));
         }

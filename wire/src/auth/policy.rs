@@ -12,9 +12,9 @@ use core::fmt;
 
 /// The maximum length of a principal's or a role's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
-/// The maximum number of permissions in all roles of one principal. It bounds the work of checking a request.
+/// The maximum total number of permissions across one principal's roles. This bounds the cost of authorizing a request.
 pub const PERMISSIONS_MAX: usize = 256;
-/// The name of the built-in principal of the initial admin token.
+/// The name of the built-in principal that the initial admin token authenticates as.
 pub const ADMIN: &str = "admin";
 /// The name of the built-in principal of clients without a credential.
 pub const ANONYMOUS: &str = "anonymous";
@@ -24,7 +24,7 @@ pub const ANONYMOUS: &str = "anonymous";
 pub struct PrincipalId(pub u32);
 
 impl PrincipalId {
-    /// A client without a credential. As a session's principal, it means that anybody may use the session.
+    /// The principal of a client without a credential. Anybody may use a session that belongs to this principal.
     pub const ANONYMOUS: PrincipalId = PrincipalId(0);
     /// The holder of the initial admin token.
     pub const ADMIN: PrincipalId = PrincipalId(1);
@@ -51,37 +51,37 @@ impl fmt::Debug for TokenHash {
 pub struct Token {
     /// The token's hash.
     pub hash: TokenHash,
-    /// The time at which it expires, in milliseconds since the Unix epoch; 0 = never.
+    /// The token's expiry time, in milliseconds since the Unix epoch; 0 = never.
     pub expires_unix_ms: u64,
 }
 
-/// The limits of one principal; 0 = unlimited.
+/// The resource limits of one principal. A limit of 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Quota {
-    /// Open connections to each engine, and to each node's HTTP port.
+    /// The maximum number of open connections to each engine, and to each node's HTTP and Redis ports combined.
     pub connections: u32,
-    /// Requests per second at each engine.
+    /// The maximum number of requests per second at each engine.
     pub requests_per_second: u32,
-    /// Bytes of requests and replies per second at each engine.
+    /// The maximum bytes of requests and replies per second at each engine.
     pub bytes_per_second: u64,
-    /// Locks held or awaited in each shard.
+    /// The maximum number of locks held or awaited in each shard.
     pub locks: u32,
-    /// Waiting calls in each shard.
+    /// The maximum number of waiting calls in each shard.
     pub waiters: u32,
 }
 
 /// A user or an application.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Principal {
-    /// The number that its sessions store.
+    /// The principal's id, which is recorded in each session that it opens.
     pub id: PrincipalId,
-    /// Its name, which a client certificate's common name or a JWT's subject must equal.
+    /// The principal's name. A client certificate's common name or a JWT's subject must equal it.
     pub name: String,
-    /// The names of its roles.
+    /// The names of the principal's roles.
     pub roles: Vec<String>,
-    /// Its valid tokens.
+    /// The principal's valid tokens.
     pub tokens: Vec<Token>,
-    /// Its limits.
+    /// The principal's resource limits.
     pub quota: Quota,
 }
 
@@ -90,32 +90,32 @@ pub struct Principal {
 pub struct Role {
     /// The role's name.
     pub name: String,
-    /// Its permissions.
+    /// The permissions that the role grants.
     pub permissions: Vec<Permission>,
 }
 
 /// A client's proof of identity. The node has already verified any signature.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Credential {
-    /// Nothing, on a node that does not require security.
+    /// No credential. Only a node that does not require security accepts this.
     Anonymous,
-    /// A token that the policy must list.
+    /// A token, which is valid only if the policy lists its hash.
     Token(TokenHash),
-    /// An initial admin token, which the node secret lists.
+    /// One of the initial admin tokens that are listed in the node secret.
     Initial(TokenHash),
     /// A client certificate or a JWT.
     Named {
         /// The principal's name.
         name: String,
-        /// The time at which it expires, in milliseconds since the Unix epoch.
+        /// The expiry time of the certificate or JWT, in milliseconds since the Unix epoch.
         expires_unix_ms: u64,
     },
-    /// A gateway that has authenticated this principal, and acts for it.
+    /// The principal on whose behalf a node's gateway connects. The gateway has already authenticated that principal.
     Delegated(PrincipalId),
 }
 
 impl Credential {
-    /// The hash of the token, if this is one.
+    /// Returns the token's hash if this credential is a token.
     pub fn token(&self) -> Option<TokenHash> {
         match self {
             Credential::Token(hash) | Credential::Initial(hash) => Some(*hash),
@@ -137,7 +137,7 @@ impl Credential {
 /// The principals and roles of a cluster. The default is the empty policy of a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The number of changes so far. A write names the version that it replaces.
+    /// The policy's version, which grows with each change. A write must state the version that it replaces.
     pub version: u64,
     /// The highest principal number that was ever used.
     pub last_id: PrincipalId,
@@ -162,17 +162,17 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The principal with this number, unless it is built in.
+    /// Returns the principal with this id. Built-in principals are not included.
     pub fn principal(&self, id: PrincipalId) -> Option<&Principal> {
         self.principals.iter().find(|it| it.id == id)
     }
 
-    /// The principal with this name, unless it is built in.
+    /// Returns the principal with this name. Built-in principals are not included.
     pub fn named(&self, name: &str) -> Option<&Principal> {
         self.principals.iter().find(|it| it.name == name)
     }
 
-    /// The principal with this name, for changing it.
+    /// Returns a mutable reference to the principal with this name.
     pub fn named_mut(&mut self, name: &str) -> Option<&mut Principal> {
         self.principals.iter_mut().find(|it| it.name == name)
     }
@@ -236,7 +236,8 @@ impl Policy {
             Credential::Named { name, expires_unix_ms } => {
                 self.named(name).map(|it| (it.id, *expires_unix_ms))
             }
-            // A gateway calls for anonymous callers without a credential, so that a node can refuse them.
+            // The anonymous principal cannot be delegated. For an anonymous caller, a gateway connects without a
+            // credential, so that a node that requires security can refuse it.
             Credential::Delegated(PrincipalId::ANONYMOUS) => None,
             Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
         };
@@ -247,7 +248,7 @@ impl Policy {
         }
     }
 
-    /// The rights of a principal. An unknown one has none.
+    /// Returns a principal's rights. An unknown principal has no rights.
     pub fn rights(&self, id: PrincipalId) -> Rights {
         match id {
             PrincipalId::ANONYMOUS => Rights::anonymous(),
@@ -258,7 +259,7 @@ impl Policy {
         }
     }
 
-    /// The limits of a principal. The built-in ones have none.
+    /// Returns a principal's quota. Built-in principals are unlimited.
     pub fn quota(&self, id: PrincipalId) -> Quota {
         self.principal(id).map(|it| it.quota).unwrap_or_default()
     }
@@ -272,7 +273,7 @@ impl Policy {
         roles.flat_map(|role| role.permissions.iter().map(move |permission| (role, permission)))
     }
 
-    /// The part of the policy that a principal may see: itself without its tokens, and its roles.
+    /// Returns the part of the policy that a principal may see: its own record without tokens, and its roles.
     pub fn excerpt(&self, id: PrincipalId) -> Policy {
         let own = self.principal(id).map(|it| Principal { tokens: Vec::new(), ..it.clone() });
         let has = |role: &&Role| own.as_ref().is_some_and(|it| it.roles.contains(&role.name));
@@ -327,7 +328,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Whether this policy may replace `old`: it reuses no principal number, and renames no principal.
+    /// True if this policy may replace `old`: it reuses no principal number, and renames no principal.
     pub fn may_follow(&self, old: &Policy) -> bool {
         let is_kept = |new: &Principal| old.principal(new.id).is_some_and(|it| it.name == new.name);
         self.last_id >= old.last_id

@@ -1,4 +1,4 @@
-//! A principal's permissions in the form that requests are checked against.
+//! A principal's permissions, converted to the form that is used to authorize requests.
 
 use super::{Permission, Verb, Verbs};
 use crate::Code;
@@ -18,16 +18,17 @@ pub enum Scope<'a> {
     Name(&'a [u8]),
     /// All names of a namespace.
     Namespace(&'a [u8]),
-    /// At least one name with this prefix. The reply must be filtered.
+    /// A listing of the names with this prefix. Permission on any one such name is enough, so the reply must be
+    /// filtered to the names that the caller may see.
     Listing(&'a [u8]),
 }
 
-/// A requirement of a request: any one of the verbs, on the scope.
+/// A permission that a request requires: at least one of `verbs` must be granted on `scope`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Need<'a> {
-    /// The alternatives.
+    /// The verbs of which any one is sufficient.
     pub verbs: Verbs,
-    /// The names.
+    /// The names on which the verb must be granted.
     pub scope: Scope<'a>,
 }
 
@@ -36,9 +37,9 @@ pub struct Need<'a> {
 pub enum Denial<'a> {
     /// The principal lacks a permission.
     Lacks(Need<'a>),
-    /// The request needs a credential, even where security is not required.
+    /// The caller has no credential. This request needs one even if the node otherwise accepts anonymous clients.
     Anonymous,
-    /// Only nodes make this request, or it encloses a write that cannot be decoded.
+    /// The request is reserved for nodes, or it encloses a write that cannot be decoded.
     Invalid,
 }
 
@@ -68,21 +69,21 @@ impl fmt::Display for Denial<'_> {
     }
 }
 
-/// Everything that one principal may do. The default is nothing.
+/// The permissions of one principal. The default value permits nothing.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Rights {
-    /// The verbs that apply to all names, or to the cluster.
+    /// The permission verbs that are granted on all names, or on the cluster itself.
     everywhere: Verbs,
     prefixes: Vec<Prefix>,
     pub(super) is_anonymous: bool,
 }
 
-/// The verbs that apply to the names with one prefix.
+/// A name prefix, and the permission verbs granted on the names that start with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Prefix {
     verbs: Verbs,
     bytes: Box<[u8]>,
-    /// The first bytes as one word, so that most prefixes are compared without a call to `memcmp`.
+    /// The prefix's first 8 bytes as one word, so that most prefixes are compared without a call to `memcmp`.
     head: u64,
     /// The bits of `head` that belong to the prefix.
     mask: u64,
@@ -96,7 +97,7 @@ impl Prefix {
         Prefix { verbs, bytes: bytes.into(), head: head_of(bytes), mask }
     }
 
-    /// Whether `name`, whose first bytes are `head`, starts with this prefix.
+    /// True if `name` starts with this prefix. `head` must be `head_of(name)`.
     #[inline]
     fn covers(&self, name: &[u8], head: u64) -> bool {
         head & self.mask == self.head
@@ -120,7 +121,7 @@ impl Rights {
         Rights { everywhere: Verbs::ALL, prefixes: Vec::new(), is_anonymous: true }
     }
 
-    /// The rights that these permissions give.
+    /// Builds the rights that `permissions` grant.
     pub fn of<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Rights {
         let mut rights = Rights::default();
         for permission in permissions {
@@ -138,13 +139,13 @@ impl Rights {
         rights
     }
 
-    /// Whether one of the verbs is allowed on all names, or on the cluster. A listing needs no filter then.
+    /// True if one of the verbs is allowed on all names, or on the cluster. A listing then needs no filtering.
     #[inline]
     pub fn allows_all(&self, verbs: impl Into<Verbs>) -> bool {
         self.everywhere.intersects(verbs.into())
     }
 
-    /// Whether one of the verbs is allowed on this name.
+    /// True if one of the verbs is allowed on this name.
     #[inline]
     pub fn allows(&self, verbs: impl Into<Verbs>, name: &[u8]) -> bool {
         self.allows_name(verbs.into(), name)
@@ -157,7 +158,7 @@ impl Rights {
             || self.prefixes.iter().any(|it| it.verbs.intersects(verbs) && it.covers(name, head))
     }
 
-    /// Whether a requirement is met.
+    /// True if these rights satisfy the requirement.
     #[inline(always)]
     pub fn meets(&self, Need { verbs, scope }: Need<'_>) -> bool {
         match scope {
@@ -172,7 +173,7 @@ impl Rights {
         }
     }
 
-    /// Whether these rights allow everything that `other` allows.
+    /// True if these rights allow everything that `other` allows.
     pub fn include(&self, other: &Rights) -> bool {
         let covers = |verbs: Verbs, prefix| verbs.iter().all(|verb| self.allows(verb, prefix));
         covers(other.everywhere, &[]) && other.prefixes.iter().all(|it| covers(it.verbs, &it.bytes))

@@ -1,7 +1,11 @@
 //! The permissions that each kind of request needs.
 //!
-//! The matches have no wildcard, so a new kind does not compile without a rule. The constants name the verbs that make a row of
-//! a listing visible. Session ownership and quotas need state, so the engine checks them.
+//! The `match` expressions here have no wildcard arm, so a new request kind does not compile until it has a rule.
+//!
+//! The public constants are for filtering replies. Each is the set of verbs that lets a caller see a lock, queue or
+//! cache entry.
+//!
+//! Session ownership and quotas are not checked here. They depend on state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
 use crate::cache::ops::{Keyed, Op};
@@ -10,24 +14,24 @@ use crate::queues::PolicyAction;
 use crate::{Kind, batch, cache};
 
 const LOCK_USE: Verbs = Verbs::of(&[Verb::LockUse]);
-/// The verbs with which a lock appears in lists and in history.
+/// The verbs that each let a caller see a lock in listings and in the history.
 pub const LOCK_LISTED: Verbs = Verbs::of(&[Verb::LockInspect, Verb::LockForce]);
-/// The verbs with which a lock's state can be read by name, and its name appears in a deadlock error.
+/// The verbs that each let a caller read a lock's state by name, and see its name in a deadlock error.
 pub const LOCK_VISIBLE: Verbs = LOCK_LISTED.union(LOCK_USE);
 const QUEUE_PUSH: Verbs = Verbs::of(&[Verb::QueuePush]);
 const QUEUE_POP: Verbs = Verbs::of(&[Verb::QueuePop]);
 const QUEUE_MANAGE: Verbs = Verbs::of(&[Verb::QueueManage]);
 const QUEUE_USED: Verbs = QUEUE_PUSH.union(QUEUE_POP).union(QUEUE_MANAGE);
-/// The verbs with which a queue appears in lists and metrics, and its state can be read.
+/// The verbs that each let a caller see a queue in listings and metrics, and read its state.
 pub const QUEUE_VISIBLE: Verbs = QUEUE_USED.union(Verbs::of(&[Verb::QueueInspect]));
-/// The verb with which a cache entry appears in lists and watches.
+/// The verb that lets a caller see a cache entry in listings and watches.
 pub const CACHE_READ: Verbs = Verbs::of(&[Verb::CacheRead]);
 const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
 const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
-/// The verbs with which a cache namespace's policy is visible, if they apply to any name in it.
+/// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the namespace.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
 
-/// The verbs of which an operation of a [`CacheApply`] needs one.
+/// The verbs that permit an operation of a [`CacheApply`]. Any one of them is sufficient.
 pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
     match op {
         Op::Check(_) | Op::AbsentSince(_) => CACHE_READ.union(CACHE_WRITE),
@@ -36,13 +40,13 @@ pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
     }
 }
 
-/// The deepest valid nesting: a keyed batch of guarded writes.
+/// The maximum depth of nested requests. The deepest valid case is a batch of guarded writes with an idempotency key.
 const DEPTH_MAX: u8 = 3;
 
 type Checked<'a> = Result<(), Denial<'a>>;
 
 impl Rights {
-    /// Checks a request, and each request that it encloses.
+    /// Checks that these rights permit `request`, and every request nested in it.
     ///
     /// # Errors
     /// The first requirement that is not met.
@@ -207,7 +211,7 @@ impl Checker<'_> {
             C::CacheList(CacheList { prefix, .. }) | C::CacheWatch(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
-            // A batch's own name only selects the shard.
+            // Check each enclosed write. The batch's own name needs no permission, because it only selects the shard.
             C::CacheBatch(CacheBatch { writes, .. }) => {
                 batch::split(writes).try_for_each(|write| {
                     let (kind, body) = write.map_err(|_| Denial::Invalid)?;
@@ -229,7 +233,7 @@ impl Checker<'_> {
 
     #[inline(never)]
     fn operations(self, ops: &[u8]) -> Checked<'_> {
-        // An empty list needs no permission, and would still be logged.
+        // Reject an empty list, which would otherwise let a caller without any permission append to the Raft log.
         if ops.is_empty() {
             return Err(Denial::Invalid);
         }

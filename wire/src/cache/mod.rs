@@ -20,16 +20,17 @@ use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
-/// The epoch with which a near cache closes. See [`CacheFollow`](crate::message::CacheFollow).
+/// The special epoch that a near cache sends to announce that it is closing. See
+/// [`CacheFollow`](crate::message::CacheFollow).
 pub const EPOCH_CLOSED: u64 = u64::MAX;
 
 /// The kind of a change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum ChangeKind {
-    /// The entry was written, and still has this value.
+    /// The entry was written, and the written value is still its current value.
     Written = 1,
-    /// The entry was written, and has changed again since. The later change follows.
+    /// The entry was written, and has changed again since. That later change is reported after this one.
     Passed = 2,
     /// A client deleted the entry.
     Deleted = 3,
@@ -37,7 +38,8 @@ pub enum ChangeKind {
     Expired = 4,
     /// The entry was evicted.
     Evicted = 5,
-    /// The entry was removed because its owner did not release it in time, and may have had a newer value.
+    /// The entry was removed because the near cache that owned it did not release it in time. That near cache may have
+    /// had a newer value.
     Lost = 6,
     /// A kind of change that only a later release knows.
     Other = 255,
@@ -198,8 +200,8 @@ impl<'a> Fetched<'a> {
     }
 }
 
-/// Returns the public number of a near cache. It is shown in place of the id, because anyone who knows the id can act as that
-/// near cache.
+/// Returns the public number of a near cache, which is a hash of its id. Replies show this number in place of the id,
+/// because anyone who knows the id can act as that near cache.
 pub fn near_cache_number(id: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&id, 0).max(1)
 }

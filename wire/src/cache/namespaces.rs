@@ -14,7 +14,8 @@ use alloc::vec::Vec;
 /// The policy for the cache entries of a namespace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The namespace's part of each shard's cache budget, in bytes; 0 = it shares the unassigned remainder.
+    /// The bytes of each shard's cache budget that are reserved for this namespace. With 0, the namespace shares the
+    /// space that no namespace has reserved.
     pub bytes_max: u64,
     /// The default TTL of entries written without one, in milliseconds; 0 = no expiry.
     pub ttl_ms: u32,
@@ -33,16 +34,16 @@ pub struct Row<'a> {
     pub name: &'a [u8],
     /// The namespace's policy.
     pub policy: Policy,
-    /// The used part of the namespace's own budget, in bytes.
+    /// The number of bytes used of the namespace's own memory budget.
     pub bytes: u64,
-    /// The number of reads that found their entry, at the replica that answered.
+    /// The number of cache hits at the replica that answered.
     pub hits: u64,
-    /// The number of reads that found no entry, at the same replica.
+    /// The number of reads that found no entry, at the replica that answered.
     pub misses: u64,
 }
 
 impl Policy {
-    /// The policy of a namespace that has none configured.
+    /// The policy that applies to a namespace with no configured policy.
     pub const DEFAULT: Policy = Policy {
         bytes_max: 0,
         ttl_ms: 0,

@@ -25,7 +25,7 @@ pub const NO_EXPIRY: u64 = u64::MAX;
 pub const OP_BYTES: usize = 16;
 
 const JOINS: u8 = 0x80;
-/// The TTL of a put that keeps the entry's present one.
+/// The wire encoding of `Ttl::Keep`.
 const KEEP: u64 = u64::MAX - 1;
 /// The longest decimal text of an `i64`, in bytes.
 const INTEGER_BYTES_MAX: usize = 20;
@@ -33,12 +33,16 @@ const INTEGER_BYTES_MAX: usize = 20;
 /// An operation on one entry. `V` is the type of its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Op<V> {
-    /// Fails its group unless the entry had this version before the group; 0 = it was absent. The result is 0.
+    /// Fails its atomic group unless the entry had this version before the group began; 0 = the entry was absent. The
+    /// result is 0.
     Check(u64),
-    /// Fails its group unless the entry has been absent since the read that returned this mark. The result is 0. It can also fail
-    /// although the entry was absent all the time: at its first use in a shard, and when another key was written and removed.
+    /// Fails its atomic group unless the entry has been absent ever since an earlier read. The argument is that read's
+    /// watermark: the `mark` of its reply. The result is 0.
+    ///
+    /// The check can fail although the entry stayed absent. That can happen the first time that a shard evaluates this
+    /// kind of check, and after a different key was written and removed.
     AbsentSince(u64),
-    /// Writes a value. The result is 1, or 0 if the condition prevented it.
+    /// Writes a value. The result is 1 if it was written, or 0 if the `When` condition was not met.
     Put(V, Ttl, When),
     /// Deletes the entry. The result is 1, or 0 if it was absent.
     Delete,
@@ -46,7 +50,8 @@ pub enum Op<V> {
     Add(i64),
     /// Appends to the value, and keeps the TTL. The result is the new length.
     Append(V),
-    /// Sets the TTL in milliseconds; 0 deletes the entry. The result is 1, or 0 if it is absent or the condition prevented it.
+    /// Sets the TTL in milliseconds; 0 deletes the entry. The result is 1 on success, or 0 if the entry is absent or
+    /// the condition is not met.
     Expire(u64, TtlWhen),
     /// Removes the TTL. The result is 1, or 0 if there was none.
     Persist,
@@ -67,7 +72,7 @@ pub enum Ttl {
     Ms(u64),
 }
 
-/// The condition of a put.
+/// The condition that the cache entry must meet for a put to be applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum When {
     /// There is no condition.
@@ -78,7 +83,7 @@ pub enum When {
     Present = 2,
 }
 
-/// The condition of [`Op::Expire`]: the set of cases in which it applies.
+/// The condition of [`Op::Expire`], as a bit set of the cases in which the new TTL is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TtlWhen(pub u8);
 
@@ -108,13 +113,13 @@ impl TtlWhen {
 /// The reason why an operation had no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// A check of its group failed. No operation of the group had an effect.
+    /// A check in the operation's atomic group failed. No operation of the group had an effect.
     Conflict = 1,
-    /// Its group does not fit into the namespace's budget. No operation of the group had an effect.
+    /// The operation's atomic group does not fit into the namespace's budget. No operation of the group had an effect.
     Full = 2,
     /// The value is not a 64-bit integer in its shortest decimal form.
     NotInteger = 3,
-    /// The sum is not a 64-bit integer.
+    /// The sum overflows a 64-bit integer.
     Overflow = 4,
     /// The value would exceed [`VALUE_BYTES_MAX`].
     TooLarge = 5,
@@ -123,12 +128,12 @@ pub enum Failure {
 /// The result of an operation.
 pub type Outcome = Result<u64, Failure>;
 
-/// Converts a result to its row in the reply.
+/// Encodes an operation's result as a row of the reply.
 pub fn to_receipt(outcome: Outcome) -> Receipt {
     Receipt { id: outcome.unwrap_or(0), number: outcome.err().map_or(0, |it| it as u32) }
 }
 
-/// Converts a row of the reply to a result. Returns `None` for an unknown failure.
+/// Decodes an operation's result from its row in the reply. Returns `None` if the failure code is unknown.
 pub fn from_receipt(Receipt { id, number }: Receipt) -> Option<Outcome> {
     use Failure::{Conflict, Full, NotInteger, Overflow, TooLarge};
     let failures = [Conflict, Full, NotInteger, Overflow, TooLarge];
@@ -139,7 +144,7 @@ pub fn from_receipt(Receipt { id, number }: Receipt) -> Option<Outcome> {
 }
 
 impl<V: AsRef<[u8]>> Op<V> {
-    /// The same operation with a borrowed value.
+    /// Returns a copy of the operation that borrows its value.
     #[inline]
     pub fn as_ref(&self) -> Op<&[u8]> {
         match *self {
@@ -156,13 +161,13 @@ impl<V: AsRef<[u8]>> Op<V> {
         }
     }
 
-    /// Whether it can change its entry.
+    /// True if the operation can change its entry.
     #[inline]
     pub fn writes(&self) -> bool {
         !matches!(self, Op::Check(_) | Op::AbsentSince(_) | Op::Ttl | Op::Length)
     }
 
-    /// The value that it carries, which is empty for most kinds.
+    /// The value of a put or an append; empty for other operations.
     #[inline]
     pub fn value(&self) -> &[u8] {
         match self {
@@ -172,10 +177,10 @@ impl<V: AsRef<[u8]>> Op<V> {
     }
 }
 
-/// An operation with its key, as a request encodes it.
+/// An operation and the key that it applies to. A request encodes a list of these pairs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keyed<'a> {
-    /// Whether it belongs to the atomic group of the operation before it.
+    /// True if the operation belongs to the same atomic group as the previous one.
     pub joins: bool,
     /// The entry's key.
     pub key: &'a [u8],
@@ -208,7 +213,8 @@ impl<'a> Keyed<'a> {
         out.put(self.op.value());
     }
 
-    /// Iterates over encoded operations. One that is malformed or out of range yields an error, and ends the iteration.
+    /// Decodes the operations in `ops` one by one. A malformed or out-of-range operation yields an error and ends the
+    /// iteration.
     #[inline]
     pub fn each(ops: &'a [u8]) -> impl Iterator<Item = Result<Keyed<'a>, WireError>> {
         let mut rest = Reader::new(ops);
@@ -248,46 +254,48 @@ impl<'a> Keyed<'a> {
     }
 }
 
-/// An entry while operations change it. Its value is the first `kept` bytes of the stored value, followed by `tail`, so an append
-/// copies only its own bytes.
+/// The working state of an entry while operations are applied to it. Its value is the first `kept` bytes of the stored
+/// value, followed by `tail`, so an append copies only the appended bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
     /// The remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if it has no TTL.
     pub left_ms: u64,
-    /// The number of bytes that remain of the stored value: all or none.
+    /// The number of bytes of the stored value that are still part of the entry. It is the stored value's full length,
+    /// or 0 once that value has been replaced or deleted.
     pub kept: usize,
-    /// The bytes that follow them.
+    /// The part of the value that follows the `kept` bytes.
     pub tail: Cow<'a, [u8]>,
-    /// Whether an operation has written or deleted it.
+    /// True if an operation has written or deleted the entry.
     pub is_changed: bool,
-    /// Whether `left_ms` replaces the stored TTL.
+    /// True if `left_ms` replaces the stored TTL.
     pub has_new_ttl: bool,
 }
 
 impl<'a> Entry<'a> {
-    /// An entry as it is stored, with a value of this length.
+    /// Describes a stored entry before any operation changes it. `value_bytes` is the length of its value.
     #[inline]
     pub const fn stored(value_bytes: usize, left_ms: u64) -> Entry<'a> {
         let tail = Cow::Borrowed([].as_slice());
         Entry { left_ms, kept: value_bytes, tail, is_changed: false, has_new_ttl: false }
     }
 
-    /// Whether the entry exists.
+    /// True if the entry exists.
     #[inline]
     pub fn exists(&self) -> bool {
         self.left_ms > 0
     }
 
-    /// The length of its value, in bytes.
+    /// The length of the entry's value, in bytes.
     #[inline]
     pub fn value_bytes(&self) -> usize {
         self.kept + self.tail.len()
     }
 
-    /// Applies an operation. `stored` is the value with which the entry began. The caller evaluates checks.
+    /// Applies an operation to this working state. `stored` is the entry's value before the first operation. `Check`
+    /// and `AbsentSince` always succeed here, so the caller must evaluate them itself.
     ///
     /// # Errors
-    /// The reason why the entry stays as it was.
+    /// `NotInteger` or `Overflow` for an `Add`, and `TooLarge` for an `Append`. The entry is then unchanged.
     #[inline]
     pub fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> Outcome {
         match op {

@@ -1,6 +1,6 @@
 //! The cache keys in which the Redis port stores its data.
 
-/// The number of databases.
+/// The number of Redis databases.
 pub const DATABASES: u8 = 16;
 
 /// The prefix of the keys that hold loaded scripts. The permission `script:run` includes reading and writing them.
@@ -20,7 +20,7 @@ pub fn prefix(database: u8) -> &'static [u8] {
     PREFIXES[usize::from(database)].as_bytes()
 }
 
-/// Whether a namespace is one of the databases.
+/// True if the namespace stores one of the Redis databases.
 pub fn is_database(namespace: &[u8]) -> bool {
     (0..DATABASES).any(|database| prefix(database).strip_suffix(b"/") == Some(namespace))
 }

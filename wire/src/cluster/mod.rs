@@ -26,7 +26,7 @@ pub const ZONE_BYTES_MAX: usize = 63;
 /// The properties that a node announces to the meta shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Profile {
-    /// The number of engines, which is the node's capacity for replicas and leaders.
+    /// The node's number of engines, used as the measure of its capacity for replicas and leaders.
     pub engines: u32,
     /// False for a node whose replicas never vote or lead.
     pub is_voting: bool,
@@ -34,7 +34,7 @@ pub struct Profile {
     pub memory_bytes: u64,
     /// The size of the data directory's file system, in bytes; 0 = unknown.
     pub disk_bytes: u64,
-    /// The zone; empty = none.
+    /// The node's zone, or an empty string if it has none.
     pub zone: String,
 }
 
@@ -45,7 +45,7 @@ pub struct Member {
     pub id: u32,
     /// The address at which clients reach the node, as "host:port".
     pub address: String,
-    /// True if the node's replicas are moving away, or have.
+    /// True if the node's replicas are moving, or have moved, to other nodes.
     pub is_drained: bool,
     /// False while a new node has not announced its profile. It gets no replica until then.
     pub is_announced: bool,
@@ -53,10 +53,10 @@ pub struct Member {
     pub profile: Profile,
 }
 
-/// The wanted placement of one Raft group. The group's members follow it with a delay.
+/// The target placement of one Raft group. The group's actual membership converges to it over time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// The voter that leads when it can.
+    /// The node id of the preferred leader.
     pub leader: u32,
     /// The nodes with a voting replica.
     pub voters: Vec<u32>,
@@ -67,21 +67,22 @@ pub struct Wanted {
 /// The content of a [`ClusterState`](crate::message::ClusterState): the meta shard's state, as one node knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The number of changes so far. A change is included if this is at least the token of its `Done`.
+    /// The number of changes to this state so far. The `Done` reply to a change has the resulting epoch as its token,
+    /// so this state includes that change if `epoch` is at least the token.
     pub epoch: u64,
     /// The cluster's feature level.
     pub level: u32,
     /// The number of shards at bootstrap or restore.
     pub birth_shards: u32,
-    /// The shards whose split is complete.
+    /// The shard layout, counting only completed splits.
     pub layout: Layout,
-    /// The number of shards that the splits lead to. It equals the layout's count when none is in progress.
+    /// The number of shards after all pending splits. It equals the layout's count when no split is in progress.
     pub target_shards: u32,
     /// The effective settings.
     pub settings: Settings,
     /// The nodes, by id.
     pub nodes: Vec<Member>,
-    /// The placement by group: the meta shard first, then `target_shards` shards.
+    /// The desired replica placement of each Raft group: the meta shard first, then `target_shards` shards.
     pub groups: Vec<Wanted>,
 }
 
@@ -98,12 +99,12 @@ pub fn check_zone(zone: &str) -> Result<(), String> {
 }
 
 impl Profile {
-    /// The profile of a voting node of which only the number of engines is known.
+    /// Creates the profile of a voting node with `engines` engines, no zone, and unknown memory and disk sizes.
     pub fn plain(engines: u32) -> Profile {
         Profile { engines, is_voting: true, memory_bytes: 0, disk_bytes: 0, zone: String::new() }
     }
 
-    /// Appends the encoding.
+    /// Appends the encoded profile to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u32(self.engines);
         out.put_u8(self.is_voting.into());
@@ -115,7 +116,7 @@ impl Profile {
     /// Reads the profile at the front of `from`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`].
+    /// [`WireError::Malformed`] if the bytes are truncated or invalid.
     pub fn read(from: &mut Reader<'_>) -> Result<Profile, WireError> {
         Ok(Profile {
             engines: from.u32()?,
@@ -128,7 +129,7 @@ impl Profile {
 }
 
 impl State {
-    /// Appends the encoding.
+    /// Appends the encoded state to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = |length: usize| u32::try_from(length).expect("nodes and shards are limited");
         out.put_u64(self.epoch);
@@ -154,10 +155,10 @@ impl State {
         }
     }
 
-    /// Decodes a state. Later versions may append to it, so trailing bytes are ignored.
+    /// Decodes the cluster state. Later versions may append fields, so trailing bytes are ignored.
     ///
     /// # Errors
-    /// [`WireError::Malformed`].
+    /// [`WireError::Malformed`] if the bytes are truncated or invalid.
     pub fn decode(bytes: &[u8]) -> Result<State, WireError> {
         let from = &mut Reader::new(bytes);
         Ok(State {
@@ -189,7 +190,8 @@ fn take_wanted(from: &mut Reader<'_>) -> Result<Wanted, WireError> {
     Ok(Wanted { leader, voters: ids()?, observers: ids()? })
 }
 
-/// A text that is too long for its length field is cut. It is still far too long to be valid.
+/// Appends a length-prefixed string. One that overflows the length field is truncated, which is safe because validation
+/// still rejects it as too long.
 fn put_text(text: &str, out: &mut Vec<u8>) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     out.put_u16(length);

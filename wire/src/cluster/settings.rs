@@ -18,19 +18,20 @@ pub const REPLICAS: [u32; 3] = [1, 3, 5];
 /// The values of all cluster settings.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// A number that grows with each change; 0 = all values are those of the bootstrap.
+    /// A number that grows with each change; 0 = no setting has changed since the cluster's bootstrap.
     pub version: u64,
-    /// The cache budget of all shards together, in bytes. Each shard has the share that its names have of all names.
+    /// The cache budget of all shards together, in bytes. Each shard's share is proportional to its part of the hash
+    /// space.
     pub cache_total_bytes: u64,
-    /// The most locks in one shard.
+    /// The maximum number of locks in one shard.
     pub locks_max: u32,
-    /// The most plain queues in one shard.
+    /// The maximum number of plain queues in one shard.
     pub queues_max: u32,
-    /// The most waiters on one lock or queue.
+    /// The maximum number of waiters on one lock or queue.
     pub waiters_max: u32,
-    /// The voting replicas of each shard. A cluster with fewer voting nodes has one on each.
+    /// The number of voting replicas per shard. A cluster with fewer voting nodes has one replica on each.
     pub replicas: u32,
-    /// The zone whose nodes lead when they can; empty = none.
+    /// The preferred zone for leaders; empty = none.
     pub leader_zone: String,
 }
 
@@ -38,24 +39,24 @@ pub struct Settings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Change {
-    /// [`Settings::cache_total_bytes`].
+    /// Sets [`Settings::cache_total_bytes`].
     CacheTotal(u64),
-    /// [`Settings::cache_total_bytes`], given per shard.
+    /// Sets [`Settings::cache_total_bytes`] from a size per shard.
     CacheSize(u64),
-    /// [`Settings::locks_max`].
+    /// Sets [`Settings::locks_max`].
     LocksMax(u64),
-    /// [`Settings::queues_max`].
+    /// Sets [`Settings::queues_max`].
     QueuesMax(u64),
-    /// [`Settings::waiters_max`].
+    /// Sets [`Settings::waiters_max`].
     WaitersMax(u64),
-    /// [`Settings::replicas`].
+    /// Sets [`Settings::replicas`].
     Replicas(u64),
-    /// [`Settings::leader_zone`].
+    /// Sets [`Settings::leader_zone`].
     LeaderZone(String),
 }
 
 impl Settings {
-    /// Appends the encoding.
+    /// Appends the encoded settings to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64(self.version);
         out.put_u64(self.cache_total_bytes);
@@ -65,10 +66,10 @@ impl Settings {
         put_text(&self.leader_zone, out);
     }
 
-    /// Reads the settings at the front of `from`.
+    /// Decodes the settings from the next bytes of `from`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`].
+    /// [`WireError::Malformed`] if the bytes are truncated or invalid.
     pub fn read(from: &mut Reader<'_>) -> Result<Settings, WireError> {
         Ok(Settings {
             version: from.u64()?,
@@ -114,10 +115,10 @@ impl Change {
         out
     }
 
-    /// Decodes that field. The values are not validated.
+    /// Decodes the `changes` field of a `ClusterConfigure`. The values are not validated.
     ///
     /// # Errors
-    /// [`WireError::Malformed`], also for an unknown setting.
+    /// [`WireError::Malformed`] if a change is badly encoded or names an unknown setting.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, WireError> {
         let (mut from, mut changes) = (Reader::new(bytes), Vec::new());
         while !from.is_empty() {

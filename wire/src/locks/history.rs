@@ -46,7 +46,7 @@ pub enum EndReason {
     Deadlocked = 12,
     /// The wait was rejected for another reason.
     Refused = 13,
-    /// A reason that only a later release knows.
+    /// A reason that was added in a later release, and is unknown to this one.
     Other = 255,
 }
 
@@ -73,7 +73,7 @@ impl EndReason {
         EndReason::ALL.into_iter().find(|end| end.number() == number).unwrap_or(EndReason::Other)
     }
 
-    /// Returns the wire number.
+    /// Returns the number that encodes this reason on the wire.
     pub fn number(self) -> u8 {
         self as u8
     }
@@ -87,21 +87,21 @@ impl EndReason {
 /// A finished grant or wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GrantOrWait<'a> {
-    /// The time since it ended, in milliseconds.
+    /// The time since the grant or wait ended, in milliseconds.
     pub ended_ms: u64,
-    /// The duration, in milliseconds; 0 = unknown.
+    /// The duration of the grant or wait, in milliseconds; 0 = unknown.
     pub lasted_ms: u64,
     /// The owner number of the session: see [`owner`](crate::detail::owner).
     pub owner: u64,
     /// The transaction's number within the session; 0 = the session itself.
     pub transaction: u64,
-    /// The fencing token of a grant, or the ticket number of a wait.
+    /// A grant's fencing token, or a waiter's ticket, which increases in arrival order.
     pub number: u64,
-    /// The number of semaphore permits held or requested; 0 = this is a lock.
+    /// The number of semaphore permits held or requested; 0 = the lock is not a semaphore.
     pub weight: u32,
     /// The mode held or requested.
     pub mode: LockMode,
-    /// The reason why it ended.
+    /// The reason why the grant or wait ended.
     pub end: EndReason,
     /// The client's descriptive note, possibly truncated.
     pub note: &'a [u8],
@@ -114,7 +114,7 @@ pub struct Activity<'a> {
     pub grants: u32,
     /// The number of waits that ended.
     pub waits: u32,
-    /// The total duration of those waits, in milliseconds.
+    /// The total duration of the waits that ended, in milliseconds.
     pub waited_ms: u64,
     /// The length of the period that these counts cover, up to now, in milliseconds.
     pub within_ms: u64,
@@ -142,7 +142,7 @@ pub struct Revocation<'a> {
     pub fence: u64,
     /// The owner number of the session that lost the grant.
     pub owner: u64,
-    /// The owner number of the session that revoked it.
+    /// The owner number of the session that revoked the grant.
     pub by: u64,
     /// The lock's name.
     pub name: &'a [u8],

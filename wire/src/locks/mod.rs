@@ -120,7 +120,7 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     Ok(rows)
 }
 
-/// An example holder, or a waiter if `acquires` is 0.
+/// Returns an example `Party`: a waiter if `acquires` is 0, and otherwise a holder.
 fn example(acquires: u32) -> Party<'static> {
     Party {
         owner: 0x0123_4567_89ab_cdef,

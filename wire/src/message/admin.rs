@@ -1,6 +1,10 @@
-//! The cluster administration requests. All requests form a single declaration, to which the macro here appends this part.
+//! The cluster administration requests.
+//!
+//! All requests must be declared in one invocation of `requests!`. The macro here appends the administration requests
+//! to that invocation, so that they can have their own file.
 
-/// Declares all requests: the two lists around the queue family, then the administration family.
+/// Declares all requests, in this order: those in `$first`, the queue requests, those in `$second`, and the
+/// administration requests below.
 macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::queues::requests_around! { [$($first)*] [
     $($second)*
 
@@ -100,8 +104,9 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
             reserved: u32 in (0..=0) = 0,
         }
 
-        /// Changes cluster settings, all of them or none. Send it like [`NodeAdd`], and again after `busy`. The request is
-        /// idempotent. Answered with [`Done`], whose token is the epoch of the changed state.
+        /// Changes cluster settings atomically. Send it to the meta shard's leader, like [`NodeAdd`], and retry after a
+        /// `busy` error. The request is idempotent. Answered with [`Done`], whose token is the epoch of the changed
+        /// state.
         0x58 ClusterConfigure<'a> "change cluster settings": level 17 -> Done {
             /// The changes, each a u8 setting and a u64 value: 1 = cache-total, 2 = cache-size, 3 = locks-max, 4 = queues-max,
             /// 5 = waiters-max, 6 = replicas. Setting 7, leader-zone, has a u16 length and UTF-8 text instead.

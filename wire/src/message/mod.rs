@@ -47,12 +47,12 @@ impl fmt::Display for Request<'_> {
 }
 
 impl ShardLayout {
-    /// Returns the message for a layout of a cluster that began with `initial_shards`.
+    /// Builds the message that describes `layout`, for a cluster that began with `initial_shards` shards.
     pub fn of(initial_shards: u32, layout: Layout) -> ShardLayout {
         ShardLayout { birth: initial_shards, base: layout.base(), split: layout.split() }
     }
 
-    /// Returns the layout, or `None` if no splits lead to it from the initial shard count.
+    /// Returns the layout, or `None` if it cannot result from splitting the initial shards.
     pub fn layout(&self) -> Option<Layout> {
         let layout = Layout::new(self.base, self.split)?;
         Layout::new(self.birth, 0)?.leads_to(layout).then_some(layout)
@@ -66,7 +66,7 @@ impl<'a> From<Error<'a>> for DetailedError<'a> {
     }
 }
 
-// Released names: see `compat.rs`.
+// Aliases for the names that earlier releases used. See `compat.rs`.
 #[doc(hidden)]
 pub use self::{
     HistoryReport as Told, LockFilter as Listed, NearCacheMode as Sharing, WriteBackAction as Back,

@@ -14,7 +14,8 @@ messages! { NOTIFICATIONS:
         cursor: u64 = 0x0a0b_0c0d_0000_0008,
         /// The placement epoch.
         epoch: u64 = 9,
-        /// The cluster's number of shards, without those of a doubling that is in progress.
+        /// The cluster's number of shards. While the shards are being doubled, it is still the number before the
+        /// doubling.
         shards: u32 = 1,
         /// The scope: 1 = the full topology, which replaces everything that the client knew, 0 = only the changes.
         whole: u8 = 0,

@@ -1,7 +1,8 @@
-//! Error codes for older clients.
+//! Translates new error codes for older clients.
 //!
-//! A client reports a code that it does not know as `unknown-kind`, so a program that waits for `queue-full` or
-//! `not-holder` would miss it. A node therefore sends the nearest code that the client knows, with the exact text.
+//! A client reports any code that it does not know as `unknown-kind`. A program that handles `queue-full` would then
+//! miss a newer, more specific code such as `queue-disk`. A node therefore sends the closest code that the client
+//! knows. The error's text still describes the exact cause.
 
 use crate::code::Code;
 use crate::{Kind, Request};
@@ -16,7 +17,7 @@ impl Code {
         }
     }
 
-    /// The nearest code of an earlier version. It is always a final refusal, which no client retries by itself.
+    /// Returns the closest code of an earlier protocol version. It is never a code that clients retry automatically.
     fn predecessor(self) -> Code {
         match self {
             Code::LevelTooLow => Code::UnknownKind,
@@ -35,12 +36,13 @@ impl Code {
         }
     }
 
-    /// The code to send to a client that speaks this protocol `version` and made a `request` of this kind.
+    /// Translates this error code for a client that speaks protocol `version` and sent a request of kind `request`.
     pub fn for_client(self, version: u8, request: Kind) -> Code {
         if self.since() <= version {
             return self;
         }
-        // A client that sends a later request knows that request's codes, whichever version it asked for.
+        // A client that sends a request kind from a later release also knows that release's codes, whichever protocol
+        // version it negotiated.
         let known = match Request::facts_of(request).map(|facts| facts.level) {
             None | Some(..=2) => version.max(1),
             Some(3..=13) => version.max(2),
@@ -66,7 +68,7 @@ mod tests {
             assert!(code.since() <= PROTOCOL_MAX, "{code:?} needs a higher PROTOCOL_MAX");
             assert_eq!(code.for_client(PROTOCOL_MAX, QueuePush::KIND), *code);
         }
-        // The numbers of codes that 78570f8 and 3e211d3 have.
+        // Release 0.1.0 has 35 codes, and release 0.2.0 has 65.
         let known = |version| Code::ALL.iter().filter(|code| code.since() <= version).count();
         assert_eq!((known(1), known(2)), (35, 65));
     }

@@ -1,6 +1,9 @@
-//! The queue requests. All requests form a single declaration, into which the macro here inserts this part.
+//! The queue requests.
+//!
+//! All requests must be declared in one invocation of `requests!`. The macro here inserts the queue requests into that
+//! invocation, so that they can have their own file.
 
-/// Declares all requests: the families in the first list, the queue family, then the families in the second list.
+/// Declares all requests, in this order: those in `$before`, the queue requests below, and those in `$after`.
 macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests! { REQUESTS:
     $($before)*
 
@@ -89,7 +92,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// The prefetch flag: 1 = the consumer is prefetching, so it gets no message whose earlier delivery ended in a
             /// timeout or session loss.
             ahead: u8 in (0..=1) = 1,
-            /// The overflow flag: 1 = the consumer gets only the messages that other consumers leave.
+            /// The overflow flag: 1 = the consumer gets only the messages that no other consumer takes.
             overflow: u8 in (0..=1) = 0,
             /// The name of the queue or partition.
             name: name = b"mail",
@@ -276,9 +279,11 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             quota: bytes = b"",
         }
 
-        /// Like [`QueueSend`], but keeps a batch of deduplicated messages in one partition. A message without a group whose
-        /// deduplication id starts with `prefix` is routed by `key` instead of that id. If `key` is a remembered deduplication id,
-        /// such a message is never queued: it is a duplicate, or else reported as moved, to be sent with [`QueueSend`].
+        /// Like [`QueueSend`], but keeps a batch of deduplicated messages in one partition. The batch consists of the
+        /// messages that have no group and whose deduplication id starts with `prefix`. They are routed by `key`
+        /// instead of their own ids. If the partition already remembers `key` as a deduplication id, the request is a
+        /// retry, and no message of the batch is queued. Each is then reported as a duplicate or as moved. Send the
+        /// moved ones again with [`QueueSend`].
         0x3f QueueSendKeyed<'a> "send keyed batch to queue": level 15 -> QueueRows {
             /// The identity of this call, which makes retries safe.
             call: call = call(41, 40),
@@ -288,7 +293,8 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             name: name = b"mail",
             /// The common prefix of the deduplication ids of the messages that stay together.
             prefix: bytes in (0..=LABEL_BYTES_MAX) = b"order-7/",
-            /// The routing key, which must not be empty: the deduplication id of the first of those messages.
+            /// The routing key, which must not be empty: the deduplication id of the first of the messages that share
+            /// `prefix`.
             key: bytes in (0..=LABEL_BYTES_MAX) = b"order-7/0",
             /// The messages, as one `Draft` row each.
             drafts: bytes = &rows::example_draft(),

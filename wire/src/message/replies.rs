@@ -24,7 +24,8 @@ messages! { REPLIES:
         engine: u32 = 3,
         /// The node's number of engines.
         engines: u32 = 4,
-        /// The cluster's number of shards, without those of a doubling that is in progress.
+        /// The cluster's number of shards. While the shards are being doubled, it is still the number before the
+        /// doubling.
         shards: u32 = 12,
         /// The placement epoch.
         epoch: u64 = 9,
@@ -38,8 +39,9 @@ messages! { REPLIES:
 
     /// The reply to [`Heartbeat`].
     0x82 Alive<'a> {
-        /// The shards, each a little-endian u32, that this engine leads and whose replicated state guarantees the session a full
-        /// TTL from now. The client may extend the validity of its locks only in these shards.
+        /// The shards in which the session is confirmed, each a little-endian u32. A shard is listed if this engine
+        /// leads it, and its replicated state guarantees the session a full TTL from now. The client may extend the
+        /// validity of its locks only in these shards.
         shards: bytes = &[0, 0, 0, 0, 11, 0, 0, 0],
     }
 
@@ -49,7 +51,8 @@ messages! { REPLIES:
         epoch: u64 = 9,
         /// The cluster's id.
         cluster: id = id(0x10),
-        /// The cluster's number of shards, without those of a doubling that is in progress.
+        /// The cluster's number of shards. While the shards are being doubled, it is still the number before the
+        /// doubling.
         shards: u32 = 1,
         /// The nodes, one row each.
         nodes: bytes = b"\x02\0\0\0\x04\0\0\0\x0e\x00127.0.0.1:7001",
@@ -65,8 +68,8 @@ messages! { REPLIES:
 
     /// The confirmation that a subscription is active.
     0x85 Watching {
-        /// The cursor of the last notification sent, or the one from which the subscription resumes; 0 = it starts with the full
-        /// state.
+        /// The cursor of the last notification sent, or the cursor from which the subscription resumes; 0 = the
+        /// subscription starts with the full state.
         cursor: u64 = 0x0a0b_0c0d_0000_0007,
     }
 
@@ -74,9 +77,11 @@ messages! { REPLIES:
     0x87 ShardLayout {
         /// The number of shards at the cluster's bootstrap or restore.
         birth: u32 = 3,
-        /// The number of shards before the doubling that is in progress, or of all shards if none is.
+        /// The number of shards before the doubling in progress began. If no doubling is in progress, the total number
+        /// of shards.
         base: u32 = 6,
-        /// The number of shards that this doubling has split. The cluster has `base + split` shards.
+        /// The number of shards split so far while the count doubles from `base`. The cluster has `base + split`
+        /// shards.
         split: u32 = 2,
     }
 
@@ -130,7 +135,8 @@ messages! { REPLIES:
         permits: u32 = 0,
         /// The number of permits in use.
         taken: u32 = 0,
-        /// The time for which the lock stays closed although it has no holder, in milliseconds.
+        /// The remaining minimum hold time of a lock that has no holder, in milliseconds. It cannot be acquired until
+        /// then.
         closed_ms: u64 = 0,
         /// The value stored with the lock.
         value: bytes = b"",
@@ -223,8 +229,9 @@ messages! { REPLIES:
     0xc8 CacheCopy<'a> {
         /// The entry's version.
         version: u64 = 79,
-        /// The maximum time for which the entry may be cached, in milliseconds from when the request was sent; 0 = do not cache
-        /// it. It becomes invalid earlier if it is invalidated, or if all the near cache's entries from this shard are.
+        /// The maximum time for which the entry may be cached, in milliseconds from when the request was sent; 0 = do
+        /// not cache it. An invalidation of this entry, or of all the near cache's entries from this shard, ends that
+        /// time early.
         keep_ms: u64 = 60_000,
         /// The value.
         value: bytes = b"Ada",
@@ -238,7 +245,8 @@ messages! { REPLIES:
         /// The lease, in milliseconds from when the request was sent. When it expires, all cached entries from this shard are
         /// invalid.
         lease_ms: u32 = 500,
-        /// The number of the last invalidation in this reply, or the previous number if there are none.
+        /// The sequence number of the last invalidation in this reply. If the reply has none, the previous sequence
+        /// number is repeated.
         last: u64 = 18,
         /// The invalidated keys, each preceded by its length as a u16.
         keys: bytes = b"\x06\0user/1",
@@ -246,7 +254,8 @@ messages! { REPLIES:
 
     /// Cache entries read at a single point in time. For the row format, see [`crate::cache`].
     0xcc CacheLines<'a> {
-        /// The watermark of the read. A replica that has reached it has applied all writes that preceded the read.
+        /// The watermark of the read. A replica that has reached this watermark has applied all writes that preceded
+        /// the read.
         mark: u64 = 83,
         /// The entries, one row per key in request order: u64 version (0 = no entry), u32 value length, value.
         rows: bytes = b"\x4f\0\0\0\0\0\0\0\x03\0\0\0Ada",

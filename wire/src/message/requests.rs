@@ -35,7 +35,7 @@ super::admin::requests_before! {[
             cluster: id = id(0x10),
             /// The client's id: the session id that its calls will carry, or all zero.
             client: id = id(0x40),
-            /// The engine of the node that is to serve this connection.
+            /// The index of the engine, within the node, that should serve this connection.
             engine: u32 = 3,
             /// The lowest protocol version that the client supports.
             version_min: u8 = 1,
@@ -43,7 +43,8 @@ super::admin::requests_before! {[
             version_max: u8 = 2,
             /// The client's name: UTF-8, at most 64 bytes. `probe` and `admin` mark an operator's connection.
             name: bytes = b"worker-7",
-            /// A token or a JWT, in UTF-8; empty = none, or the connection's client certificate. Send them only over TLS.
+            /// A token or a JWT, in UTF-8; empty = use the connection's client certificate, if any. Send credentials
+            /// only over TLS.
             credentials: bytes = b"",
         }
 
@@ -75,7 +76,7 @@ super::admin::requests_before! {[
         /// client reads nothing for [`crate::limits::NOTIFICATION_READ_MS_MAX`] while more notifications are pending. Answered with
         /// [`Watching`].
         0x06 PushesRead "acknowledge notifications": level 1 -> Watching {
-            /// The request id of the subscribing request.
+            /// The id of the request that created the subscription.
             subscription: u64 = 5,
             /// The cursor of the last notification that the client read.
             cursor: u64 = 0x0a0b_0c0d_0000_0009,
@@ -116,8 +117,9 @@ super::admin::requests_before! {[
             waits: u64 = 20,
         }
 
-        /// Renews another session or a lease, the *owner*. Every call that names an owner renews it, or fails with
-        /// `owner-unknown`. The header selects the shard. Answered with [`Done`], whose token is the owner's TTL in milliseconds.
+        /// Renews an *owner*: another session, or a lease, on whose behalf a gateway makes calls. Every call that names
+        /// an owner also renews it, or fails with `owner-unknown` if it does not exist. The header selects the shard.
+        /// Answered with [`Done`], whose token is the owner's TTL in milliseconds.
         0x13 OwnerRenew "renew session": level 15 -> Done {
             /// The identity of this call, in the gateway's own session.
             call: call = call(41, 40),
@@ -139,7 +141,7 @@ super::admin::requests_before! {[
 
     /// A lock request.
     Lock LockRequest<'a> {
-        /// Acquires a lock. Answered with [`Done`] once the lock is granted; its token is the fencing token.
+        /// Acquires a lock. Answered with [`Done`] once the lock is granted. The reply's token is the fencing token.
         0x20 LockAcquire<'a> "acquire lock": level 1, grants -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(5, 4),
@@ -177,7 +179,7 @@ super::admin::requests_before! {[
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
             /// The grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
-            /// The maximum number of waiters ahead of this call. With more, it fails with `waiters-full`.
+            /// The maximum number of waiters ahead of this call. If there are more, the call fails with `waiters-full`.
             ahead_max: u32 = 100,
             /// The mode: 1 = shared, 2 = exclusive.
             mode: LockMode in (LockMode::Shared | LockMode::Exclusive) = LockMode::Shared,
@@ -218,7 +220,7 @@ super::admin::requests_before! {[
             /// The minimum hold time of an exclusive lock, in milliseconds from the grant. Nobody else is granted the lock during
             /// this time, even if it is released or the session ends. More than 12 h needs feature level 14.
             hold_min_ms: u32 in (0..=HOLD_MS_MAX) = 0,
-            /// The maximum number of waiters ahead of this call. With more, it fails with `waiters-full`.
+            /// The maximum number of waiters ahead of this call. If there are more, the call fails with `waiters-full`.
             ahead_max: u32 = 100,
             /// The total number of permits of a semaphore. The most recent acquire sets this number.
             permits: u32 = 5,
@@ -312,8 +314,8 @@ super::admin::requests_before! {[
             session: session = id(0x40),
             /// The grant's fencing token.
             fence: u64 = 85,
-            /// The number of waiters that triggers the notification; 4,294,967,295 = no number does, so only the end of the grant
-            /// is reported.
+            /// The number of waiters that triggers the notification; 4,294,967,295 = ignore waiters, and report only
+            /// the end of the grant.
             waiters_min: u32 in (1..=u32::MAX) = 1,
             /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 30_000,
@@ -327,7 +329,7 @@ super::admin::requests_before! {[
         0x2c LockResume<'a> "resume lock": level 7, grants -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(23, 22),
-            /// The id of the session that holds the lock. Only that session's client knows it.
+            /// The id of the session that holds the lock. This id is known only to that session's client.
             from: session = id(0x20),
             /// The grant's current fencing token.
             fence: u64 = 85,
@@ -366,21 +368,24 @@ super::admin::requests_before! {[
             lock: bytes in (0..=NAME_BYTES_MAX) = b"jobs/{nightly}",
         }
 
-        /// Acquires a lock for another session or a lease. The grant is the owner's, but the wait ends with this call or its
-        /// session. Answered with [`Done`], whose token is the fencing token.
+        /// Acquires a lock on behalf of `owner`, which is another session or a lease. The grant belongs to `owner`. The
+        /// wait, however, ends with this call or with the calling session. Answered with
+        /// [`Done`], whose token is the fencing token.
         0x14 LockAcquireAs<'a> "acquire lock": level 15, grants, apart -> Done {
             /// The identity of this call, in the gateway's own session.
             call: call = call(42, 41),
             /// The id of the session or lease that will hold the lock.
             owner: session = id(0x20),
-            /// The idempotency key, which a waiting call needs. A call with the same owner and key takes over the earlier wait
-            /// or grant. All zero = none.
+            /// The idempotency key, required if the call may wait. A call with the same owner and key takes over the
+            /// earlier wait or grant. All zero = none.
             key: id = id(0x90),
-            /// The key's origin: 0 = the gateway, 1 = its caller, who may retry elsewhere. Then an ended lease is not created again.
+            /// The key's origin: 0 = the gateway, 1 = the gateway's caller, who may retry at another gateway. With 1, a
+            /// lease that has ended is not created again.
             is_callers_key: u8 in (0..=1) = 1,
             /// The TTL of the lease to create if the owner does not exist, in milliseconds; 0 = create none.
             ttl_ms: u32 in (0..=SESSION_TTL_MS_MAX) = 30_000,
-            /// The time for which the wait keeps its place after this call has ended, in milliseconds.
+            /// The time for which the waiter keeps its place in the wait queue after this call has ended, in
+            /// milliseconds.
             keep_ms: u32 in (0..=WAIT_MS_MAX) = 10_000,
             /// The maximum wait, in milliseconds; 0 = try once.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
@@ -426,7 +431,8 @@ super::admin::requests_before! {[
             value: bytes in (0..=LOCK_VALUE_BYTES_MAX) = b"up to 4711",
         }
 
-        /// Lists one page of an owner's grants, by fencing token. The header selects the shard. Answered with [`LockRows`].
+        /// Lists one page of an owner's grants, ordered by fencing token. The header selects the shard. Answered with
+        /// [`LockRows`].
         0x17 LockListOwned "list locks of session": level 15, reads -> LockRows {
             /// The id of the session or lease.
             owner: session = id(0x20),
@@ -434,8 +440,10 @@ super::admin::requests_before! {[
             cursor: u64 = 77,
         }
 
-        /// Cancels a keyed [`LockAcquireAs`]: its wait or provisional grant ends, and its key is used up. Answered with [`Done`],
-        /// whose token is 0. If a call has already claimed the grant, the lock stays held, and the token is its fencing token.
+        /// Cancels the [`LockAcquireAs`] with this idempotency key, so that the key cannot be used again. This ends its
+        /// wait, or its provisional grant: a grant that was made between two calls, and that no call has claimed yet.
+        /// Answered with [`Done`], whose token is 0. If a call has already claimed the grant, the lock stays held, and
+        /// the token is the grant's fencing token.
         0x1b LockCancelAs<'a> "cancel acquire": level 19 -> Done {
             /// The identity of this call, in the gateway's own session.
             call: call = call(45, 44),
@@ -524,9 +532,10 @@ super::admin::requests_before! {[
         /// the shard. Changes are never skipped: if the node's history does not reach back to the cursor, the request fails with
         /// `changes-forgotten`. Answered with [`CacheChanges`].
         0x46 CacheWatch<'a> "watch keys": level 9, reads, apart -> CacheChanges {
-            /// The cursor of the previous reply, from any node; 0 = return only the current cursor.
+            /// The cursor of the previous reply, which may have come from another node; 0 = return only the current
+            /// cursor.
             cursor: u64 = 80,
-            /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
+            /// The maximum time to wait for a change, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 30_000,
             /// A filter: only entries whose keys start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"user/",
@@ -565,7 +574,7 @@ super::admin::requests_before! {[
             epoch: u64 in (1..=u64::MAX) = 3,
             /// The number of the last invalidation that the near cache has applied in this epoch; 0 = none.
             dropped: u64 = 17,
-            /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
+            /// The maximum time to wait for an invalidation, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=INVALIDATION_WAIT_MS_MAX) = 150,
         }
 
@@ -598,7 +607,8 @@ super::admin::requests_before! {[
         /// Reads up to 64 entries with the same `{tag}` at a single point in time. Any replica that has reached `at_least` can
         /// answer; other replicas redirect to the leader. Answered with [`CacheLines`].
         0x4c CacheRead<'a> "read": level 11, reads -> CacheLines {
-            /// A version or watermark of the shard that the result must not be older than; 0 = read linearizably from the leader.
+            /// The result must be at least as recent as this version or watermark of the shard; 0 = read linearizably
+            /// from the leader.
             at_least: u64 = 79,
             /// The first key.
             key: name = b"cart/{7}",
@@ -637,7 +647,7 @@ super::admin::requests_before! {[
             back: WriteBackAction = WriteBackAction::Kept,
             /// The entry's key.
             key: name = b"visits/1",
-            /// The value. It is ignored if `back` is 0.
+            /// The value to write. It is ignored if `back` is 0 (release unchanged).
             value: value = b"4711",
         }
 
@@ -688,18 +698,18 @@ super::admin::requests_before! {[
         0x74 CacheSetPolicy<'a> "set namespace policy": level 14 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(33, 32),
-            /// As in [`CacheConfigure`].
+            /// The namespace's budget in bytes, as in [`CacheConfigure`].
             bytes_max: u64 = 1 << 20,
-            /// As in [`CacheConfigure`].
+            /// The default TTL in milliseconds, as in [`CacheConfigure`].
             ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
-            /// As in [`CacheConfigure`].
+            /// The maximum TTL jitter in milliseconds, as in [`CacheConfigure`].
             jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
-            /// As in [`CacheConfigure`].
+            /// The near cache mode, as in [`CacheConfigure`].
             sharing: NearCacheMode = NearCacheMode::WriteThrough,
-            /// As in [`CacheConfigure`].
+            /// The eviction algorithm, as in [`CacheConfigure`].
             eviction: Eviction = Eviction::S3Fifo,
-            /// The behaviour at the budget: 0 = evict, 1 = never evict, so that a write that would exceed the budget fails with
-            /// `state-full`.
+            /// The behaviour when the budget is reached: 0 = evict, 1 = never evict, so that a write that would exceed
+            /// the budget fails with `state-full`.
             on_full: OnFull = OnFull::Refuse,
             /// The namespace: the part of a key before the first `/`.
             namespace: bytes in (0..=NAME_BYTES_MAX) = b"counters",
@@ -751,7 +761,7 @@ super::admin::requests_before! {[
             key: session = id(0x90),
             /// The kind of the write: a put, delete, touch, increment, append, [`CacheBatch`] or [`LockGuarded`].
             kind: u16 = 0x44,
-            /// The name in the enclosed write.
+            /// The same name as in the enclosed write.
             name: name = b"visits/1",
             /// The encoded body of the write.
             request: bytes = b"",

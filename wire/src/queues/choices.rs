@@ -20,7 +20,7 @@ choice! {
 choice! {
     /// The way in which a receive selects several messages.
     Fill {
-        /// Messages come from the message groups in turn.
+        /// Messages are taken from the message groups in round-robin order.
         0 Spread level 12,
         /// Messages come from the first message's group, in order.
         1 Group level 12,
@@ -50,7 +50,7 @@ choice! {
     Action {
         /// Removes the messages.
         0 Remove level 12,
-        /// Appends dead letters to the end of their queue.
+        /// Moves dead letters back to the end of their queue for redelivery.
         1 Redrive level 12,
         /// Makes the messages ready after the given time, counted from now.
         2 Delay level 12,
@@ -64,9 +64,9 @@ choice! {
     PolicyAction {
         /// Applies the namespace's policy, unless the queue already has a policy.
         0 Open level 12,
-        /// Sets a new policy on partition 0, which assigns it a version.
+        /// Sets a new policy on partition 0. That partition assigns the policy a version.
         1 Set level 12,
-        /// Applies the policy of partition 0 to another partition, unless that partition has a newer one.
+        /// Copies partition 0's policy to another partition, unless the target partition already has a newer policy.
         2 Adopt level 12,
         /// Removes the policy of an empty queue.
         3 Delete level 12,
@@ -74,7 +74,7 @@ choice! {
 }
 
 choice! {
-    /// A report about a queue.
+    /// The kinds of report that can be requested for a queue.
     QueueReport {
         /// The queue's policy and totals.
         0 Standing level 12,
@@ -82,7 +82,7 @@ choice! {
         1 Priorities level 12,
         /// The messages in flight, by consumer.
         2 Consumers level 12,
-        /// The message groups that have messages.
+        /// The message groups that are not empty.
         3 Groups level 12,
         /// The queue's schedules.
         4 Schedules level 12,
@@ -96,9 +96,9 @@ choice! {
 choice! {
     /// A schedule's handling of ticks that it missed, for example during an outage.
     Missed {
-        /// Pushes nothing.
+        /// Pushes no message for the missed ticks.
         0 Skip level 12,
-        /// Pushes one message for all missed ticks.
+        /// Pushes a single message, however many ticks were missed.
         1 Once level 12,
         /// Pushes one message for each missed tick.
         2 All level 12,
@@ -114,7 +114,7 @@ choice! {
         1 Refuse level 12,
         /// The new message is queued, and the existing one is removed.
         2 Replace level 12,
-        /// The new message is dropped, and the existing one represents both.
+        /// The new message is dropped as redundant, and only the existing one is delivered.
         3 Coalesce level 12,
     }
 }
@@ -128,7 +128,8 @@ choice! {
         1 Duplicate level 12,
         /// The message was coalesced with a queued one. The receipt has the queued message's id.
         2 Coalesced level 12,
-        /// The message was rejected as not unique. The receipt has the existing message's id.
+        /// The message was rejected because its group already has an undelivered message. The receipt has the existing
+        /// message's id.
         3 Refused level 12,
         /// The message's key has moved to a later partition. Send the message there.
         4 Moved level 12,
@@ -136,23 +137,23 @@ choice! {
 }
 
 choice! {
-    /// The effect of a failed message on its group.
+    /// The policy for the rest of a message group when one of its messages fails.
     OnFailure {
         /// The rest of the group waits until the message is acknowledged or dead-lettered.
         0 Block level 12,
         /// The rest of the group overtakes the message while it is delayed.
         1 Skip level 12,
-        /// The rest of the group waits, and is dead-lettered together with the message.
+        /// The rest of the group waits. If the failed message is dead-lettered, the rest is dead-lettered too.
         2 Bury level 12,
     }
 }
 
 choice! {
-    /// The reply that a producer gets from a full queue.
+    /// The policy for handling a send to a full queue.
     WhenFull {
         /// The send is rejected.
         0 Reject level 12,
-        /// The send gets `busy`, and the client retries until its deadline.
+        /// The send is refused with the error `busy`, and the client retries until its deadline.
         1 Wait level 12,
     }
 }
@@ -162,7 +163,7 @@ choice! {
     Halt {
         /// The queue is delivering.
         0 No level 12,
-        /// The queue's policy has paused it.
+        /// The queue is paused by its policy.
         1 Paused level 12,
         /// The circuit breaker is open, because too many deliveries failed.
         2 Breaker level 12,

@@ -27,9 +27,9 @@ row::rows! {
     Draft<'a> {
         /// The priority: 0 is delivered first and 255 last.
         priority: u8,
-        /// The number of deliveries that the message's group gets per round from now on; at least 1.
+        /// The group's new scheduling weight: the number of deliveries that it gets per round; at least 1.
         weight: u8,
-        /// The handling of this message if its group already has an undelivered message.
+        /// Selects what happens to this message if its group already has an undelivered message.
         unique: Unique,
         /// The delay before the message becomes ready, in milliseconds.
         delay_ms: u32,
@@ -39,7 +39,7 @@ row::rows! {
         group: &'a [u8],
         /// The deduplication id; empty = none.
         dedup: &'a [u8],
-        /// A label by which the message can be selected for changes; empty = none.
+        /// A label by which later requests can select the message to change it; empty = none.
         tag: &'a [u8],
         /// The headers, as `Header` rows.
         headers: &'a [u8],
@@ -65,7 +65,8 @@ row::rows! {
 
     /// The immutable part of a message.
     Body<'a> {
-        /// The id that the message got when it was pushed. It gets a new id in each sub-queue that it moves to.
+        /// The message's original id, assigned when it was pushed. A message gets a new id whenever it moves to another
+        /// sub-queue.
         first: u64,
         /// The message group; empty = none.
         group: &'a [u8],
@@ -79,7 +80,7 @@ row::rows! {
     Label<'a> {
         /// The message's id.
         id: u64,
-        /// The number of deliveries from this sub-queue.
+        /// The number of times that the message has been delivered from its current sub-queue.
         delivery: u32,
         /// The number of failed deliveries.
         failures: u32,
@@ -107,7 +108,7 @@ row::rows! {
 
     /// A failed delivery, or another event that dead-lettered a message.
     Failure {
-        /// The event.
+        /// The kind of event that occurred.
         event: Event,
         /// The time from the push to the event, in milliseconds.
         after_ms: u64,
@@ -119,7 +120,8 @@ row::rows! {
     Policy {
         /// The number of partitions, which can only increase.
         partitions: u32,
-        /// The number of partitions at the last completed repartitioning, when no partition held a key that belonged elsewhere.
+        /// The number of partitions at the last completed repartitioning, when every key had moved to its new
+        /// partition. Producers use this count to choose the first partition to try for a key.
         settled: u32,
         /// The pause flag: if set, nothing is delivered.
         paused: bool,
@@ -129,7 +131,7 @@ row::rows! {
         backoff_ms: u32,
         /// The maximum backoff, in milliseconds.
         backoff_ms_max: u32,
-        /// The wait after which a message gains 1 priority level, repeatedly, in milliseconds; 0 = no ageing.
+        /// The ageing interval in milliseconds: a waiting message gains 1 priority level per interval; 0 = no ageing.
         ageing_ms: u32,
         /// The deduplication window, in milliseconds from the push.
         dedup_ms: u32,
@@ -143,13 +145,14 @@ row::rows! {
         group_gap_us: u32,
         /// The effect of a failed message on its group.
         on_failure: OnFailure,
-        /// The reply that a producer gets at a limit.
+        /// The reply that a producer gets when the queue is full.
         when_full: WhenFull,
         /// The maximum number of live messages: ready, in flight or delayed.
         messages_max: u64,
         /// The maximum total size of message bodies, including dead letters and retained messages, in bytes.
         bytes_max: u64,
-        /// The number of failed dead letters at which delivery stops, and the maximum number of expired ones kept; at least 1.
+        /// A partition stops delivering once it holds this many messages dead-lettered for failure. Separately, it
+        /// keeps at most this many expired messages. At least 1.
         dead_max: u64,
         /// The failure percentage above which the circuit breaker pauses delivery; 0 = no circuit breaker.
         breaker_percent: u8,
@@ -159,7 +162,8 @@ row::rows! {
         breaker_window_ms: u32,
         /// The time for which an open circuit breaker pauses delivery, in milliseconds.
         breaker_pause_ms: u32,
-        /// The minimum number of ready messages at which overflow consumers are served.
+        /// The minimum number of ready messages at which overflow consumers are served. Such consumers get only the
+        /// messages that other consumers leave.
         overflow_min: u32,
         /// The trace sampling interval: transitions are recorded for 1 in this many messages; 0 = no tracing.
         trace_one_in: u32,
@@ -167,9 +171,10 @@ row::rows! {
 
     /// The limits and defaults for a namespace's queues in one shard.
     Quota {
-        /// The maximum number of messages in all these queues, including dead letters and retained messages.
+        /// The maximum number of messages in all of the namespace's queues, including dead letters and retained
+        /// messages.
         messages_max: u64,
-        /// The maximum total size of their bodies, in bytes.
+        /// The maximum total size of the message bodies in the namespace's queues, in bytes.
         bytes_max: u64,
         /// The auto-creation flag: if set, a queue or topic is created on first use.
         creates: bool,
@@ -177,13 +182,13 @@ row::rows! {
         policy: Policy,
     }
 
-    /// A queue's counters at one replica, since that replica has known the queue.
+    /// A queue's counters at one replica. They start when that replica first sees the queue.
     Totals {
         /// The number of messages pushed.
         pushed: u64,
         /// The number of deliveries.
         delivered: u64,
-        /// The number of deliveries that were not a message's first.
+        /// The number of redeliveries: deliveries of a message that was delivered before.
         redelivered: u64,
         /// The number of messages acknowledged.
         acked: u64,
@@ -207,9 +212,9 @@ row::rows! {
         policy: Policy,
         /// The reason why delivery has stopped, if it has.
         halt: Halt,
-        /// The migration flag: if set, the partition may still hold a key that belongs to a later partition.
+        /// True if the partition may still hold messages whose key now belongs to a higher-numbered partition.
         has_strays: bool,
-        /// A watermark: no message has a higher id.
+        /// An upper bound on the ids of the partition's messages.
         mark: u64,
         /// The number of messages waiting for a consumer, or for earlier messages of their group.
         ready: u64,
@@ -237,13 +242,14 @@ row::rows! {
 
     /// The message statistics of one priority, consumer or group.
     Tally<'a> {
-        /// The priority, or the owner number of the consumer's session; 0 for a group.
+        /// For a priority, its value. For a consumer, the owner number of its session. For a group, 0.
         number: u64,
         /// The number of messages.
         messages: u64,
-        /// The age of a consumer's oldest message, or of the next deliverable one of a priority or first waiting one of a group, in milliseconds.
+        /// The age of one message, in milliseconds: a consumer's oldest, a priority's next deliverable, or a group's
+        /// first waiting message.
         oldest_ms: u64,
-        /// The recent dwell time of a group's messages, in microseconds.
+        /// The recent dwell time (from push to delivery) of a group's messages, in microseconds.
         dwell_us: u64,
         /// The group's name.
         name: &'a [u8],
@@ -255,11 +261,11 @@ row::rows! {
         next_ms: u64,
         /// The number of messages pushed.
         pushed: u64,
-        /// The number of times that nothing was pushed, because of a full queue or the `missed` setting.
+        /// The number of ticks that pushed no message, because of a full queue or the `missed` setting.
         skipped: u64,
         /// The priority of the messages.
         priority: u8,
-        /// The handling of missed ticks.
+        /// Selects what the schedule does about ticks that it has missed.
         missed: Missed,
         /// The schedule's name.
         label: &'a [u8],
@@ -267,21 +273,22 @@ row::rows! {
         when: &'a [u8],
         /// The time zone.
         zone: &'a [u8],
-        /// The payload of the messages.
+        /// The payload of each message that the schedule pushes.
         payload: &'a [u8],
     }
 
     /// A recorded state transition of a message.
     Transition {
-        /// The index of the shard's log entry that caused the transition.
+        /// The index of the log entry that caused the transition, in the shard's log.
         index: u64,
         /// The time since the transition, in microseconds.
         ago_us: u64,
         /// The message's id.
         id: u64,
-        /// The event.
+        /// The kind of transition.
         event: Event,
-        /// The owner number of the consumer's session for a delivery. Otherwise the message's id in its next sub-queue, or 0.
+        /// For a delivery, the owner number of the consumer's session. For other events, the message's id in its next
+        /// sub-queue, or 0.
         other: u64,
     }
 }
@@ -311,7 +318,8 @@ impl<'a> Draft<'a> {
         if self.group.is_empty() { self.dedup } else { self.group }
     }
 
-    /// Returns whether the message is routed by the key of a keyed batch whose deduplication ids have this prefix.
+    /// True if a `QueueSendKeyed` with this `prefix` routes the message by the batch's key instead of its own. That is
+    /// the case if the message has no group, and has a deduplication id that starts with `prefix`.
     pub fn follows_batch_key(&self, prefix: &[u8]) -> bool {
         self.group.is_empty() && !self.dedup.is_empty() && self.dedup.starts_with(prefix)
     }
@@ -423,7 +431,7 @@ impl Quota {
 }
 
 impl Tally<'_> {
-    /// An empty tally. In a page, it means that the leader has changed and the listing restarts after it.
+    /// An empty tally. In a page of results, it marks a leader change: the rows after it restart the listing.
     pub const NONE: Tally<'static> =
         Tally { number: 0, messages: 0, oldest_ms: 0, dwell_us: 0, name: &[] };
 }
@@ -482,7 +490,7 @@ pub(crate) fn example_policy() -> Vec<u8> {
     Policy::DEFAULT.to_bytes()
 }
 
-// Released names: see `compat.rs`.
+// Aliases for the names that earlier releases used. See `compat.rs`.
 #[doc(hidden)]
 pub use self::{
     MessageState as Stage, PolicyAction as Configuring, QueueReport as Shown,

@@ -1,9 +1,14 @@
 //! The mapping of keys to partitions, and of partitions to names. It must never change, and a test pins it.
 //!
-//! Each key has a *route*: an increasing sequence of partition numbers that starts at 0. The key belongs to the last partition
-//! on its route that exists, so when partitions are added, a key either stays or moves to a new one. A partition keeps accepting
-//! a key while it holds any state for it, and then answers [`SendStatus::Moved`](super::SendStatus::Moved). A producer follows
-//! the route until a partition accepts its message. A message group is therefore never in two partitions at once.
+//! A message's key is its group, or else its deduplication id. Each key has a *route*: an increasing sequence of
+//! partition numbers that starts at 0. The key belongs to the last partition on its route that exists. So when
+//! partitions are added, a key either stays where it is or moves to a new partition.
+//!
+//! A key moves in these steps, which ensure that a message group is never in two partitions at once:
+//!
+//! 1. The old partition keeps accepting the key's messages while it has any state for that key.
+//! 2. Once that state is gone, it answers [`SendStatus::Moved`](super::SendStatus::Moved).
+//! 3. The producer tries the following partitions on the route, until one accepts its message.
 //!
 //! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to integer arithmetic.
 
@@ -28,7 +33,7 @@ pub fn of(key: &[u8], partitions: u32) -> u32 {
     route(key, partitions).last().unwrap_or(0)
 }
 
-/// Returns the partition to which a message with this key is sent first.
+/// Returns the first partition that a producer tries for a message with this key.
 pub fn first(key: &[u8], policy: &Policy) -> u32 {
     of(key, policy.settled)
 }

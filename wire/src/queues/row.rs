@@ -94,7 +94,7 @@ pub struct Layout {
     pub fields: &'static [[&'static str; 3]],
 }
 
-/// Declares rows.
+/// Declares row structs, with their encoding and decoding.
 macro_rules! rows {
     ($($(#[doc = $doc:literal])* $name:ident $(<$lt:lifetime>)? {
         $($(#[doc = $fdoc:literal])* $field:ident: $ty:ty,)*

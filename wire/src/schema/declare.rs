@@ -1,7 +1,8 @@
-//! The macros that declare messages. Each message is declared once, and its code and documentation are generated from that.
+//! The macros that declare messages. Each message is declared once, and its code and documentation are generated from
+//! that.
 //!
 //! `messages!` declares plain messages, and `requests!` declares client requests by family.
-//! A declaration mirrors its section in `docs/reference/protocol.md`:
+//! A declaration mirrors its section in `docs/reference/protocol-messages.md`:
 //!
 //! ```text
 //! /// Negatively acknowledges a delivery. Answered with [`Done`].
@@ -26,8 +27,10 @@
 //! | an enumeration | a `u8` | its enum | one of its variants, or of those listed |
 //!
 //! A declaration generates a struct with `encode`, `decode` and `view`, and its description in
-//! [`catalog::all`](crate::catalog::all), the source of the protocol reference, the golden vectors and tables for other languages.
-//! A request's declaration also generates its variant of [`Request`](crate::Request) and its [`Facts`](crate::request::Facts).
+//! [`catalog::all`](crate::catalog::all), the source of the protocol reference, the golden vectors and tables for other
+//! languages.
+//! A request's declaration also generates its variant of [`Request`](crate::Request) and its
+//! [`Facts`](crate::request::Facts).
 
 /// Declares messages.
 macro_rules! messages {
@@ -95,7 +98,7 @@ macro_rules! requests {
             pub enum $group $(<$glt>)? { $($name($name $(<$lt>)?),)* }
         )*
 
-        /// A client request of any kind. `decode` and `view` return it validated, as far as that needs no server state.
+        /// A client request of any kind. `decode` and `view` run all validation that needs no server state.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
         // Gives the family its own tag byte. With niche layout, every `match` would have to compute it from the inner
@@ -141,8 +144,8 @@ macro_rules! requests {
             ///
             /// # Errors
             /// The same as for [`Request::decode`].
-            // Inlining this large function keeps small ones from being inlined into its callers, which costs 4 % of a
-            // put.
+            // Never inline this large function. Doing so stops the compiler from inlining small functions into the same
+            // callers, which makes a cache put 4 % more expensive.
             #[cfg(feature = "archive")]
             #[inline(never)]
             pub fn view(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
@@ -157,7 +160,8 @@ macro_rules! requests {
                 }
             }
 
-            /// Validates a request that was decoded with [`read`](Request::read), as far as that needs no server state.
+            /// Runs all validation that needs no server state on a request that was decoded with
+            /// [`read`](Request::read).
             ///
             /// # Errors
             /// The same as for [`Request::decode`].
@@ -518,7 +522,8 @@ macro_rules! validate {
 }
 pub(crate) use validate;
 
-/// Rejects a sequence number in a range that this kind of call may not use.
+/// Rejects a sequence number in the wait window, unless the request kind may use that window. It does nothing for
+/// fields other than `call`.
 macro_rules! validate_number {
     (call $field:expr, $facts:expr) => {
         $field.validate_number($facts)?
@@ -527,7 +532,7 @@ macro_rules! validate_number {
 }
 pub(crate) use validate_number;
 
-/// The variants of a field, if it is an enumeration.
+/// Expands to the list of a field's variants, if the field is an enumeration.
 macro_rules! choices {
     (u8 $range:tt) => {
         &[]
@@ -565,7 +570,7 @@ macro_rules! choices {
 }
 pub(crate) use choices;
 
-/// The call identity, if the field is one.
+/// Expands to `Some(value)` for a field of type `call`, the call identity, and to `None` otherwise.
 macro_rules! call_of {
     (call $field:ident) => {
         Some(*$field)
@@ -576,7 +581,7 @@ macro_rules! call_of {
 }
 pub(crate) use call_of;
 
-/// True if the field makes its request a call.
+/// Expands to `true` for a field of type `call`. A request with such a field is a call in a session.
 macro_rules! is_call {
     (call) => {
         true
@@ -587,7 +592,7 @@ macro_rules! is_call {
 }
 pub(crate) use is_call;
 
-/// Sets the call identity, if the field is one.
+/// Assigns the call identity to a field of type `call`. Expands to nothing for other fields.
 macro_rules! set_call {
     (call $field:ident $call:ident) => {
         *$field = $call
@@ -596,7 +601,7 @@ macro_rules! set_call {
 }
 pub(crate) use set_call;
 
-/// The name that selects the shard, if the field is one.
+/// Expands to `Some(value)` for a field of type `name`, which selects the request's shard, and to `None` otherwise.
 macro_rules! name_of {
     (name $field:ident) => {
         Some(*$field)
@@ -607,7 +612,8 @@ macro_rules! name_of {
 }
 pub(crate) use name_of;
 
-/// The feature level that a field's value needs. It is 1 except for enumerations and minimum hold times above 12 h.
+/// Expands to the feature level that a field's value needs. Only enumerations, and minimum hold times above 12 h, can
+/// need a level above 1.
 macro_rules! level_of {
     (u32 hold_min_ms $field:ident) => {
         if *$field > $crate::limits::LEASE_MS_MAX { 14 } else { 1 }
@@ -651,7 +657,7 @@ macro_rules! level_of {
 }
 pub(crate) use level_of;
 
-/// The request's maximum wait, if the field is `wait_ms`.
+/// Expands to the field's value if the field is `wait_ms`, and to 0 otherwise.
 macro_rules! wait_of {
     (wait_ms $field:ident) => {
         *$field

@@ -18,7 +18,7 @@ pub struct Message {
     pub fixed: usize,
     /// The fields, in wire order.
     pub fields: &'static [FieldRow],
-    /// A function that appends the body of an example.
+    /// A function that appends the encoded body of an example message.
     pub example: fn(&mut Vec<u8>),
     /// A function that decodes a body without rkyv and visits each field.
     pub decode: Reader,
@@ -39,7 +39,7 @@ pub struct FieldRow {
     pub name: &'static str,
     /// The field's declared type (see `schema/declare.rs`).
     pub word: &'static str,
-    /// The declared range; empty = none.
+    /// The field's declared range of valid values, or an empty string if it has none.
     pub range: &'static str,
     /// The lines of the field's documentation.
     pub doc: &'static [&'static str],
@@ -67,9 +67,9 @@ pub enum Value<'a> {
 /// The position and description of a field in a message's fixed part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// The offset in the fixed part, in bytes.
+    /// The field's offset in the fixed part of the message body, in bytes.
     pub at: usize,
-    /// The size in the fixed part, in bytes.
+    /// The field's size in the fixed part of the message body, in bytes.
     pub size: usize,
     /// The field's name.
     pub name: &'static str,
@@ -77,7 +77,7 @@ pub struct Row {
     pub ty: &'static str,
     /// The field's documentation.
     pub doc: String,
-    /// The constraint that a valid request meets; empty = none.
+    /// The constraint on this field in a valid request, or an empty string if there is none.
     pub must: String,
 }
 

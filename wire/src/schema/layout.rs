@@ -11,9 +11,10 @@ use alloc::vec::Vec;
 
 /// A message field that can be encoded and decoded without rkyv.
 pub(crate) trait Field<'a>: Sized {
-    /// The field's size in the fixed part, in bytes.
+    /// The field's size in the message's fixed-size part, in bytes.
     const FIXED: usize;
-    /// Writes the field's data outside the fixed part, and returns its offset in the body.
+    /// Writes the field's variable-length data, which lies outside the message's fixed part. Returns the data's offset
+    /// in the body.
     fn write_out(&self, body_start: usize, out: &mut Vec<u8>) -> usize;
     /// Writes the field's fixed part into `place`, which is at offset `pos` of the body. `at` is the result of
     /// [`Field::write_out`].
@@ -96,7 +97,7 @@ impl<'a> Field<'a> for &'a [u8] {
     }
 }
 
-/// Conversions between plain fields and archived ones.
+/// Conversions between plain fields and their rkyv archived forms.
 #[cfg(feature = "archive")]
 pub(crate) mod archive {
     use crate::request::Call;
@@ -109,7 +110,7 @@ pub(crate) mod archive {
         type Owned;
         fn own(&self) -> Self::Owned;
     }
-    /// The conversion of an archived field to a plain one. `None` means an unknown enumeration value.
+    /// Converts an rkyv archived field to a plain one. `get` returns `None` for an unknown enum value.
     pub trait Get<'a, T> {
         fn get(&'a self) -> Option<T>;
     }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 /// The category of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Family {
-    /// The connection itself, and the topology.
+    /// Requests about the connection itself, or about the topology.
     Connection,
     /// A session in one shard.
     Session,
@@ -63,7 +63,8 @@ pub struct Facts {
     pub family: Family,
     /// The feature level that introduced the request.
     pub level: u32,
-    /// A human-readable verb phrase for the request. The name of its target follows it in messages.
+    /// A verb phrase for the request, such as "acquire lock". A request is displayed as this phrase, followed by its
+    /// lock name, queue name or cache key.
     pub phrase: &'static str,
     /// True if the request is a call: it carries a session and a sequence number, and is applied only once.
     pub is_call: bool,
@@ -74,14 +75,15 @@ pub struct Facts {
     /// True if the request may wait for a long time, or other requests may wait for it. Its frame does not count towards the
     /// connection's ordinary credit, and a call of this kind may use the wait window: see [`Call::WAIT_WINDOW_START`].
     pub apart: bool,
-    /// True if the request releases something. Such requests have reserved capacity, so they are admitted when others are not.
+    /// True if the request gives back a resource, such as a lock or a delivery. Such requests have reserved capacity,
+    /// so they are admitted when others are not.
     pub gives_back: bool,
     /// The message kind of a successful reply.
     pub answer: Kind,
 }
 
 impl Facts {
-    /// Returns the default properties for a request that is answered with this kind.
+    /// Returns the default properties of a request whose successful reply has the kind `answer`.
     pub(crate) const fn of(message: &'static Message, answer: Kind) -> Facts {
         Facts {
             message,
@@ -103,7 +105,7 @@ impl Facts {
     }
 }
 
-/// The identity of a call, which lets a shard apply it only once however often it is retried.
+/// The identity of a call. A shard uses it to apply the call only once, however often the call is retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
     /// The client's session id.
@@ -115,11 +117,14 @@ pub struct Call {
 }
 
 impl Call {
-    /// The first number of the wait window, which is for calls that may wait for a long time. These calls have their own numbers and
-    /// their own `answered_below`, so they do not block a session's other calls to the shard.
+    /// The first sequence number of the wait window: a separate range of numbers for calls that may wait for a long
+    /// time.
+    ///
+    /// The wait window has its own `answered_below`. In the ordinary window, a waiting call would keep `answered_below`
+    /// from advancing, and so would eventually block the session's other calls to the shard.
     pub const WAIT_WINDOW_START: u64 = 1 << 63;
 
-    /// The placeholder in a body that has not been sent yet.
+    /// The placeholder call identity in a request body that has not been sent yet.
     pub const NONE: Call = Call { session: [0; 16], sequence: 0, answered_below: 0 };
 
     /// Writes this identity into an encoded call, at the start of its fixed part.
@@ -168,16 +173,16 @@ impl Call {
         Ok(())
     }
 
-    /// Returns whether a sequence number is in the wait window.
+    /// Returns whether a sequence number is in the wait window, the separate range for calls that may wait.
     #[inline]
     pub const fn is_in_wait_window(sequence: u64) -> bool {
         sequence >= Call::WAIT_WINDOW_START
     }
 
-    /// Checks that a request of this kind may use this call's sequence range.
+    /// Checks that the call's sequence number is in a range that this kind of request may use.
     ///
     /// # Errors
-    /// [`Code::BadMessage`].
+    /// [`Code::BadMessage`] if the number is in the wait window, but the request kind may not use that window.
     #[inline]
     pub(crate) fn validate_number(&self, facts: &Facts) -> Result<(), Code> {
         validate_range(facts.apart || !Call::is_in_wait_window(self.sequence))

@@ -59,12 +59,13 @@ impl<'a> Address<'a> {
         self.host.parse().ok()
     }
 
-    /// The port, if one was written.
+    /// Returns the port, if the parsed text included one.
     pub fn port(&self) -> Option<u16> {
         self.port
     }
 
-    /// The address as `HOST:PORT`. One with a port keeps its spelling, because clusters store and compare addresses as text.
+    /// Returns the address as `HOST:PORT`, adding `port` if it has none. An address that already has a port is returned
+    /// exactly as it was written, because clusters store and compare addresses as text.
     pub fn with_default_port(&self, port: u16) -> String {
         match self.port {
             Some(_) => String::from(self.text),
@@ -77,7 +78,7 @@ impl<'a> Address<'a> {
 /// Parses an address to connect to, and returns it as `HOST:PORT`.
 ///
 /// # Errors
-/// As [`Address::parse`], and for port 0.
+/// Fails if [`Address::parse`] rejects the text, or if the port is 0.
 pub fn address(text: &str, default_port: u16) -> Result<String, String> {
     let address = Address::parse(text)?;
     match address.port {
@@ -86,15 +87,15 @@ pub fn address(text: &str, default_port: u16) -> Result<String, String> {
     }
 }
 
-/// Parses a list of nodes' addresses. A missing port is [`PORT`].
+/// Parses a list of node addresses. The port defaults to [`PORT`].
 ///
 /// # Errors
-/// As [`address`], for the first item that is wrong.
+/// The error of [`address`] for the first invalid item.
 pub fn addresses(text: &str) -> Result<Vec<String>, String> {
     items(text).map(|item| address(item, PORT)).collect()
 }
 
-/// The items of a list. Commas, semicolons and white space separate them.
+/// Splits a list into its items, at commas, semicolons and white space.
 pub fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|it| !it.is_empty())
 }
@@ -121,7 +122,8 @@ fn is_name_or_ipv4(host: &str, has_port: bool) -> bool {
     if !host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return is_name(host);
     }
-    // The resolver also takes short and zero-padded forms such as 127.1. Without a port they are more likely a typing error.
+    // The system resolver also accepts short and zero-padded IPv4 forms, such as 127.1. Accept those only with a port,
+    // because without one they are more likely a typing error.
     let parts = host.split('.').count();
     let is_octet = |part: &str| part.parse::<u8>().is_ok();
     let is_loose = (parts < 4 && is_name(host)) || (parts == 4 && host.split('.').all(is_octet));

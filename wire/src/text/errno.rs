@@ -1,8 +1,8 @@
-//! The text of operating system errors.
+//! Message texts for operating system errors.
 
 use alloc::string::String;
 
-/// Removes each ` (os error 111)`, which Rust appends to the description of an I/O error.
+/// Removes every suffix such as ` (os error 111)` from a message. Rust appends these to descriptions of I/O errors.
 pub fn without_errno(message: &str) -> String {
     const MARK: &str = " (os error ";
     let mut parts = message.split(MARK);

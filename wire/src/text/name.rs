@@ -1,12 +1,13 @@
-//! Users' bytes as text that is safe to print, and as words for a shell.
+//! Formats user-supplied bytes as text that is safe to print, or as quoted shell words.
 
 use alloc::format;
 use alloc::string::String;
 
-/// Shows names and values to people.
+/// Formats names and values as text that is safe to print.
 pub trait Readable {
-    /// The bytes as one line of text. UTF-8 stays as it is. Backslashes, control characters, invisible characters and
-    /// invalid bytes are escaped, so the text cannot drive a terminal and distinct names stay distinct.
+    /// Formats the bytes as one line of text. Valid UTF-8 is kept. Backslashes, control characters, invisible
+    /// characters and invalid bytes are escaped, so the text cannot control a terminal and distinct names stay
+    /// distinct.
     fn readable(&self) -> String;
 }
 
@@ -33,17 +34,19 @@ impl Readable for str {
     }
 }
 
-/// Whether a terminal shows the character, and does not act on it, hide it or reorder the text around it.
+/// True if a terminal displays the character, and does not interpret it, hide it or reorder the text around it.
 pub fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // `escape_debug` has Unicode's tables. It leaves a combining mark alone only after another character.
+    // Treat a character as printable if `escape_debug`, which has the Unicode tables, leaves it unescaped. Put a letter
+    // in front, because `escape_debug` also escapes a combining mark at the start of a string.
     let pair = String::from_iter(['a', c]);
     pair.escape_debug().count() == 2
 }
 
-/// The bytes as one word of a shell command. Only unprintable bytes need the `$'...'` form of bash and zsh.
+/// Quotes the bytes as one word of a shell command. The `$'...'` form of bash and zsh is used only for unprintable
+/// bytes.
 pub fn shell_word(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._:@,+-".contains(c);
     match core::str::from_utf8(bytes) {

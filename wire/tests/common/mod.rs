@@ -31,7 +31,8 @@ impl Value {
         }
     }
 
-    /// The type's name in `docs/reference/protocol.md`, and its bytes in the fixed part.
+    /// Returns the name of the value's type in `docs/reference/protocol.md`, and the number of bytes that the value
+    /// takes in the fixed-size part of a message.
     pub fn shape(&self) -> (&'static str, usize) {
         match self {
             Value::U8(_) => ("u8", 1),
@@ -60,7 +61,7 @@ impl From<catalog::Value<'_>> for Value {
 /// The fields of a message, by name.
 pub type Fields = Vec<(&'static str, Value)>;
 
-/// A message with values.
+/// An example message, with its field values and its encoding.
 #[derive(Clone)]
 pub struct Example {
     pub message: &'static Message,
@@ -77,7 +78,7 @@ impl Example {
         Example { message, fields, body }
     }
 
-    /// All decoders that this build has.
+    /// Returns each decoder of this example's message that the enabled features provide.
     pub fn readers(&self) -> Vec<Reader> {
         vec![
             self.message.decode,
@@ -87,14 +88,14 @@ impl Example {
     }
 }
 
-/// The fields of a body.
+/// Decodes a message body with the reader `by`, and returns its fields.
 pub fn read(by: Reader, body: &[u8]) -> Result<Fields, WireError> {
     let mut fields = Fields::new();
     by(body, &mut |name, value| fields.push((name, value.into())))?;
     Ok(fields)
 }
 
-/// 16 bytes that count up from `first`.
+/// Returns an id of 16 consecutive byte values, starting at `first`.
 pub fn id(first: u8) -> [u8; 16] {
     core::array::from_fn(|i| first.wrapping_add(i as u8))
 }
@@ -104,7 +105,7 @@ pub fn call(sequence: u64, answered_below: u64) -> Call {
     Call { session: id(0x40), sequence, answered_below }
 }
 
-/// The declared example of every message, and further examples of a few.
+/// Returns the declared example of every message, plus extra examples for a few messages.
 pub fn examples() -> Vec<Example> {
     let more = more();
     let of = |message: &'static Message| {
@@ -152,7 +153,7 @@ fn more() -> Vec<Example> {
     ]
 }
 
-/// A body as `docs/reference/protocol.md` says to write it.
+/// Encodes a body by the rules in `docs/reference/protocol.md`, independently of the crate's encoder.
 pub fn lay_out(fields: &Fields) -> Vec<u8> {
     let mut body = Vec::new();
     let mut begins = Vec::new();

@@ -15,7 +15,7 @@ use wire::{HEADER_BYTES, Header, Request};
 
 const SHARDS: u32 = 3;
 const EPOCH: u64 = 1;
-/// The maximum length of a line of fields, and the number of bytes in a line of hex.
+/// The maximum length of a line of fields, in characters. The next constant is the number of bytes in a line of hex.
 const LINE_CHARS_MAX: usize = 110;
 const LINE_BYTES: usize = 32;
 
@@ -37,7 +37,7 @@ struct Frame {
     bytes: Vec<u8>,
 }
 
-/// A request and its reply, with the generated block that shows them.
+/// A request and its reply. `block` names the generated section of `protocol.md` that shows them.
 struct Exchange {
     block: &'static str,
     request: Frame,
@@ -162,7 +162,7 @@ impl Frame {
         Frame { message, header, bytes }
     }
 
-    /// The frame's decoded fields, followed by its bytes.
+    /// Formats the frame's decoded fields, followed by its bytes.
     fn dump(&self) -> String {
         let (header, body) = self.bytes.split_at(HEADER_BYTES);
         let fields = common::read(self.message.decode, body).unwrap();
@@ -197,7 +197,8 @@ fn readable(value: &Value) -> String {
     }
 }
 
-/// The protocol page with each minimal message set and its example regenerated.
+/// Takes the current text of `protocol.md`, and returns it with the worked examples regenerated. Each example is a
+/// table of the messages that it uses, followed by their frames.
 pub fn page(is: &str) -> String {
     let mut page = is.to_string();
     for exchanges in conversation().chunk_by(|one, next| one.block == next.block) {

@@ -1,4 +1,5 @@
-//! Generates the message reference, the peer protocol and the Python client's message table from the declarations.
+//! Generates the message reference, the peer protocol's manual page and the Python client's message table from the
+//! message declarations.
 
 use std::fmt::Write;
 use wire::Request;
@@ -33,12 +34,12 @@ pub fn fill(page: &mut String, name: &str, text: &str) {
     page.replace_range(from..to, &format!("\n{text}\n"));
 }
 
-/// A link to a message's section in `page`, which is empty for the current page.
+/// Returns a Markdown link to a message's section in `page`. An empty `page` means the current page.
 pub fn link(page: &str, message: &Message) -> String {
     format!("[`{}`]({page}#{:#04x}-{})", message.name, message.kind.0, message.name.to_lowercase())
 }
 
-/// The message reference with its blocks regenerated.
+/// Returns the message reference page with its generated blocks brought up to date.
 pub fn messages(is: &str) -> String {
     let mut page = is.to_string();
     let mut table = "| kind | superseded by | which adds |\n|---|---|---|\n".to_string();
@@ -53,14 +54,14 @@ pub fn messages(is: &str) -> String {
     page
 }
 
-/// The peer protocol with its messages regenerated.
+/// Returns the peer protocol's manual page with its message sections regenerated.
 pub fn peers(is: &str) -> String {
     let mut page = is.to_string();
     fill(&mut page, "peers", &sections("peers"));
     page
 }
 
-/// The name of the generated block that contains a message.
+/// Returns the name of the generated section of the protocol manual that documents `message`.
 fn block_of(message: &Message) -> &'static str {
     match Request::facts_of(message.kind) {
         Some(facts) => facts.family.slug(),
@@ -69,7 +70,7 @@ fn block_of(message: &Message) -> &'static str {
     }
 }
 
-/// The sections of a block's messages, in declaration order.
+/// Renders one section for each message in the generated block `block`, in declaration order.
 fn sections(block: &str) -> String {
     let messages = catalog::all().filter(|message| block_of(message) == block);
     messages.map(section).collect::<Vec<_>>().join("\n")
@@ -114,7 +115,7 @@ fn section(message: &Message) -> String {
     out
 }
 
-/// Replaces rustdoc paths with links or names of the document.
+/// Replaces rustdoc paths in `text` with links into the manual, or with plain names.
 fn linked(text: &str) -> String {
     text.replace("`crate::topology`", "[topology rows](#topology-rows)")
         .replace("`crate::locks`", "[lock rows](#lock-rows)")
@@ -126,7 +127,7 @@ fn linked(text: &str) -> String {
         .replace("`crate::Detail`", "[details](protocol.md#details)")
 }
 
-/// The Python client with its message table regenerated.
+/// Returns the Python client's source with its message table regenerated.
 pub fn python(is: &str) -> String {
     let (begin, end) = ("\nMESSAGES = {\n", "\n}\n");
     let from = is.find(begin).expect("the client has a table of messages") + begin.len();

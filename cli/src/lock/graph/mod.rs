@@ -13,10 +13,10 @@ use std::fmt::Write;
 use std::process::ExitCode;
 use wire::text::Readable;
 
-/// How the graph is printed.
+/// The output format of the graph.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// As text, or with --json as a document.
+    /// Text, or JSON with `--json`.
     Plain,
     Dot,
     Svg,
@@ -59,7 +59,7 @@ fn text(graph: &Graph, output: &Output) -> String {
             let _ = writeln!(text, "  {}", holder(holds, output));
         }
         for waits in &lock.line {
-            let caught = lock.held.iter().any(|holds| graph.is_caught(waits, holds));
+            let caught = lock.held.iter().any(|holds| graph.is_in_cycle(waits, holds));
             let mark =
                 if caught { output.paint("  in a deadlock cycle", RED) } else { String::new() };
             let _ = writeln!(text, "  <- {}{mark}", waiter(waits, output));
@@ -79,7 +79,7 @@ fn dot(graph: &Graph) -> String {
         let _ = writeln!(text, "  {} [label={label}{colour}];", quoted(&party_id(party)));
     }
     for (waits, holds, name) in graph.waits() {
-        let colour = if graph.is_caught(waits, holds) { ", color=red" } else { "" };
+        let colour = if graph.is_in_cycle(waits, holds) { ", color=red" } else { "" };
         let since =
             waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
         let label = quoted(&format!("{}{since}", name.readable()));
@@ -95,13 +95,13 @@ fn document_of_graph(graph: &Graph) -> serde_json::Value {
             "lock": name(lock),
             "waits": document(waits),
             "for": document(holds),
-            "circle": graph.is_caught(waits, holds),
+            "circle": graph.is_in_cycle(waits, holds),
         })
     };
     json!({ "waits": graph.waits().map(wait).collect::<Vec<_>>() })
 }
 
-/// The lines of the label of a holder or waiter.
+/// Returns the lines of text that label a lock holder or waiter in the graph.
 fn label(party: &Party) -> Vec<String> {
     let note = party.note.readable();
     let all = [format!("{:016x}", party.owner), note];

@@ -11,9 +11,9 @@ const BOX: (usize, usize) = (190, 44);
 const STEP: (usize, usize) = (360, 64);
 const MARGIN: usize = 20;
 
-/// An SVG document.
+/// Renders the graph as an SVG document.
 pub fn svg(graph: &Graph) -> String {
-    let (nodes, places) = (graph.parties(), graph.places());
+    let (nodes, places) = (graph.parties(), graph.layout());
     let end = |axis: fn(&(usize, usize)) -> usize| places.values().map(axis).max().unwrap_or(0);
     let width = 2 * MARGIN + end(|place| place.0) * STEP.0 + BOX.0;
     let height = 2 * MARGIN + end(|place| place.1) * STEP.1 + BOX.1;
@@ -26,11 +26,11 @@ pub fn svg(graph: &Graph) -> String {
          markerHeight=\"8\" orient=\"auto\"><path d=\"M0 0L8 4L0 8z\" style=\"fill:#888\"/></marker></defs>\n"
     );
     for (waits, holds, lock) in graph.waits() {
-        let (from, to) = (corner(places[&waits.who()]), corner(places[&holds.who()]));
+        let (from, to) = (corner(places[&waits.id()]), corner(places[&holds.id()]));
         let (x, y) = (from.0 + BOX.0, from.1 + BOX.1 / 2);
         let (to_x, to_y) = (to.0, to.1 + BOX.1 / 2);
         let bend = if to_x > x { (to_x - x) / 2 } else { STEP.0 / 2 };
-        let class = if graph.is_caught(waits, holds) { " class=\"c\"" } else { "" };
+        let class = if graph.is_in_cycle(waits, holds) { " class=\"c\"" } else { "" };
         let _ = writeln!(
             text,
             "<path d=\"M{x} {y}C{} {y} {} {to_y} {to_x} {to_y}\" marker-end=\"url(#to)\"{class}/>",

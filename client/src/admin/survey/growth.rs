@@ -4,7 +4,8 @@ use super::{MemberKind, View, as_number, epoch, groups, number, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The complement of a [`View`] for a cluster that grows. It is empty for nodes of older releases.
+/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas and state checks. It is empty for nodes of
+/// older releases.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Growth {
@@ -14,9 +15,9 @@ pub struct Growth {
     pub zones: BTreeMap<u32, String>,
     /// The nodes whose replicas never vote.
     pub non_voting: BTreeSet<u32>,
-    /// By group, the nodes whose replica had another state than the majority at its last check.
+    /// Maps a group to the nodes whose replica's state differed from the majority's at its last state check.
     pub diverged: BTreeMap<u32, Vec<u32>>,
-    /// The connected clients that cannot follow a split.
+    /// The connected clients that do not support shard splits.
     pub old_clients: Vec<OldClient>,
     observers: BTreeMap<u32, Vec<u32>>,
 }
@@ -25,31 +26,34 @@ pub struct Growth {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Split {
-    /// The number of shards after the last split.
+    /// The number of shards that the cluster will have when all splits are complete.
     pub target: u32,
     /// The shard that is being split.
     pub shard: u32,
-    /// Its leader's phase: `serving` before and after the split, `frozen` or `clearing` during its pause, or `sweeping` while it
-    /// drops the cache entries that it gave away. `None` without a leader.
+    /// The split phase that the shard's leader reports, or `None` if there is no leader:
+    ///
+    /// - `serving`: before and after the split.
+    /// - `frozen` or `clearing`: the shard is paused.
+    /// - `sweeping`: the shard is dropping the cache entries that moved to the new shard.
     pub phase: Option<String>,
-    /// The nodes that have not yet copied the shard for its new half.
+    /// The nodes that have not yet copied the shard's state for the child shard.
     pub waits_for: Vec<u32>,
 }
 
-/// The clients with one name on one host that cannot follow a split.
+/// A set of clients that do not support shard splits, and that share a name and a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct OldClient {
-    /// The name in their configuration, which may be empty.
+    /// The configured client name, which may be empty.
     pub name: String,
-    /// Their IP address, or an empty string if it is unknown.
+    /// The clients' IP address, or an empty string if it is unknown.
     pub address: String,
-    /// The number of their connections to all nodes.
+    /// The number of connections from these clients, summed over all nodes.
     pub connections: u32,
 }
 
 impl Growth {
-    /// Reads the result of [`statuses`](super::statuses).
+    /// Builds a `Growth` from the nodes' status documents, as returned by [`statuses`](super::statuses).
     pub fn new(statuses: &[Option<Value>]) -> Growth {
         let mut growth = Growth::default();
         let Some(newest) = statuses.iter().flatten().max_by_key(|status| epoch(status)) else {
@@ -86,18 +90,20 @@ impl Growth {
         growth
     }
 
-    /// Returns the nodes that have a non-voting replica of a group, according to its leader. A [`View`] omits those replicas.
+    /// Returns the nodes that have a non-voting replica of `group`, as reported by the group's leader. A [`View`] omits
+    /// those replicas.
     pub fn observers(&self, group: u32) -> &[u32] {
         self.observers.get(&group).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the groups of which a node has a non-voting replica.
+    /// Returns the groups in which `node` has a non-voting replica.
     pub fn observed_by(&self, node: u32) -> Vec<u32> {
         let observed = self.observers.iter().filter(|(_, nodes)| nodes.contains(&node));
         observed.map(|(group, _)| *group).collect()
     }
 
-    /// Returns, for each zone, the groups that would have no majority without it. Zones whose loss is tolerated are omitted.
+    /// Returns, for each zone, the groups that would lose their majority if the zone failed. Zones with no such group
+    /// are omitted.
     pub fn critical_zones(&self, view: &View) -> BTreeMap<&str, Vec<u32>> {
         let mut critical = BTreeMap::<&str, Vec<u32>>::new();
         for group in &view.groups {
@@ -114,7 +120,7 @@ impl Growth {
     }
 }
 
-/// Returns the members of a group that are learners and are meant to stay so.
+/// Returns the node ids of a group's permanent non-voting replicas: learners that will not be promoted.
 pub(super) fn observers(row: &Value) -> Vec<u32> {
     let members = row["members"].as_array().into_iter().flatten();
     let learners =

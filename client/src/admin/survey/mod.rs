@@ -14,7 +14,7 @@ use crate::runtime::net::transport::Transport;
 use crate::runtime::text::format_ranges;
 use serde_json::Value;
 
-// Names of released versions.
+// Aliases for the names that earlier releases exported.
 #[doc(hidden)]
 pub use self::{MemberKind as Vote, describe_error as why, probe_all as look};
 
@@ -40,24 +40,23 @@ pub struct View {
 pub struct Node {
     /// The node's id.
     pub id: u32,
-    /// The address at which other nodes and clients reach it.
+    /// The address at which other nodes and clients reach this node.
     pub address: String,
-    /// The reason why it did not answer, if it did not.
+    /// The reason why the node did not answer, or `None` if it answered.
     pub error: Option<String>,
-    /// The incarnation of its data directory, if it reported its status.
+    /// The incarnation of the node's data directory, if the node reported its status.
     pub incarnation: Option<String>,
-    /// The highest feature level that it supports, if reported.
+    /// The highest feature level that the node supports, if reported.
     pub level_max: Option<u64>,
     /// The failure detector's suspicion level for this node: the highest that any peer reports.
     pub phi: Option<f64>,
     /// The highest round-trip time from any peer, in microseconds.
     pub round_trip_us: Option<f64>,
-    /// Its membership state, `in` or `drained`, if any node reports it. A drained node is assigned
-    /// no replicas.
+    /// The node's membership state, `in` or `drained`, if any node reports it. A drained node is assigned no replicas.
     pub standing: Option<String>,
-    /// The epoch of the topology that it knows, if reported.
+    /// The epoch of the newest topology that the node has seen, if reported.
     pub epoch: Option<u64>,
-    /// The groups of which it reports a replica.
+    /// The numbers of the groups for which the node reports a replica.
     pub keeps: BTreeSet<u32>,
 }
 
@@ -67,10 +66,10 @@ pub struct Node {
 pub struct Group {
     /// The group's number.
     pub group: u32,
-    /// The serving leader: a node that reports that it has committed in its term and that a
-    /// majority has just acknowledged it.
+    /// The id of the leader that is serving requests. Such a leader reports that it has committed an entry in its term,
+    /// and that a majority has recently acknowledged its leadership.
     pub leader: Option<u32>,
-    /// The replicas, except those that are meant not to vote: see [`Growth::observers`].
+    /// The group's replicas, excluding the permanently non-voting ones in [`Growth::observers`].
     pub members: Vec<Member>,
     /// The unavailable voters. With a leader, these are the voters that it cannot reach or that lag
     /// behind it. Without one, they are the voters whose node does not report the replica. The
@@ -200,8 +199,8 @@ impl View {
 impl Group {
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
         let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
-        // A leader must report that it serves, unless its version lacks that field. Among several leaders, only the one
-        // with the highest term can commit.
+        // Count a replica as the leader unless it reports `serves: false`; older releases omit that field. If several
+        // replicas claim to lead, use the one with the highest term, because only it can commit.
         let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
         let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
         let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
@@ -252,8 +251,8 @@ impl Group {
         }
     }
 
-    /// Returns whether the leader cannot read a page of messages. Those messages are not delivered,
-    /// and backups and new replicas wait.
+    /// Returns whether the leader cannot read a stored page of queue messages. While that lasts, those messages are not
+    /// delivered, and backups and the creation of new replicas are blocked.
     pub fn lacks_pages(&self) -> bool {
         self.leader.is_some_and(|leader| self.missing.contains(&leader))
     }
@@ -305,7 +304,7 @@ pub enum State {
     Moving,
     /// The group serves requests, but some replicas are unavailable.
     Degraded,
-    /// No leader answers, but a majority does, or a follower knows a leader.
+    /// No leader answers the survey, but either a majority of the voters answers or a follower knows a leader.
     NoLeader,
     /// Too few voters answer to elect a leader, and no follower knows one.
     NoMajority,
@@ -324,7 +323,7 @@ impl State {
     }
 }
 
-/// A class of group members.
+/// The role of a Raft group's member: voter or learner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberKind {
     /// Members that count towards a majority.
@@ -353,7 +352,7 @@ pub fn probe_all(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
 }
 
 impl Transport {
-    /// Like [`probe_all`], through this transport.
+    /// Like [`probe_all`], but connects through this transport.
     pub fn probe_all(&self, nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
         super::in_parallel(nodes, |node| self.probe(&node.address))
     }
@@ -387,7 +386,8 @@ fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     of_node.filter_map(|peer| peer["phi"].as_f64()).reduce(f64::max)
 }
 
-/// Returns the highest round-trip time from any peer to a node. Each peer counts with its fastest engine.
+/// Returns the round-trip time to `node` from its slowest peer. A peer reports one time per engine, and the lowest of
+/// these is used for that peer.
 fn round_trip_us(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     let of_one = |status: &Value| {
         let peers = status["twins"].as_array()?.iter();
@@ -402,7 +402,7 @@ fn groups(status: &Value) -> impl Iterator<Item = &Value> {
     status["groups"].as_array().into_iter().flatten()
 }
 
-/// Returns a node's membership state, from the status with the newest epoch.
+/// Returns a node's membership state. If several statuses report it, the one with the newest topology epoch wins.
 fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
     let reported = |status: &Value| {
         let rows = status["members"].as_array()?;
@@ -412,7 +412,7 @@ fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
     statuses.iter().flatten().filter_map(reported).max_by_key(|(epoch, _)| *epoch).map(|(_, s)| s)
 }
 
-/// The epoch of the topology that a node knows.
+/// Returns the topology epoch from a node's status.
 fn epoch(status: &Value) -> Option<u64> {
     Some(status["nodes_epoch"].as_u64()? + 1)
 }

@@ -16,14 +16,15 @@ use std::time::Duration;
 use wire::layout::Layout;
 use wire::message::{CacheFollow, CacheNews};
 
-/// The delay after a poll that brought no lease. It doubles up to [`PAUSE_MAX`].
+/// The initial delay after a poll that returned no lease. The delay doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The time for which a closing near cache tries to reach a leader. Its leases expire soon after.
+/// The maximum time that a closing near cache spends releasing its leases. Unreleased leases expire soon after.
 const RELEASE_MAX: Duration = Duration::from_millis(250);
 
 impl Near {
-    /// Runs `change` on the entries once they have followed all known splits, with the layout that they then have.
+    /// Applies all known shard splits to the cached entries, then calls `change` with the entries and the resulting
+    /// layout.
     pub(super) fn with_entries<R>(
         self: &Arc<Near>,
         change: impl FnOnce(&mut CachedEntries<Bytes>, Layout) -> R,
@@ -32,12 +33,14 @@ impl Near {
             let layout = self.shared.layout();
             (entries.on_layout(layout), change(entries, layout))
         });
-        // A child waits for the parent's lease holders, and recalls the keys that moved to it.
+        // Start polling each shard that a split has created. The new shard waits to hear from the near caches that had
+        // a lease from its parent. It also uses the poll to recall owned keys that have moved to it.
         children.into_iter().for_each(|child| self.follow(child));
         result
     }
 
-    /// Polls a shard, unless that is under way. Call it after the core has noted the shard's use.
+    /// Starts polling a shard for invalidations, unless it is already polled. Call this after the core has recorded
+    /// that the shard is in use.
     pub(super) fn follow(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
         if !is_polled.load(Ordering::Relaxed) && !is_polled.swap(true, Ordering::Relaxed) {
@@ -55,7 +58,8 @@ impl Near {
         let until = Moment::now() + RELEASE_MAX;
         for (shard, request) in requests {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
-            // This reference lets a client that closes meanwhile find the near cache, and wait.
+            // This strong reference keeps the near cache alive, so that a client that closes meanwhile can wait for the
+            // lease release.
             let near = Arc::clone(self);
             spawn(async move {
                 before(sleep(&near.shared, until), sent).await;
@@ -65,13 +69,14 @@ impl Near {
         }
     }
 
-    /// Returns the next poll and the time from which its lease counts, or `None` if the shard is no
-    /// longer used.
+    /// Returns the next poll request for `shard`, and the current time, from which a lease granted in the reply is
+    /// measured. Returns `None` if this near cache no longer uses the shard.
     fn next_poll(self: &Arc<Near>, shard: u32) -> Option<(CacheFollow, Moment)> {
         self.with_entries(|entries, _| {
             let now = Moment::now();
             if !entries.is_followed(now, shard) {
-                // Under the table's mutex, so that the next use of the shard starts a new future.
+                // Clear the flag under the table's mutex, so that the next use of the shard starts a new polling
+                // future.
                 self.polled[shard as usize].store(false, Ordering::Relaxed);
                 return None;
             }
@@ -79,7 +84,8 @@ impl Near {
         })
     }
 
-    /// Applies a poll's reply. Returns whether it granted a lease.
+    /// Applies the invalidations in a poll's reply, and returns whether the reply granted a lease. `poll` has the
+    /// request's shard, epoch and send time.
     fn on_invalidations(self: &Arc<Near>, poll: (u32, u64, Moment), given: &OwnedReply) -> bool {
         let OwnedReply::Invalidations { tenure, lease_ms, last, ref keys } = *given else {
             unreachable!("a poll is answered with invalidations")
@@ -87,20 +93,21 @@ impl Near {
         let (invalidations, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
-            // A malformed reply invalidates nothing, so it grants no lease either.
+            // Do not accept the lease of a malformed reply, because its invalidations could not be applied.
             let is_applied = entries.on_invalidations(Moment::now(), poll, &invalidations).is_ok();
             (is_applied && lease_ms > 0, entries.take_announcement(shard))
         });
         if let Some(request) = announcement {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
-            // If it fails, the leader waits for the lease instead.
+            // The announcement tells a new leader that this near cache has no entries from earlier leaders. Ignore a
+            // failure, because the leader then just waits for the old lease to expire.
             spawn(async move { drop(sent.await) });
         }
         is_leased
     }
 }
 
-/// Polls a shard for as long as the near cache uses it.
+/// Polls a shard repeatedly, until the near cache is dropped or no longer uses that shard.
 async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
     let mut pause = PAUSE_MIN;
     while let Some((request, sent)) = near.upgrade().and_then(|near| near.next_poll(shard)) {

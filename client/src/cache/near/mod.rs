@@ -34,8 +34,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::limits::OWNED_LEASE_MS;
 
-/// The time by which a write's deadline is extended. Giving up a claim or a write-back early would
-/// lose a key.
+/// The time added to the deadline of a near cache's write requests. It equals the lease of an owned key, because the
+/// key would be lost if its ownership claim or write-back were abandoned before that lease ends.
 const WRITE_GRACE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// An in-process cache in front of the cluster's cache. Created by
@@ -67,14 +67,14 @@ pub struct NearCache {
     _last: Arc<LastUser>,
     handle: Arc<Handle>,
     near: Arc<Near>,
-    /// The TTL of this clone's writes.
+    /// The TTL of entries written through this handle.
     ttl: Option<Duration>,
 }
 
 /// Closes the near cache when its last clone is dropped.
 struct LastUser {
     near: Arc<Near>,
-    /// The client must run until the owned keys are written back.
+    /// Keeps the client running until the owned keys are written back.
     _handle: Arc<Handle>,
 }
 
@@ -86,14 +86,14 @@ struct Near {
     table: EntryTable,
     fetches: Fetches,
     ownership: Mutex<Ownership>,
-    /// For each possible shard: true while a background future polls it.
+    /// One flag per possible shard, set while a background future is polling that shard.
     polled: Box<[AtomicBool]>,
-    /// True if the last update found the cluster below the feature level that keeps TTLs. The next
-    /// one then does not wait for that level.
+    /// True if the last `update` found that the cluster is below feature level 14, which updates need in order to
+    /// preserve a key's TTL. While this is set, `update` does not wait for the cluster to reach that level.
     is_cluster_older: AtomicBool,
 }
 
-/// The kind of method that the application has called.
+/// The style of the method that the application called: blocking or async.
 #[derive(Clone, Copy)]
 enum Caller {
     Blocking,
@@ -124,8 +124,8 @@ impl NearCache {
         wire::cache::near_cache_number(self.near.id)
     }
 
-    /// Returns the local counts of hits by entry state, misses and writes. `tercet cache stats`
-    /// shows the cluster's counts.
+    /// Returns this near cache's counts of hits (by entry state), misses and writes. `tercet cache stats` shows the
+    /// cluster's counts.
     pub fn stats(&self) -> NearStats {
         self.near.table.counters.stats()
     }
@@ -172,8 +172,8 @@ impl NearCache {
 impl Drop for LastUser {
     fn drop(&mut self) {
         Arc::clone(&self.near).begin_close();
-        // This blocks only while keys are owned, which would be lost if the process exited now. A
-        // caller that wants to know of losses has flushed.
+        // Wait until all owned keys are written back, because they would be lost if the process exited now. The result
+        // is ignored: a caller that needs to know about lost writes calls `flush` first.
         if !does_io() {
             let _lost = block_on(self.near.flush());
         }
@@ -181,7 +181,8 @@ impl Drop for LastUser {
 }
 
 impl Caller {
-    /// Returns a call's result. A blocking caller waits in the runtime, where that is cheapest.
+    /// Waits for a call's result. A blocking caller uses `Pending::wait`, which is cheaper than polling the call as a
+    /// future.
     async fn finish<T>(self, call: Pending<T>) -> Result<T, Error> {
         match self {
             Caller::Blocking => call.wait(),
@@ -190,17 +191,17 @@ impl Caller {
     }
 }
 
-/// Runs a future on this thread.
+/// Blocks this thread until `future` completes, and returns its output.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
-    // Most finish in their first poll, and need no waker.
+    // Poll once with a no-op waker, because most of these futures finish immediately.
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         return output;
     }
     park::block_on(|context| future.as_mut().poll(context))
 }
 
-/// Returns the token of a write's reply.
+/// Extracts the number from the `Token` reply to a write.
 fn token(outcome: Outcome) -> Result<u64, Error> {
     match outcome?.reply {
         OwnedReply::Token(token) => Ok(token),

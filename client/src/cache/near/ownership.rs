@@ -1,5 +1,7 @@
-//! The state that a near cache's writers share: the keys that it owns, and a queue of writers for
-//! each key. This module also sends write-backs, and lets calls wait for their replies.
+//! Write-back state of a near cache: the keys that it owns, and a queue of local writers for each key.
+//!
+//! A near cache *claims* a key to become its owner, and can then buffer writes to it in memory. A *write-back* sends
+//! the buffered value to the cluster. This module sends write-backs, and lets calls wait for their replies.
 //!
 //! One timer serves all write-backs and the deadlines of all waiting calls.
 
@@ -27,30 +29,32 @@ use wire::cache::read_keys;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::text::Readable;
 
-/// The minimum delay of the timer, so that a write-back that fails at once is not retried at once.
+/// The timer's minimum delay, which keeps a write-back that fails immediately from being retried in a tight loop.
 const TIMER_MIN: Duration = Duration::from_millis(1);
 
 const LOST: &str = "this near cache owned the key and did not write it back in time, so the cluster may have removed it. \
     This call did nothing. Read the key, and write it again if it is gone";
 
-/// The state under a near cache's write mutex, which is locked after the table.
+/// The state that a near cache's write mutex protects. Lock order: the entry table's mutex first, then this one.
 pub(super) struct Ownership {
     owned: OwnedEntries<Bytes>,
-    /// The writers of each key by ticket, with their wakers. Only the first may write: a second
-    /// request would make the cluster recall the key from this very near cache.
+    /// Maps each key to its queue of local writers, as wakers ordered by ticket number. Only the first writer may
+    /// proceed. If a second one sent a request concurrently, the cluster would recall the key's ownership from this
+    /// same near cache.
     writers: BTreeMap<Arc<[u8]>, BTreeMap<u64, Option<Waker>>>,
     ticket: u64,
-    /// The calls that wait for the reply to a claim, a write-back or a lease's release.
+    /// The wakers of the calls that wait for the reply to a claim, a write-back or a lease release.
     waiters: Vec<Waker>,
-    /// The earliest deadline of a call that has waited since the last such deadline.
+    /// The earliest deadline among the waiting calls. It may belong to a call that has already finished, because this
+    /// field is reset only when the deadline passes.
     deadline: Moment,
     /// The time of the earliest timer that is set.
     timer: Moment,
     /// The number of lease releases in flight.
     releases: usize,
-    /// True once no more writes are buffered.
+    /// True once the near cache is closing, after which writes are no longer buffered.
     is_closing: bool,
-    /// True once the client has stopped, so that there are no timers.
+    /// True once the client has stopped, after which timers no longer run.
     is_stopped: bool,
 }
 
@@ -61,11 +65,11 @@ pub(super) struct WritePermit {
     ticket: u64,
 }
 
-/// A call for one key, as far as ownership is concerned.
+/// The properties of a call that determine how it treats an owned key.
 #[derive(Clone, Copy)]
 pub(super) struct Intent {
     pub access: Access,
-    /// True if the write cannot be buffered, so that an owned key must be released first.
+    /// True if the write cannot be buffered. If this near cache owns the key, it must release the key first.
     pub is_through: bool,
 }
 
@@ -96,7 +100,7 @@ impl Near {
     /// Reads a key if this near cache owns it.
     pub(super) async fn read_owned(self: &Arc<Near>, key: &[u8]) -> Result<Option<Entry>, Error> {
         self.check_process()?;
-        // The read waits for the claim that is in flight, and for no later writer's.
+        // The read waits only for the ownership claim that is in flight now, not for the claims of later writers.
         let mut claimant = None;
         let is_answered = |state: &Ownership| {
             state.owned.state(key) != State::Claimed
@@ -106,8 +110,11 @@ impl Near {
         self.admit(key, Intent { access: Access::Get, is_through: false }).await
     }
 
-    /// Waits until it is known whether an owned key is lost, and fails if it is. Returns the owned
-    /// entry unless the call is a put.
+    /// Waits until a call may access `key`. If the key is being released or its lease has expired, that means waiting
+    /// for the reply to its write-back. A write that cannot be buffered also waits until the key is released.
+    ///
+    /// Returns the entry if this near cache still owns the key and the call is not a put, and otherwise `None`. Fails
+    /// with the code `NotOwner` if buffered writes to the key may have been lost.
     pub(super) async fn admit(
         self: &Arc<Near>,
         key: &[u8],
@@ -147,7 +154,7 @@ impl Near {
         admitted.await.unwrap_or_else(|| Err(self.gave_up(access, key, last)))
     }
 
-    /// Writes a key in memory if that is possible. Otherwise the result says how to send the write.
+    /// Buffers a write in memory if possible. Otherwise the result says how to send the write to the cluster.
     pub(super) fn buffer(self: &Arc<Near>, key: &[u8], value: &Bytes, it: Intent) -> WriteOutcome {
         let (mut state, now) = (self.ownership(), Moment::now());
         let outcome = match it.access {
@@ -164,9 +171,10 @@ impl Near {
         outcome
     }
 
-    /// Writes back and releases all owned keys. Returns the losses since the last flush.
+    /// Writes back and releases all owned keys. Fails with `LostWrites` if any buffered writes were lost since the last
+    /// flush.
     pub(super) async fn flush(self: &Arc<Near>) -> Result<(), LostWrites> {
-        // In a forked child, the keys belong to the parent.
+        // Do nothing in a forked child, because the owned keys belong to the parent process.
         if self.table.is_forked() {
             return Ok(());
         }
@@ -176,7 +184,7 @@ impl Near {
         self.ownership().owned.take_lost().map_or(Ok(()), Err)
     }
 
-    /// Handles the end of a claim or a write-back.
+    /// Handles the outcome of an ownership claim or a write-back.
     pub(super) fn on_answer(self: &Arc<Near>, key: &[u8], answer: WriteBackOutcome) {
         let (mut state, now) = (self.ownership(), Moment::now());
         state.owned.on_answer(now, key, answer);
@@ -184,7 +192,7 @@ impl Near {
         drop(state);
         self.wake_waiters();
         if let WriteBackOutcome::Done(1..) = answer {
-            // Recalls arrive with the shard's invalidations.
+            // Keep polling the key's shard, because recalls of owned keys arrive with its invalidations.
             let shard = self.with_entries(|entries, layout| {
                 let shard = layout.shard(key);
                 entries.listen(now, shard);
@@ -198,7 +206,7 @@ impl Near {
         }
     }
 
-    /// Releases those of the keys in a list of invalidations that this near cache owns.
+    /// Handles the encoded keys of an invalidation reply. If this near cache owns any of them, starts to release them.
     pub(super) fn on_recalled(self: &Arc<Near>, keys: &[u8]) {
         let (mut state, now, mut is_due) = (self.ownership(), Moment::now(), false);
         for key in read_keys(keys).unwrap_or_default() {
@@ -236,7 +244,8 @@ impl Near {
             spawn(async move {
                 let answer = match sent.await {
                     Ok(token) => WriteBackOutcome::Done(token),
-                    // A rotated credential may be accepted while the key is still owned.
+                    // Treat the write-back as unanswered so that it is retried: a rotated credential may be accepted
+                    // before ownership expires.
                     Err(Error::Refused {
                         code: Code::CredentialExpired | Code::CredentialRevoked,
                         ..
@@ -275,7 +284,7 @@ impl Near {
         if state.timer == at {
             state.timer = Moment::MAX;
         }
-        // A timer completes early only when the client stops.
+        // A timer fires early only when the client stops, so stop buffering writes and release all owned keys.
         if now < at {
             (state.is_stopped, state.is_closing) = (true, true);
             state.owned.want_all();
@@ -291,8 +300,8 @@ impl Near {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until `attempt` returns a result. Otherwise `attempt` must store the waker. Returns
-    /// `None` at `until`, or once the client has stopped.
+    /// Polls `attempt` until it returns `Some`. Whenever `attempt` returns `None`, it must store the waker. Gives up
+    /// with `None` at `until`, or once the client has stopped.
     async fn wait<T>(
         self: &Arc<Near>,
         until: Moment,
@@ -312,7 +321,8 @@ impl Near {
         .await
     }
 
-    /// Waits until `is_done`. It needs no deadline, because each request has one.
+    /// Waits until `is_done` returns true, checking it after each reply. The wait needs no deadline, because each
+    /// request in flight has its own.
     async fn wait_for_replies(&self, mut is_done: impl FnMut(&Ownership) -> bool) {
         poll_fn(|context| {
             let mut state = self.ownership();
@@ -322,7 +332,8 @@ impl Near {
         .await;
     }
 
-    /// The error of a call for which [`Near::wait`] has returned `None`.
+    /// Builds the error for a call after [`Near::wait`] has returned `None`: the client was closed or the deadline
+    /// passed.
     fn gave_up(&self, access: Access, key: &[u8], last: &str) -> Error {
         let (subject, waited) = (subject(access, key), self.shared.config.deadline);
         match self.ownership().is_stopped {
@@ -396,12 +407,13 @@ impl Ownership {
         (self.ticket, queue.len() == 1)
     }
 
-    /// Returns the ticket of a key's first writer.
+    /// Returns the ticket of the first writer in a key's queue of writers.
     fn writer(&self, key: &[u8]) -> Option<u64> {
         self.writers.get(key)?.keys().next().copied()
     }
 
-    /// Stores a waker until the next reply. Returns `None`, the result of an attempt that waits.
+    /// Registers a waker to be woken at the next reply. Always returns `None`, so that a closure passed to `Near::wait`
+    /// can return this result.
     fn add_waiter<T>(&mut self, waker: &Waker) -> Option<T> {
         if !self.waiters.last().is_some_and(|last| last.will_wake(waker)) {
             self.waiters.push(waker.clone());
@@ -409,7 +421,7 @@ impl Ownership {
         None
     }
 
-    /// Returns whether all requests that closing sends have ended.
+    /// Returns whether all write-backs and lease releases have finished.
     fn is_closed(&self) -> bool {
         self.releases == 0 && self.owned.is_flushed()
     }

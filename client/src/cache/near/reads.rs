@@ -1,10 +1,10 @@
-//! Reads that miss. Concurrent misses of a key share one fetch.
+//! Reads that miss the near cache. Concurrent misses of a key share one request to the cluster, called a fetch.
 //!
-//! A read that joins a fetch may use its result only as the core permits ([`Miss::may_use`]).
-//! Otherwise it looks for the cached entry, and if there is none it fetches again. That second fetch
-//! began after the read, so a read waits for at most 2 fetches.
+//! A read may use a fetch's result directly only if the fetch began after the read did ([`Miss::may_use`]), because an
+//! earlier fetch may return a stale value. A read that joined an earlier fetch checks the near cache when that fetch
+//! ends, and fetches again if the key is still not cached. A read therefore waits for at most 2 fetches.
 //!
-//! A fetch does not depend on the future that began it, which may be dropped or never polled again.
+//! A fetch completes even if the future that began it is dropped or never polled again.
 
 use super::stats::Counter;
 use super::{Caller, Near, NearCache};
@@ -24,35 +24,37 @@ use wire::Code;
 use wire::message::{CacheFill, CacheLookup};
 use wire::text::Readable;
 
-/// The time for which [`CacheFill`] is used after a node did not know [`CacheLookup`].
+/// The period for which fetches fall back to [`CacheFill`] after a node rejected [`CacheLookup`] as unknown.
 const FALLBACK_FOR: Duration = Duration::from_secs(10);
-/// The time by which a read may exceed its deadline. A fetch that begins within this time of the
-/// read needs no timer, because its own deadline is close enough.
+/// The time by which a read may exceed its deadline. If a fetch begins within this time of the read's start, the read
+/// needs no timer, because the fetch's own deadline is close enough.
 const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 
 /// The result of a fetch, or `None` if it has to be repeated.
 type Fetched = Option<Result<Option<Entry>, Error>>;
 
-/// The fetches that reads can join.
+/// The fetches in flight, which concurrent misses of the same key share.
 #[derive(Default)]
 pub(super) struct Fetches {
-    /// The fetches in flight. This mutex is locked after the table's.
+    /// The pending result of each fetch. Lock order: the entry table's mutex first, then this one.
     open: Mutex<BTreeMap<FillId, Arc<Promise<Fetched>>>>,
-    /// The [`Moment`] until which [`CacheLookup`] is not sent.
+    /// The [`Moment`] until which fetches avoid [`CacheLookup`], because a node did not support it.
     fallback_until: AtomicU64,
 }
 
-/// The way in which a miss gets its result.
+/// The ways to serve a read that missed the near cache.
 enum Plan {
-    /// An entry has arrived since the miss.
+    /// The key has been cached since the miss, with this entry.
     Cached(Option<Entry>),
-    /// An ordinary read, because caching does not pay at present.
+    /// Send an ordinary read, because caching currently costs more than it saves.
     Uncached,
-    /// A fetch, with its request and shard unless it has been sent already.
+    /// Wait for a fetch. The last field has the request to send and its shard, or `None` if the fetch is already in
+    /// flight.
     Fetch(FillId, Arc<Promise<Fetched>>, Option<(Op, u32)>),
 }
 
-/// A fill in flight. Dropping it ends the fill, and wakes the reads that have joined it.
+/// A guard for one fetch in flight, which the core calls a fill. Dropping it ends the fill, and passes `result` to the
+/// reads that wait for it.
 struct Fill {
     near: Arc<Near>,
     id: FillId,
@@ -74,7 +76,8 @@ impl NearCache {
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
 
-    /// Reads a key that has no read-only cached entry.
+    /// Reads a key after a miss among the read-only cached entries. It tries the entries that this near cache owns,
+    /// then the cluster.
     pub(super) async fn read(&self, key: &[u8], caller: Caller) -> Result<Option<Entry>, Error> {
         let near = &self.near;
         if let Some(entry) = near.read_owned(key).await? {
@@ -137,7 +140,7 @@ impl NearCache {
 }
 
 impl Near {
-    /// Decides how a read continues. The first call for a read sets `miss`.
+    /// Decides how to serve a read that missed. Initializes `miss` on the read's first attempt.
     fn plan(self: &Arc<Near>, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
         self.with_entries(|entries, layout| {
             miss.get_or_insert_with(|| entries.begin_miss());
@@ -173,7 +176,7 @@ impl Fetches {
 }
 
 impl Fill {
-    /// Caches the reply if that is allowed, and returns its entry.
+    /// Returns the entry in the shard's reply, and stores it in the near cache if caching is allowed.
     fn store(&self, outcome: Outcome) -> Result<Option<Entry>, Error> {
         let Some(answer) = found(outcome)? else { return Ok(None) };
         let OwnedReply::Cacheable { version, keep_ms, value } = answer.reply else {
@@ -205,7 +208,7 @@ impl Drop for Fill {
     }
 }
 
-/// The error of a read whose timer has completed. That happens early if the client stops.
+/// Returns the error for a read whose deadline timer has fired. The timer fires early if the client stops.
 fn timed_out(near: &Near, key: &[u8], begun: Moment) -> Error {
     let (subject, waited) = (format!("get \"{}\"", key.readable()), Moment::now().since(begun));
     if waited < near.shared.config.deadline {

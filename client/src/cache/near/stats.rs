@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// The number of counter sets. Further threads share them.
+/// The number of counter sets. If there are more threads than sets, some threads share a set.
 const STRIPES: usize = 32;
 
 /// A near cache's counters since its creation. Returned by
@@ -12,7 +12,7 @@ const STRIPES: usize = 32;
 pub struct NearStats {
     /// Reads served from a read-only cached entry, or from the cached absence of a key.
     pub hits_shared: u64,
-    /// Reads served from an owned entry that matched the cluster's.
+    /// Reads served from an owned entry that had no local changes.
     pub hits_exclusive: u64,
     /// Reads served from an owned entry with changes not yet written back.
     pub hits_modified: u64,
@@ -22,7 +22,7 @@ pub struct NearStats {
     pub writes_in_memory: u64,
     /// Writes sent to the cluster with a request to own the key.
     pub claims: u64,
-    /// Other writes sent to the cluster.
+    /// Writes sent to the cluster without a request to own the key.
     pub writes_through: u64,
     /// Write-backs and releases of owned keys.
     pub write_backs: u64,

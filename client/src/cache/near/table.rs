@@ -32,9 +32,9 @@ use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The bytes of capacity per slot, which gives about one slot per entry.
+/// The number of bytes of cache capacity per hash slot, chosen to give about one slot per entry.
 const SLOT_BYTES: usize = 512;
-/// The maximum number of slots. A larger cache has longer lists.
+/// The maximum number of hash slots. Beyond this, a larger cache has more entries in each slot's list.
 const SLOTS_MAX: usize = 1 << 20;
 
 /// A table of cached entries that all threads can read concurrently.
@@ -82,7 +82,8 @@ impl EntryTable {
         self.find(key, 0).map(|entry| (entry.version > 0).then_some(entry))
     }
 
-    /// Returns a key's valid entry if it has at least this version. A missing key has version 0.
+    /// Returns a key's cached entry if it is valid and its version is at least `version_min`. A key that is cached as
+    /// missing has version 0.
     fn find(&self, key: &[u8], version_min: u64) -> Option<Entry> {
         if self.is_forked() {
             return None;
@@ -146,7 +147,8 @@ impl ListNode {
 }
 
 /// Returns the entry if it is valid now, and counts the hit.
-// If this is inlined, the result is moved right after it is written. That stall costs a tenth of a hit.
+// Not inlined, because the compiler would then copy the result right after writing it. That stalls the CPU for a tenth
+// of the time of a hit.
 #[inline(never)]
 fn read(cached: &CachedEntry<Bytes>, version_min: u64, counters: &Counters) -> Option<Entry> {
     let (version, value) =
@@ -213,8 +215,8 @@ mod tests {
         assert_eq!((table.get(b"a"), listed(&table)), (None, 1));
     }
 
-    /// Like a shard, the writer invalidates an entry (sometimes by a leader change) before it publishes the new
-    /// version. A read that begins afterwards must not see an older version.
+    /// The writer thread acts like a shard: it invalidates an entry, sometimes by a leader change, and only then
+    /// publishes the new version. A read that begins after the publication must not see an older version.
     #[test]
     fn no_thread_reads_an_entry_after_its_invalidation() {
         const KEYS: usize = 4;

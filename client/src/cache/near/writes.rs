@@ -22,7 +22,7 @@ use wire::{Call, Code};
 /// A write to be sent to the cluster.
 struct Write {
     permit: Arc<WritePermit>,
-    /// `None` deletes the key.
+    /// The value to write, or `None` to delete the key.
     value: Option<Bytes>,
     expect: Expect,
     access: Access,
@@ -146,11 +146,11 @@ impl NearCache {
         block_on(self.near.flush())
     }
 
-    /// Like [`NearCache::flush`], but does not block. Dropping the last clone blocks while keys are
-    /// owned, so async code should await this first.
+    /// Like [`NearCache::flush`], but does not block. Dropping the last clone of a near cache blocks while it owns
+    /// keys, so async code should await this first.
     ///
     /// # Errors
-    /// The keys that may have been lost since the last flush.
+    /// `LostWrites` if writes may have been lost since the last flush. It lists their keys.
     pub async fn flush_async(&self) -> Result<(), LostWrites> {
         self.near.flush().await
     }
@@ -177,7 +177,7 @@ impl NearCache {
             let owned = self.near.admit(key, intent).await?;
             let before = match owned.map(Some).or_else(|| self.near.table.lookup(key)) {
                 Some(entry) => entry,
-                // A cached entry would only have to be invalidated again.
+                // Do not cache this read: the write that follows would invalidate the entry at once.
                 None => self.read_uncached(key, caller).await?,
             };
             let value = Bytes::from(next(before.as_ref().map(|entry| &entry.value[..])));
@@ -201,8 +201,10 @@ impl NearCache {
         }
     }
 
-    /// Writes a key in memory or in the cluster. An owned key meets the write's condition: it has been owned since this
-    /// writer got its permit, or nobody had claimed it.
+    /// Buffers a write in memory if this near cache owns the key and has room. Otherwise sends it to the cluster.
+    ///
+    /// A buffered write skips the version check. Only the holder of the key's `WritePermit` can claim the key. So if
+    /// the key is owned now, it has been owned since this writer got the permit, and nobody else has written it.
     async fn write(&self, write: Write, caller: Caller) -> Result<(), Error> {
         let value = write.value.as_ref().expect("a deletion is never buffered");
         let outcome = self.near.buffer(&write.permit.key, value, write.intent());
@@ -235,7 +237,7 @@ impl Write {
         Intent { access: self.access, is_through: self.ttl_ms > 0 || self.value.is_none() }
     }
 
-    /// Sends the write, and reports the outcome of a claim to the core.
+    /// Sends the write to the cluster. If it requests ownership of the key, also passes the outcome to `OwnedEntries`.
     async fn send(self, near: Arc<Near>, caller: Caller) -> Result<(), Error> {
         let answer = self.request(&near, caller).await;
         if self.claims {
@@ -249,7 +251,7 @@ impl Write {
         answer.map(drop)
     }
 
-    /// Returns the token of the cluster's reply.
+    /// Sends the write's request, and returns the number in the cluster's `Token` reply.
     async fn request(&self, near: &Near, caller: Caller) -> Result<u64, Error> {
         let (call, (expect, version)) = (Call::NONE, self.expect.wire());
         let (near_cache_id, key, ttl_ms) = (near.id, &self.permit.key[..], self.ttl_ms);

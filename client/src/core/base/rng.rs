@@ -33,7 +33,7 @@ impl Rng {
         u64::from_le_bytes(*id.first_chunk().expect("an id has 16 bytes"))
     }
 
-    /// A duration between half of `full` and all of it.
+    /// Returns a random duration between `full / 2` and `full`.
     pub fn jitter(&mut self, full: Duration) -> Duration {
         let parts = self.pauses.below(1_024);
         full / 2 + full.mul_f64(parts as f64 / 2048.0)

@@ -18,7 +18,7 @@ impl Key {
     /// A key that never matches a row.
     pub(in crate::core) const NONE: Key = Key { index: u32::MAX, generation: 0 };
 
-    /// Returns the first key of an index.
+    /// Returns a key with this index and generation 0.
     #[cfg(test)]
     pub(crate) fn first(index: u32) -> Key {
         Key { index, generation: 0 }
@@ -84,7 +84,7 @@ impl<T> Slab<T> {
         self.remove_with(key, |value| value)
     }
 
-    /// Removes a row and maps it through `wanted`, so that a large row need not be copied whole.
+    /// Removes a row and returns the part that `wanted` extracts from it, so that a large row need not be copied whole.
     #[inline]
     pub fn remove_with<U>(&mut self, key: Key, wanted: impl FnOnce(T) -> U) -> Option<U> {
         let row = self.rows.get_mut(key.index as usize)?;

@@ -1,4 +1,4 @@
-//! Time as the driver supplies it to the core, and conversions of durations.
+//! The time type that the I/O driver passes to the core, and conversions of durations.
 
 use core::ops::{Add, Sub};
 use core::time::Duration;
@@ -8,10 +8,10 @@ use core::time::Duration;
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// Later than any other: "never".
+    /// The latest possible instant, used to mean "never".
     pub const MAX: Moment = Moment(u64::MAX);
 
-    /// How much later this is than `earlier`; zero if it is not later.
+    /// Returns the time elapsed from `earlier` to `self`, or zero if `self` is not later.
     pub fn since(self, earlier: Moment) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -1,10 +1,11 @@
-//! The timers of calls, rescheduled lazily.
+//! A heap of call timers, keyed by each call's index in the call table and rescheduled lazily.
 //!
-//! Each index of the call table has at most one valid entry here. Setting a timer later than that
-//! entry costs nothing. When the entry fires, the timer of the call that now has the index is
-//! checked, and a new entry is made if it is later. In the steady state calls are answered long
-//! before their deadlines, so each index is entered once per deadline period instead of once per
-//! call.
+//! Each index has at most one valid heap entry, which stays in the heap when its call finishes. Setting a timer later
+//! than that entry does nothing. When the entry fires, the core checks the call that now has the index. If that call is
+//! not due yet, the core adds a new entry for it.
+//!
+//! Calls are normally answered long before their deadlines. So an index costs one heap insertion per deadline period,
+//! instead of one per call.
 //!
 //! # Invariants
 //! - An index fires no later than the timer of the call that has it.
@@ -17,12 +18,12 @@ use core::cmp::Reverse;
 #[derive(Default)]
 pub(in crate::core) struct Timers {
     heap: BinaryHeap<Reverse<(Moment, u32)>>,
-    /// The time of each index's valid heap entry. A heap entry with any other time is stale.
+    /// For each timer index, the time at which it fires. A heap entry for that index with any other time is stale.
     fire_times: Vec<Moment>,
 }
 
 impl Timers {
-    /// Ensures that `index` fires no later than `at`.
+    /// Ensures that the timer `index` fires no later than `at`.
     #[inline]
     pub fn set(&mut self, index: u32, at: Moment) {
         if self.fire_times.get(index as usize).is_none_or(|fire_time| at < *fire_time) {
@@ -39,7 +40,8 @@ impl Timers {
         self.heap.push(Reverse((at, index)));
     }
 
-    /// Returns the next index that has fired. The caller must check whether its call is due.
+    /// Returns the index of the next timer that has fired. The caller must check whether the call with that index is
+    /// really due.
     pub fn pop(&mut self, now: Moment) -> Option<u32> {
         while let Some(Reverse((at, index))) = self.heap.peek().copied() {
             if at > now {

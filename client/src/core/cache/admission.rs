@@ -1,28 +1,31 @@
 //! The policy that stops a near cache from caching while that costs more than it saves.
 //!
-//! A hit saves one request. An invalidation costs about 2: it wakes the client, which acknowledges
-//! it, and it delays a write. The policy keeps the balance of both. While the balance is negative, most misses
-//! are sent as ordinary reads, which the leader does not track. A sample is still cached, so that
-//! the hits on keys that rarely change restore the balance.
+//! A hit saves one request. An invalidation costs about as much as two requests, because it delays a write and wakes
+//! the client, which must acknowledge it. The policy keeps a running balance of savings minus costs.
+//!
+//! While the balance is negative, most misses are sent as ordinary reads, which are not cached and cause no
+//! invalidations. A small sample of misses is still cached, so that hits on keys that rarely change can restore the
+//! balance.
 //!
 //! The policy affects only speed. An ordinary read is always linearizable.
 
-/// The value of one request in the balance. Each ordinary read adds 1, so that a debt expires.
+/// The points added to the admission balance when a cache hit saves a request. Each uncached read adds 1 point, so that
+/// a negative balance eventually recovers.
 const REQUEST: i64 = 128;
-/// The cost of one invalidation.
+/// The cost of one invalidation, in balance points.
 const INVALIDATION: i64 = 2 * REQUEST;
-/// The highest balance, which bounds the cost of a phase in which caching does not pay.
+/// The maximum balance. It limits how long caching continues once it costs more than it saves.
 const CREDIT_MAX: i64 = 256 * REQUEST;
-/// The lowest balance.
+/// The maximum amount by which the balance can fall below zero.
 const DEBT_MAX: i64 = 256 * REQUEST;
-/// While the balance is negative, 1 of this many misses is cached.
+/// While the admission balance is negative, only one in this many misses is cached.
 const SAMPLE_EVERY: u32 = 256;
 
-/// The balance of a near cache's hits and invalidations.
+/// The admission policy's state. Each cache hit raises its balance, and each invalidation lowers it.
 #[derive(Clone, Copy)]
 pub(super) struct Admission {
     balance: i64,
-    /// The number of hits that the balance includes.
+    /// The number of hits that have already been credited to `balance`.
     hits: u64,
     /// The number of misses that were not cached since the last sample.
     skipped: u32,
@@ -31,7 +34,7 @@ pub(super) struct Admission {
 impl Admission {
     pub const NEW: Admission = Admission { balance: CREDIT_MAX, hits: 0, skipped: 0 };
 
-    /// Charges for invalidated keys.
+    /// Subtracts the cost of `keys` invalidations from the balance.
     pub fn on_invalidated(&mut self, keys: usize) {
         let cost = i64::try_from(keys).unwrap_or(i64::MAX).saturating_mul(INVALIDATION);
         self.balance = self.balance.saturating_sub(cost).max(-DEBT_MAX);

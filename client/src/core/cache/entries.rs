@@ -1,5 +1,5 @@
-//! The entries that a near cache reads locally, and the leases that keep them coherent. The shard's
-//! side is its directory of lease holders.
+//! The entries that a near cache reads locally, and the leases that keep them coherent. Each shard's leader keeps a
+//! matching directory of the near caches that have a lease.
 //!
 //! # How it works
 //! An entry arrives through a *fill* ([`CachedEntries::begin_fill`]). It stays valid while the
@@ -46,28 +46,30 @@ use wire::layout::Layout;
 use wire::limits::INVALIDATION_WAIT_MS_MAX;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
 
-/// The maximum wait of a poll for invalidations. A poll also waits for at most `1 / FOLLOW_PART` of
-/// the remaining lease, which must last until the next poll is answered.
+/// The maximum duration of a long poll for invalidations. The duration is also capped at `1 / FOLLOW_PART` of the
+/// remaining lease, because the lease must last until the next poll is answered.
 const FOLLOW_MS: u32 = 150;
 const FOLLOW_PART: u32 = 3;
 /// The approximate memory use of an entry beyond its key and value, including the readers' index.
 const ENTRY_OVERHEAD_BYTES: usize = 416;
-/// The time after its last use for which a shard without cached entries is still polled.
+/// A shard with no cached entries is still polled for this long after its last use.
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
-/// The number of discarded entries that a shard may still track, in addition to 4 per cached entry.
-/// Beyond that, a new epoch makes the shard forget them.
+/// A shard is not told when the near cache evicts or discards an entry, so it keeps tracking that entry. The number of
+/// such entries is limited to this constant plus 4 per cached entry. Above the limit, the near cache starts a new
+/// epoch, which makes the shard forget them.
 const DISCARDED_MAX: usize = 1024;
-/// The maximum number of entries that one eviction scans. No lease is renewed during the scan.
+/// The maximum number of entries that one eviction scans. The scan must be short, because no lease can be renewed while
+/// it runs.
 const EVICTION_SCAN_MAX: usize = 1024;
 
 /// The entries of one near cache. `V` is the type of a value.
 pub struct CachedEntries<V> {
     near_cache_id: SessionId,
-    /// The layout by which entries are assigned to shards, once the driver has given one.
+    /// The mapping from keys to shards. `None` until the code that drives this near cache supplies it.
     layout: Option<Layout>,
     shards: BTreeMap<u32, Followed>,
     by_key: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
-    /// The keys of all entries by entry number, which is insertion order.
+    /// Maps each entry's number to its key. Numbers are assigned in insertion order.
     order: BTreeMap<u64, Arc<[u8]>>,
     /// The SIEVE hand: the entry number at which the next eviction scan starts.
     hand: u64,
@@ -76,7 +78,7 @@ pub struct CachedEntries<V> {
     key_fills: BTreeMap<Arc<[u8]>, KeyFills>,
     /// The entries added or dropped since the last `drain_changes`.
     changes: Vec<Arc<CachedEntry<V>>>,
-    /// The last number assigned to a fill or an entry.
+    /// The counter from which fill ids and entry numbers are assigned. Its value is the last number used.
     number: u64,
     bytes: usize,
     bytes_max: usize,
@@ -88,22 +90,23 @@ pub struct CachedEntries<V> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FillId(u64);
 
-/// A read that found no entry. It records which fills had begun before it.
+/// A cache miss. It records which fills (reads from the shard) had begun before the miss.
 #[derive(Clone, Copy, Debug)]
 pub struct Miss(u64);
 
 /// The near cache's state for one shard.
 struct Followed {
     epoch: u64,
-    /// The id of the leadership that last answered a poll, or 0 if none has.
+    /// Identifies the shard leader's current period of leadership. It comes from the last poll reply, and is 0 before
+    /// the first reply.
     tenure: u64,
-    /// The last `tenure` whose leader was notified that no entries from earlier leaders remain.
+    /// The `tenure` of the last leader that was told that this near cache has no entries from earlier leaders.
     announced: u64,
     /// The lease of the current epoch.
     lease: Arc<Lease>,
     /// The number of the last invalidation applied in this epoch.
     dropped: u64,
-    /// The numbers of the entries cached from this shard.
+    /// The entries cached from this shard, identified by their insertion numbers.
     entries: BTreeSet<u64>,
     /// The number of entries that were evicted or discarded in this epoch. The shard still believes
     /// that they are cached.
@@ -128,7 +131,8 @@ pub struct CachedEntry<V> {
     lease: Arc<Lease>,
     /// The entry's own expiry time, independent of the lease, or 0 once the entry is dropped.
     until: AtomicU64,
-    /// SIEVE's visited bit: true if the entry was read since the hand last passed it.
+    /// The visited bit of the SIEVE eviction algorithm: true if the entry was read since the last eviction scan passed
+    /// it.
     is_read: AtomicBool,
 }
 
@@ -142,19 +146,20 @@ struct Fill {
     is_void: bool,
 }
 
-/// The fills in flight for one key.
+/// The fills (reads from the shard after a cache miss) that are in flight for one key.
 #[derive(Clone, Default)]
 struct KeyFills {
     fills: usize,
-    /// The number of the fill that began last.
+    /// The id of the most recently started fill.
     newest: u64,
-    /// Fills up to this number began before the key's last invalidation, so they are not cached.
+    /// Fills (reads from the shard) numbered up to this value began before the key's last invalidation, so their
+    /// results are not cached.
     void_to: u64,
 }
 
 impl Miss {
-    /// Returns whether the read may return this fill's result even if it was not cached. That
-    /// needs a fill that began after the read. Otherwise:
+    /// Returns true if the read that missed may use this fill's result even when the result is not cached. The fill
+    /// must have begun after the read, because an earlier fill can return a stale value:
     ///
     /// 1. The shard answers thread A's fill with version 1, and does not allow caching it.
     /// 2. Version 2 is written and acknowledged.
@@ -307,11 +312,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
     }
 
-    /// Follows the splits up to `layout`, and returns the new shards that are to be polled. Call it before any other change, with the
-    /// core's present layout.
+    /// Applies all splits up to `layout`, and returns the child shards that must now be polled. Call it with the core's
+    /// current layout before any other change.
     ///
-    /// A parent's entries are dropped and its fills are voided, because its lease says nothing about moved keys. Otherwise this near
-    /// cache could tell the child that it has no older entries while it still reads them under the parent's lease.
+    /// A parent shard's entries are dropped and its fills in flight are not cached, because the parent's lease does not
+    /// cover keys that moved. Otherwise this near cache could tell the child that it has no older entries while it
+    /// still reads them under the parent's lease.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
         let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
         while known < layout {
@@ -321,7 +327,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
                 continue;
             }
             self.drop_all(parent);
-            // The child may have served a moved fill, and so knows the parent's earlier epochs.
+            // Start the child at the parent's current epoch, not at 1. A fill that was begun for the parent may have
+            // been served by the child, so the child may already have seen the parent's earlier epochs.
             let Followed { epoch, used_at, .. } = *self.shard(parent);
             let child_state = self.shard(child);
             (child_state.epoch, child_state.used_at) = (epoch, used_at);
@@ -355,33 +362,34 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
     }
 
-    /// Drops all entries for good. Returns the last request for each shard that may have granted a
-    /// lease. Once it has arrived, the shard's writes do not wait for this near cache.
+    /// Drops all entries permanently. Returns a final request for each shard that may have granted a lease. Once a
+    /// shard receives that request, its writes no longer wait for this near cache.
     pub fn close(&mut self, now: Moment) -> Vec<(u32, CacheFollow)> {
         let followed: Vec<u32> = self.followed(now).collect();
         self.is_closed = true;
         let all: Vec<u32> = self.shards.keys().copied().collect();
         all.into_iter().for_each(|shard| self.drop_all(shard));
-        // Every thread sees the entries as dropped before a request reports it.
+        // Make the dropped entries visible to every thread before a request reports them to the shard.
         fence(Ordering::SeqCst);
         let last =
             CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
         followed.into_iter().map(|shard| (shard, last)).collect()
     }
 
-    /// Begins a read that found no entry. Call it before the read joins or begins a fill.
+    /// Marks the start of a cache miss. Call this before the read starts a fill (a fetch from the shard) or joins one.
     pub fn begin_miss(&self) -> Miss {
         Miss(self.number)
     }
 
-    /// Returns the fill that a miss should wait for instead of sending another one, if any.
+    /// Returns the in-flight fill (read from the shard) of `key`, if a cache miss should wait for it instead of sending
+    /// its own.
     pub fn fill_in_flight(&self, key: &[u8]) -> Option<FillId> {
         let KeyFills { newest, void_to, .. } = self.key_fills.get(key)?;
         Some(FillId(*newest)).filter(|id| newest > void_to && self.fills.contains_key(id))
     }
 
-    /// Decides whether a miss is sent as a fill. If not, caching currently costs more than it saves,
-    /// and an ordinary read is better. `hits` returns the number of all hits so far.
+    /// Decides whether the result of a cache miss should be cached. Returns false while caching costs more than it
+    /// saves, and the caller then sends an ordinary read. `hits` returns the total number of hits so far.
     pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
         !self.is_closed && self.admission.admits(hits)
     }
@@ -391,18 +399,19 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.near_cache_id
     }
 
-    /// Keeps a shard polled for a while even without cached entries, because it may recall a key
+    /// Keeps polling a shard for a while even if none of its entries are cached, because the shard may recall a key
     /// that this near cache owns.
     pub fn listen(&mut self, now: Moment, shard: u32) {
         self.shard(shard).used_at = now;
     }
 
-    /// Returns, once per new leader, the announcement that no entries from earlier leaders remain.
-    /// The leader may be waiting for it. If it is lost, the leader waits for a lease period
-    /// instead.
+    /// Returns the request that tells a shard's new leader that this near cache has no entries from earlier leaders.
+    /// Returns `None` if the request was already taken for this leader.
+    ///
+    /// The new leader may be waiting for the request. If it is lost, the leader waits for a lease period instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
-        // Every thread sees the entries as dropped before a request reports it.
+        // Make the dropped entries visible to every thread before a request reports them to the shard.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
         is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
@@ -414,7 +423,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         until.is_some_and(|until| now < until)
     }
 
-    /// Begins a fill of `key`. Returns the fill's id and the request to send.
+    /// Begins a fill of `key`: a read from the shard whose result may be cached. Returns the fill's id and the request
+    /// to send.
     pub fn begin_fill<'k>(
         &mut self,
         now: Moment,
@@ -425,7 +435,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let id = FillId(self.number);
         let followed = self.shard(shard);
         followed.used_at = now;
-        // Without a lease, the fill and the next lease could come from different leaders.
+        // A fill that begins without a lease is not cached: its reply and the next lease could come from different
+        // leaders.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
         let (epoch, shared_key) = (followed.epoch, Arc::<[u8]>::from(key));
         let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
@@ -444,7 +455,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // If the shard allowed caching, it now believes that the entry is cached.
+            // If the shard allowed caching, it now tracks an entry that is not cached, so count the entry as discarded.
             self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
@@ -471,7 +482,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.take_fill(id);
     }
 
-    /// Removes a fill. Sets its `is_void` if an invalidation or a new epoch came after it began.
+    /// Removes and returns a fill. Sets `is_void` if the key was invalidated, or the epoch changed, after the fill
+    /// began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
         let in_flight = self.key_fills.get_mut(&fill.key).expect("it has a fill");
@@ -484,7 +496,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Some(fill)
     }
 
-    /// Returns a shard's next poll, which acknowledges invalidations and renews the lease.
+    /// Builds the next poll request for a shard. The poll acknowledges invalidations and renews the lease.
     pub fn follow(&mut self, now: Moment, shard: u32) -> CacheFollow {
         let near_cache_id = self.near_cache_id;
         if self.shard(shard).lease.is_over(now) {
@@ -492,10 +504,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
         let followed = self.shard(shard);
         if followed.discarded > 4 * followed.entries.len() + DISCARDED_MAX {
-            // A new epoch makes the shard stop tracking the discarded entries.
+            // Start a new epoch, so that the shard stops tracking the entries that this near cache has discarded.
             self.drop_all(shard);
         }
-        // Every thread sees the entries as dropped before a request reports it.
+        // Make the dropped entries visible to every thread before a request reports them to the shard.
         fence(Ordering::SeqCst);
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let (epoch, dropped) = (*epoch, *dropped);
@@ -532,7 +544,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         for key in keys {
             self.drop_entry(key);
             if let Some(in_flight) = self.key_fills.get_mut(key) {
-                // A key that is invalidated during its fill must not be cached.
+                // The key was invalidated while being read from the shard, so the result must not be cached.
                 in_flight.void_to = self.number;
             }
         }
@@ -542,7 +554,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Ok(())
     }
 
-    /// Starts a new epoch for a shard, which drops its entries and voids its fills in flight.
+    /// Starts a new epoch for a shard. This drops the shard's cached entries, and prevents its in-flight reads from
+    /// being cached.
     fn drop_all(&mut self, shard: u32) {
         let followed = self.shard(shard);
         // Ending the shared lease makes all of the entries unreadable at once.
@@ -588,7 +601,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         });
         let entry = unread.unwrap_or(first);
         let (key, shard) = (Arc::clone(&entry.key), entry.shard);
-        // Wrap around after the newest entry, so that the next insertion has time to be read.
+        // Reset the hand once it passes the newest entry, or it would evict the next new entry before any read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }
@@ -602,7 +615,7 @@ fn cost_of(key: &[u8], value: &impl AsRef<[u8]>) -> usize {
     key.len() + value.as_ref().len() + ENTRY_OVERHEAD_BYTES
 }
 
-/// Shortens a duration that a shard has granted by the margin for clock drift.
+/// Subtracts the clock drift margin from a duration that a shard has granted.
 fn safe_duration(ms: u64) -> Duration {
     minus_drift(Duration::from_millis(ms))
 }
@@ -642,7 +655,7 @@ mod tests {
         let mut entries = two();
         assert_eq!(entries.get(at(474), b"a"), Some((9, &&b"1"[..])));
         assert_eq!(entries.get(at(475), b"a"), None);
-        // A new lease does not revive the entries of an expired one.
+        // Entries that were cached under an expired lease stay invalid when a new lease is granted.
         assert_eq!(entries.follow(at(475), 0).epoch, 2);
         entries.on_invalidations(at(480), (0, 2, at(475)), &invalidations(7, 0, b"")).unwrap();
         assert_eq!(entries.get(at(481), b"a"), None);

@@ -11,13 +11,13 @@ use wire::message::WriteBackAction;
 /// The ownership state of a key in a near cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum State {
-    /// Invalid or Shared.
+    /// The near cache does not own the key. This covers MESI's Invalid and Shared states.
     Unowned,
     /// The first write, which requests ownership, is in flight.
     Claimed,
     /// The key is owned, and the shard has its current value.
     Exclusive,
-    /// The key is owned, and only the near cache has its current value.
+    /// The near cache owns the key, and has a value that is not yet written back.
     Modified,
     /// A write-back that renews the lease is in flight. Its success makes the key `Exclusive`.
     Renewing,
@@ -44,14 +44,14 @@ pub enum Event {
     Released,
     /// The shard refused the request, or the near cache has stopped waiting for a reply.
     Refused,
-    /// No answer came.
+    /// The shard did not answer the request, so its outcome is unknown.
     Unanswered,
 }
 
 /// The action that the near cache takes on a transition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Nothing.
+    /// No action is needed.
     Nothing,
     /// Buffer the value in memory.
     Keep,

@@ -25,17 +25,17 @@ use wire::limits::OWNED_LEASE_MS;
 use wire::message::{CacheWriteBack, WriteBackAction};
 use wire::text::Readable;
 
-/// The time from an entry's last write to the shard until it is written back or released.
+/// An owned entry is written back or released this long after it was last written to the shard.
 const RENEW: Duration = Duration::from_millis(400);
-/// The time after a recall during which a key is written through instead of claimed, so that the
-/// other client can use it.
+/// After the shard recalls a key, writes go directly to the shard for this long without claiming ownership, so that
+/// another client can use the key.
 const COOLDOWN: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
-/// The maximum number of owned entries. With `BYTES_MAX`, the limit on their values, it ensures
-/// that all of them can be written back well within a lease.
+/// The maximum number of owned entries. `BYTES_MAX` limits the total size of their values. Both limits ensure that all
+/// entries can be written back well within one lease.
 const ENTRIES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
-/// The number of unreported losses at which the near cache stops claiming keys.
+/// The number of unreported lost writes at which the near cache stops claiming ownership of keys.
 const UNREPORTED_MAX: usize = 64 * ENTRIES_MAX;
 
 /// The entries that one near cache owns. `V` is the type of a value.
@@ -46,18 +46,18 @@ pub struct OwnedEntries<V> {
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
     lost: LostWrites,
-    /// The keys whose writes may be lost, each with whether a read has already reported the loss.
+    /// The keys whose writes may be lost. A key's flag is true once a read has reported the loss.
     unreported: BTreeMap<Arc<[u8]>, bool>,
 }
 
 /// The kind of access that the application makes to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// It reads the value.
+    /// A read of the value.
     Get,
-    /// It replaces the value and the TTL.
+    /// A write that replaces the value and the TTL.
     Put,
-    /// It computes the value from the previous one, and keeps the TTL.
+    /// A write that computes the value from the previous one, and keeps the TTL.
     Update,
 }
 
@@ -75,7 +75,7 @@ struct OwnedEntry<V> {
     is_wanted: bool,
     /// The earliest time at which the key may be claimed again.
     cooldown_until: Moment,
-    /// True if an update claimed the key, so that its write-backs keep its TTL.
+    /// True if ownership of the key was claimed by an update. Write-backs then leave the key's TTL unchanged.
     keeps_ttl: bool,
 }
 
@@ -94,7 +94,8 @@ pub enum WriteOutcome {
 /// The result of a claim or a write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WriteBackOutcome {
-    /// The request succeeded with this token: the owned version, or 0 if the key is not owned.
+    /// The request succeeded. The value is the version at which the client owns the key, or 0 if it does not own the
+    /// key.
     Done(u64),
     /// The request was refused, or can no longer be sent.
     Refused,
@@ -121,7 +122,7 @@ pub struct WriteBack<V> {
 pub struct LostWrites {
     /// The number of affected entries.
     pub lines: u64,
-    /// The keys of the first 1,024.
+    /// The keys of the first 1,024 affected entries.
     pub keys: Vec<Arc<[u8]>>,
 }
 
@@ -167,9 +168,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         Some((entry.version, &entry.value))
     }
 
-    /// Returns whether a call must wait until the key is released or renewed, because only then is
-    /// it known whether writes were lost. A put also waits for the release of an entry whose
-    /// write-backs would keep its TTL. [`OwnedEntries::want`] shortens both waits.
+    /// Returns whether a call for `key` must wait. There are two cases, and [`OwnedEntries::want`] shortens the wait in
+    /// both:
+    ///
+    /// - The key is being released, or its lease has expired. Only the shard's reply shows whether buffered writes were
+    ///   lost.
+    /// - The call is a put, and an update claimed the key. A put must replace the TTL, but this entry's write-backs
+    ///   keep it, so the key must be released first.
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
         self.entries.get(key).is_some_and(|entry| match entry.state {
             State::Unowned | State::Claimed => false,
@@ -180,9 +185,11 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         })
     }
 
-    /// Returns whether a call must fail to report its key's lost writes. The first call for the key
-    /// fails. The first update fails even if a read has reported the loss: that read may have been
-    /// another thread's, and the update would build on a lost value.
+    /// Returns whether this call must fail to report that buffered writes to `key` may be lost.
+    ///
+    /// The first call for the key after the loss fails. If that call was a read and the next write is an update, the
+    /// update fails too. The read may have been another thread's, so the updater could otherwise build on a lost value
+    /// unknowingly.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
         let Some(was_read) = self.unreported.get_mut(key) else { return false };
         let fails = !core::mem::replace(was_read, true) || access == Access::Update;
@@ -192,8 +199,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         fails
     }
 
-    /// As [`OwnedEntries::write`], for a write that keeps the TTL: a claim is to be sent as
-    /// [`CacheUpdate`](wire::message::CacheUpdate).
+    /// Like [`OwnedEntries::write`], but keeps the entry's TTL. If the write claims ownership of the key, the caller
+    /// must send it as a [`CacheUpdate`](wire::message::CacheUpdate).
     pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let wrote = self.write(now, key, value);
         if wrote == WriteOutcome::Claims {
@@ -202,19 +209,21 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         wrote
     }
 
-    /// Handles a write with a TTL. Claims and write-backs carry no TTL, so it is never buffered.
+    /// Handles a write with a TTL. Such a write is never buffered, because ownership claims and write-backs cannot
+    /// carry a TTL.
     pub fn write_with_ttl(&mut self, _now: Moment, key: &[u8], _value: &V) -> WriteOutcome {
         self.want(key);
         WriteOutcome::Through
     }
 
-    /// Returns whether a key is owned or is being released. A write that cannot be buffered waits
-    /// until it is not. [`OwnedEntries::want`] starts the release.
+    /// Returns whether a key is owned or is being released. A write that cannot be buffered must wait until the key is
+    /// released. [`OwnedEntries::want`] starts the release.
     pub fn is_held(&self, key: &[u8]) -> bool {
         !matches!(self.state(key), State::Unowned | State::Claimed)
     }
 
-    /// Handles a write by the application: buffers it, claims the key or writes through.
+    /// Decides how to carry out an application's write: buffer it in memory, claim ownership of the key, or write
+    /// through to the shard.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let before = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
@@ -223,7 +232,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         if has_room && !self.entries.contains_key(key) && may_claim {
             self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
-            // The shard delays the write until the key is released.
+            // The write cannot be buffered. Release the key if it is owned, because the shard delays the write until
+            // the key is released.
             self.want(key);
             return WriteOutcome::Through;
         }
@@ -236,27 +246,28 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         }
     }
 
-    /// Handles an invalidation of `key`, by which the shard recalls an owned entry.
+    /// Handles an invalidation of `key`. For an owned entry, this is the shard's request to give up ownership.
     pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
-        // During a claim, the invalidation concerns this near cache's own read-only entry.
+        // Only an owned key can be recalled. While ownership is still being claimed, an invalidation affects only this
+        // near cache's read-only copy of the key, so it is ignored here.
         if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.state.is_usable()) {
             (entry.is_wanted, entry.cooldown_until) = (true, now + COOLDOWN);
         }
     }
 
-    /// Marks an entry for release.
+    /// Marks an entry so that the client gives up its ownership.
     pub fn want(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.get_mut(key) {
             entry.is_wanted = true;
         }
     }
 
-    /// Marks all entries for release.
+    /// Marks all entries so that the client gives up their ownership.
     pub fn want_all(&mut self) {
         self.entries.values_mut().for_each(|entry| entry.is_wanted = true);
     }
 
-    /// Returns whether every entry that was marked for release is no longer owned.
+    /// Returns true once the client has given up ownership of every entry that was marked for release.
     pub fn is_flushed(&self) -> bool {
         self.entries.values().all(|entry| !entry.is_wanted || entry.state == State::Unowned)
     }
@@ -267,7 +278,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let event = match answer {
             WriteBackOutcome::Done(0) => Event::Released,
             WriteBackOutcome::Done(version) => {
-                // The margin makes the lease expire on the client before it does in the shard.
+                // Subtract a margin for clock drift, so that the lease expires on the client before it does in the
+                // shard.
                 (entry.version, entry.until) = (version, entry.asked + minus_drift(LEASE));
                 Event::Owned
             }
@@ -278,12 +290,12 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             }
             WriteBackOutcome::Unanswered | WriteBackOutcome::Refused => Event::Refused,
         };
-        // A reply that is not valid in this state is treated as a refusal.
+        // Treat a reply that is invalid in the entry's current state as a refusal.
         let event = if entry.state.on(event).is_some() { event } else { Event::Refused };
         self.step(now, key, event);
     }
 
-    /// Returns the write-backs that are due.
+    /// Starts the write-backs that are due, and returns all write-backs that the caller must now send.
     pub fn take_sends(&mut self, now: Moment) -> Vec<WriteBack<V>> {
         let due = self.entries.iter().filter(|(_, entry)| entry.due_at() <= now);
         let due: Vec<_> = due.map(|(key, entry)| (Arc::clone(key), entry.is_wanted)).collect();
@@ -293,7 +305,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         core::mem::take(&mut self.sends)
     }
 
-    /// Returns the time at which [`OwnedEntries::take_sends`] is next due.
+    /// Returns the time at which [`OwnedEntries::take_sends`] must next be called.
     pub fn wake_at(&self) -> Moment {
         let due = self.entries.values().map(OwnedEntry::due_at).min().unwrap_or(Moment::MAX);
         if self.sends.is_empty() { due } else { Moment(0) }
@@ -363,7 +375,7 @@ mod tests {
         Moment(ms * 1_000_000)
     }
 
-    /// Returns a set in which "k" was claimed at 0 ms and is `Modified`.
+    /// Returns owned entries in which key "k" was claimed at 0 ms and is in state `Modified`.
     fn modified() -> OwnedEntries<&'static str> {
         let mut owned = OwnedEntries::new(10);
         assert_eq!(owned.write(at(0), b"k", &"one"), WriteOutcome::Claims);
@@ -396,7 +408,7 @@ mod tests {
         assert_eq!((owned.entries.len(), owned.bytes), (0, 0));
     }
 
-    /// Returns the set after the process has stalled for longer than the lease of "k".
+    /// Returns the owned entries after the process has stalled for longer than the lease on key "k".
     fn paused() -> OwnedEntries<&'static str> {
         let mut owned = modified();
         assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");

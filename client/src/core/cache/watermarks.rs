@@ -19,8 +19,8 @@ pub enum Freshness {
     /// The result reflects the write that returned this version, whether to this key or to another
     /// with the same `{tag}`. Any replica may answer.
     AtLeast(u64),
-    /// The result reflects every write that was acknowledged at least this long ago. Any replica
-    /// may answer, but once per period the leader does, to refresh the watermark.
+    /// The result reflects every write that was acknowledged at least this long ago. Any replica may answer, but one
+    /// read per period goes to the leader to refresh the client's watermark.
     AtMost(Duration),
 }
 
@@ -29,9 +29,9 @@ pub enum Freshness {
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
-    /// Returns the number to pass as `shard` for a name. It changes when the name's shard splits,
-    /// because the halves' watermarks then advance independently. A watermark may be recorded only
-    /// if this number was the same before and after the read.
+    /// Returns the value to pass as the `shard` argument of the other methods when reading `name`. The value changes
+    /// when the name's shard splits, because the watermarks of parent and child then advance independently. Record a
+    /// watermark only if the value was the same before and after the read.
     pub fn key(layout: Layout, name: &[u8]) -> u32 {
         let range = layout.range(layout.shard(name));
         range.modulus + range.shard

@@ -15,7 +15,8 @@ use wire::message::{
 };
 use wire::{Call, Code, Request};
 
-/// A lease is renewed if its grant arrives after more than this fraction of its TTL.
+/// If acquiring the lock took more than `1 / LATE_DIVISOR` of the lease's TTL, the lease is renewed before the grant is
+/// reported.
 const LATE_DIVISOR: u32 = 4;
 
 /// The owner and the retry options of a lock request.
@@ -23,11 +24,12 @@ const LATE_DIVISOR: u32 = 4;
 pub struct LockOrder {
     /// The caller's session, or the id of a lease. A retry must give the same id.
     pub owner: SessionId,
-    /// The TTL of the lease, in milliseconds; 0 = the owner exists already.
+    /// The TTL of the lease to create, in milliseconds; 0 = create none, because `owner` already exists.
     pub ttl_ms: u32,
     /// The caller's idempotency key.
     pub key: Option<Fingerprint>,
-    /// The time for which a wait keeps its place after this request, in milliseconds. It needs a key.
+    /// The time for which the waiter keeps its position in the lock's queue after this request ends, in milliseconds.
+    /// Requires `key`.
     pub keep_ms: u32,
 }
 
@@ -36,11 +38,12 @@ pub struct LockOrder {
 pub struct Granted {
     /// The fencing token.
     pub fence: u64,
-    /// For a new lease: the time for which it certainly lasts, counted from the start of the acquisition.
+    /// The time for which a new lease is guaranteed to last, counted from the start of the acquisition. `None` if the
+    /// request has no lease TTL.
     pub held_for: Option<Duration>,
 }
 
-/// The next step after a call's reply.
+/// The next step of a lock acquisition, after one of its calls is answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
     /// Send [`Acquisition::request`] again.
@@ -57,12 +60,12 @@ pub struct Acquisition {
     order: LockOrder,
     action: Action,
     name: Vec<u8>,
-    /// The key of the wait if the caller gave none.
+    /// The random idempotency key that the wait uses if the caller gave none.
     random: Fingerprint,
     wait_ms: u32,
     stage: Stage,
     begun: Moment,
-    /// The start of the current call.
+    /// The time at which the current call was sent.
     sent: Moment,
 }
 
@@ -84,7 +87,8 @@ enum Stage {
 }
 
 impl Acquisition {
-    /// Begins an acquire. If `acquire.transaction` is 0, the request is in a transaction of its own. `random` must be unpredictable.
+    /// Begins a lock acquisition. If `acquire.transaction` is 0, the request gets its own transaction. `random` must be
+    /// unpredictable.
     pub fn acquire(
         now: Moment,
         order: LockOrder,
@@ -101,7 +105,8 @@ impl Acquisition {
         Acquisition::new(now, order, Action::Acquire(body), acquire.name, acquire.wait_ms, random)
     }
 
-    /// Begins a conversion. Only the request's `fence`, `wait_ms`, `mode` and `name` are used.
+    /// Begins converting a held lock to another mode. Only the request's `fence`, `wait_ms`, `mode` and `name` are
+    /// used.
     pub fn convert(
         now: Moment,
         order: LockOrder,
@@ -137,7 +142,7 @@ impl Acquisition {
         }
     }
 
-    /// The lock's name. Every call goes to its shard.
+    /// Returns the lock's name, which selects the shard for every call of this acquisition.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -174,15 +179,19 @@ impl Acquisition {
         }
     }
 
-    /// Handles the reply to the last call: its token, or its error code if it has one.
+    /// Handles the result of the last call. `answer` is the reply's token on success, and otherwise the error code, if
+    /// there is one.
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let renewed = self.sent;
-        // The lease lasts a quarter longer than its TTL, but after a long wait that does not cover a fast local clock.
+        // `held_for` is the time from the start until the last call was sent, plus the TTL. The first part is measured
+        // on the local clock, so subtract a drift margin from it. The shard keeps a lease a quarter longer than its
+        // TTL, but after a long wait that alone would not cover a fast local clock.
         let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
-            // The reply with a grant was lost, and its lease expired just as the wait was repeated. The next call creates a new one.
+            // The reply with the grant was lost, and the lease expired just as the wait was resent. Wait again, which
+            // creates a new lease.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
                 if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
             {
@@ -201,7 +210,8 @@ impl Acquisition {
             | (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => {
                 return Progress::Failed;
             }
-            // The caller still needs the token, to renew or release the lock.
+            // Report the grant although the renewal failed: the caller needs the fencing token to renew or release the
+            // lock.
             (Stage::Renew(granted), Err(_)) => return Progress::Granted(granted),
         };
         self.sent = now;
@@ -209,7 +219,8 @@ impl Acquisition {
     }
 }
 
-/// Returns the request that cancels a keyed acquire. The arguments are those that [`Acquisition::acquire`] got.
+/// Returns the request that cancels an acquire with an idempotency key. The arguments must equal those given to
+/// [`Acquisition::acquire`].
 pub fn cancellation(
     owner: SessionId,
     key: Fingerprint,
@@ -220,7 +231,8 @@ pub fn cancellation(
     LockCancelAs { call: Call::NONE, owner, key, transaction, name }
 }
 
-/// Numbers a request's own transaction if `given` is 0. A retry must get the same number, also from a gateway of an earlier release.
+/// Returns `given`, or a transaction number derived from `key` if `given` is 0. A retry must get the same number, even
+/// from a gateway of an earlier release.
 fn transaction_number(given: u64, key: Fingerprint) -> u64 {
     if given == 0 { u128::from_be_bytes(key) as u64 | 1 } else { given }
 }

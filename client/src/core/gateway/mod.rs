@@ -1,18 +1,23 @@
-//! The decisions of a gateway: a client that makes calls for callers who run no client, over HTTP or any other protocol.
+//! The protocol logic of a gateway: a client that makes calls for callers who run no client, over HTTP or any other
+//! protocol. Needs feature level 15.
 //!
-//! A gateway keeps nothing that a caller needs later, so each request may go to a different one. It needs feature level 15.
+//! A gateway keeps no state that a caller needs later, so each request may go to a different gateway:
 //!
-//! - It sends every *call* in a session of its own, with ordinary sequence numbers. No wall clock orders anything. Waits go into
-//!   short sessions ([`Core::use_wait_sessions`](super::Core::use_wait_sessions)), and so end soon after the gateway does.
-//! - Locks and deliveries belong to an *owner* in the shard: the caller's session, or a lease.
-//! - A caller's *idempotency key* is kept by the shard.
+//! - The gateway sends every call in one of its own sessions, with ordinary sequence numbers that do not depend on a
+//!   wall clock.
+//! - Calls that wait use sessions with a short TTL ([`Core::use_wait_sessions`](super::Core::use_wait_sessions)), so
+//!   they end soon after the gateway dies.
+//! - Locks and deliveries belong to an *owner* in the shard, not to the gateway. The owner is the caller's session or a
+//!   lease.
+//! - The shard stores the caller's *idempotency key*.
 //!
-//! [`Acquisition`] takes or converts a lock, [`Behalf`] rewrites queue and cache requests, and [`undo`] decides what to give back
-//! when a caller has hung up.
+//! [`Acquisition`] takes or converts a lock, [`Behalf`] rewrites queue and cache requests, and [`undo`] decides what to
+//! release when a caller has disconnected.
 //!
 //! # Invariants
-//! - A grant is released without its token only if no caller can ever get that token.
-//! - The hold time that a caller is told counts from before the renewal that backs it.
+//! - The gateway releases a grant on its own initiative only if no caller can ever receive the grant's fencing token.
+//! - The hold time reported to a caller counts the lease's TTL from when the acquire or renewal was sent, not from its
+//!   reply.
 
 mod acquisition;
 
@@ -31,19 +36,20 @@ use wire::{Call, Request};
 /// An idempotency key as a shard sees it: a hash of the caller's key and its whole request.
 pub type Fingerprint = [u8; 16];
 
-/// The party for which a gateway makes queue and cache requests.
+/// The caller on whose behalf a gateway makes queue and cache requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Behalf {
     /// Deliveries belong to this session or lease, which must exist.
     Owner(SessionId),
-    /// Deliveries belong to this lease, which exists while it has any.
+    /// Deliveries belong to this lease, which exists as long as it has deliveries.
     Lease(SessionId),
-    /// A single cache write is applied once under this key.
+    /// A single cache write is applied only once for this idempotency key.
     Once(Fingerprint),
 }
 
 impl Behalf {
-    /// Returns the request to send in place of `request`, if that differs. `scratch` holds the enclosed body.
+    /// Returns the request to send in place of `request`, or `None` if it needs no rewriting. `scratch` is the buffer
+    /// for the body of a wrapped request.
     pub fn rewrite<'a>(
         self,
         request: &Request<'a>,
@@ -62,7 +68,8 @@ impl Behalf {
                 CacheOnce { call, key, kind, name, request: enclose(scratch) }.into()
             }
             (Behalf::Once(_), _) => return None,
-            // A wait only reports that a message is ready. If it took one, a dead gateway's wait would hide that.
+            // Rewrite a waiting receive so that it takes no message and only reports that one is ready. Otherwise a
+            // wait left by a dead gateway could take a message and hide it from other consumers.
             (_, Request::Queue(QueueRequest::QueueReceive(it))) if it.wait_ms > 0 => {
                 QueueReceive { most: 0, ahead: 0, ..*it }.into()
             }
@@ -79,8 +86,9 @@ impl Behalf {
     }
 }
 
-/// Returns the request that gives back what a gateway's request obtained after its caller had hung up, if anything is to be given back.
-/// `scratch` holds the enclosed body.
+/// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that releases the lock or
+/// messages obtained, or `None` if there is nothing to release. `scratch` is the buffer for the body of a wrapped
+/// request.
 pub fn undo<'a>(
     request: &Request<'a>,
     reply: &Reply<'_>,
@@ -90,7 +98,8 @@ pub fn undo<'a>(
     match (*request, *reply) {
         (Request::Lock(LockRequest::LockAcquireAs(it)), Reply::Done { token: fence, .. }) => {
             let LockAcquireAs { owner, is_callers_key, name, .. } = it;
-            // With the caller's key, a retry through another gateway may already have this grant's token.
+            // Keep the grant if the caller gave an idempotency key: a retry through another gateway may already have
+            // received its fencing token.
             let is_released = is_callers_key == 0;
             let scope = ReleaseScope::Acquire;
             is_released.then(|| {

@@ -25,14 +25,14 @@ use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, QueuePop, Sessio
 /// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Place {
-    /// Waiting for a slot in its session's window for the shard.
+    /// The call is waiting for a free slot in its session's window of outstanding calls to the shard.
     Window,
     /// Waiting to be retried at this time. A call without a route is also retried when a topology
     /// arrives.
     Backoff(Moment),
-    /// Waiting for credit on this connection.
+    /// The call is waiting for flow-control credit on this connection.
     Queued(LinkId),
-    /// In flight on this connection.
+    /// The call was sent on this connection, and awaits its reply.
     InFlight(LinkId),
 }
 
@@ -48,7 +48,8 @@ pub(in crate::core) struct WindowSlot {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum FreedEarly {
     No,
-    /// The call was blocking the window. If necessary, it is resent with a new sequence number.
+    /// The call kept the session's window of sequence numbers from advancing. If necessary, it is resent with a new
+    /// sequence number.
     Moved,
     /// The call was cancelled.
     Cancelled,
@@ -67,7 +68,7 @@ pub(in crate::core) struct Call<A> {
     pub ask: A,
     pub session: SessionKey,
     pub shard: u32,
-    /// For a request that contains no name: the hash of the name by which it is routed.
+    /// The name hash used to route a request that has no name of its own.
     pub anchor: Option<u64>,
     pub caller: Caller,
     /// The call's position in the core's submission order.
@@ -75,7 +76,7 @@ pub(in crate::core) struct Call<A> {
     pub begun: Moment,
     pub deadline: Moment,
     pub place: Place,
-    /// The latest attempt, or `None` if it was answered or nothing was sent yet.
+    /// The latest attempt's unanswered frame, or `None` if it was answered or nothing was sent yet.
     pub sent: Option<Sent>,
     /// The time at which the call's timer fires.
     pub timer: Moment,
@@ -89,7 +90,8 @@ pub(in crate::core) struct Call<A> {
     pub attempts: u32,
     /// The number of backoffs so far, which determines the length of the next one.
     pub pauses: u32,
-    /// The remaining wait beyond that of the current request, in milliseconds. See `cap_wait`.
+    /// The part of the caller's wait that `cap_wait` removed from the current request, in milliseconds. It is requested
+    /// when the current request times out.
     pub rest_ms: u32,
     pub first_sent: Option<Moment>,
     /// The most recent reason why the call could not complete. Sending the call clears it.
@@ -97,8 +99,8 @@ pub(in crate::core) struct Call<A> {
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Turns a pop that has given up its window slot into a new call, for the rest of its wait. If
-    /// the old call received a message, that is redelivered after its visibility timeout.
+    /// Resets a pop that has given up its window slot, so that it is sent as a new call and waits only for its
+    /// remaining time. If the old call received a message, the message is redelivered after its visibility timeout.
     pub fn renew_wait(&mut self, now: Moment) {
         self.freed_early = FreedEarly::No;
         self.slot = None;
@@ -119,8 +121,9 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Caps the wait of a call that overflowed from the wait window into the ordinary window, where
-    /// it would block other calls. The rest of the wait is requested later, under a new number.
+    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`. This is for a long wait that found the wait window full and
+    /// took a slot in the ordinary window, where it blocks later calls. The remaining time is saved in `rest_ms`, and
+    /// requested later under a new sequence number.
     #[cold]
     fn cap_wait(&mut self) {
         let all_ms = self.ask.wait_ms() + self.rest_ms;
@@ -162,7 +165,8 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Returns whether the call is a near cache's request that a new leader may be waiting for.
+    /// Returns whether the call is a near cache's poll or announcement that began less than `POLL_URGENT_FOR` ago. A
+    /// new leader may be waiting for such a call, so its retry backoff does not grow.
     pub fn is_urgent(&self, now: Moment) -> bool {
         matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
             && now < self.begun + POLL_URGENT_FOR
@@ -173,9 +177,10 @@ impl<A: ShardRequest> Call<A> {
     }
 }
 
-/// Returns whether a kind is exempt from the limits on open calls, because the calls that fill
-/// those limits may be waiting for it. Exempt calls are still bounded: a near cache has one open
-/// per shard and one per owned entry.
+/// Returns whether a request kind is exempt from the limits on open calls. A near cache's write-backs, polls and
+/// announcements are exempt, because the calls that have used up the limits may be waiting for them.
+///
+/// Their number is still bounded: a near cache has at most one open call per shard and one per owned entry.
 fn is_awaited(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
@@ -206,11 +211,11 @@ impl<A: ShardRequest> Core<A> {
         self.register(now, shard, order)
     }
 
-    /// Returns the failure for a call that would exceed the limit on open calls or on their bytes.
+    /// Returns a failure if accepting this call would exceed the limit on the number or total size of open calls.
     #[inline]
     fn excess(&self, order: &Submission<A>) -> Option<Failure> {
-        // The client's own releases are exempt, since there is at most one per grant. Other
-        // releases have extra capacity, so that they are accepted when ordinary calls are not.
+        // Always accept a call without a caller, and the release of a grant that this client holds, since there is at
+        // most one per grant. Other releases get a higher limit, so that they are accepted when ordinary calls are not.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
@@ -223,7 +228,7 @@ impl<A: ShardRequest> Core<A> {
         heavy.then_some(Failure::TooManyBytes)
     }
 
-    /// Registers a call for `shard` and dispatches it, without checking the limits.
+    /// Registers a call for `shard` and dispatches it, without checking the limits on open calls.
     #[inline]
     pub(in crate::core) fn register(
         &mut self,
@@ -268,7 +273,8 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Advances a call as far as possible: into the window, to a connection, and onto the wire.
+    /// Advances a call through as many stages as possible: taking a slot in the session's window, choosing a
+    /// connection, and sending.
     pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
@@ -348,7 +354,8 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.caller == Caller::Nobody && call.ask.facts().grants && !call.ambiguous {
-            // The call was not applied, and its caller has abandoned it.
+            // Drop the call instead of retrying it: its caller has abandoned it, and it has obtained nothing that must
+            // be released.
             return self.fail(now, id, Failure::Closed);
         }
         match call.freed_early {
@@ -357,7 +364,7 @@ impl<A: ShardRequest> Core<A> {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
             FreedEarly::Moved if call.caller == Caller::Nobody => {
-                // The pop was abandoned. Any message that it received will be redelivered.
+                // Drop the pop, because its caller has abandoned it. Any message that it received will be redelivered.
                 return self.fail(now, id, Failure::Closed);
             }
             FreedEarly::Moved => {
@@ -373,7 +380,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Retries a call that has no route at `at`, or earlier if a topology arrives.
+    /// Parks a call that has no route. It is retried at time `at`, or earlier if a topology arrives.
     fn park(&mut self, now: Moment, id: CallId, at: Moment, why: Obstacle) {
         if let Some(call) = self.calls.get_mut(id.0) {
             call.routed = Routed::No;
@@ -381,7 +388,7 @@ impl<A: ShardRequest> Core<A> {
         self.retry(now, id, at.since(now).max(BACKOFF_MIN), why);
     }
 
-    /// Tries every call again that had no route.
+    /// Retries all calls that were parked because they had no route.
     pub(in crate::core) fn unpark(&mut self, now: Moment) {
         let waits = |c: &Call<A>| c.routed == Routed::No && matches!(c.place, Place::Backoff(_));
         for id in self.calls_that(waits) {
@@ -417,7 +424,7 @@ impl<A: ShardRequest> Core<A> {
         self.timers.set(id.0.index() as u32, call.timer);
     }
 
-    /// Ends a call without an answer.
+    /// Ends a call that got no answer, and reports `failure` to its caller.
     pub(in crate::core) fn fail(&mut self, now: Moment, id: CallId, failure: Failure) {
         let Some(call) = self.remove(id) else { return };
         let (session, shard, slot, freed_early) =
@@ -428,7 +435,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Takes a call out of the table.
+    /// Removes a call from the table of open calls, and returns it.
     #[inline]
     pub(in crate::core) fn remove(&mut self, id: CallId) -> Option<Call<A>> {
         let call = self.calls.remove(id.0)?;
@@ -437,7 +444,8 @@ impl<A: ShardRequest> Core<A> {
         Some(call)
     }
 
-    /// Accounts for the removal of a call of size `bytes`. The last removal completes a shutdown.
+    /// Subtracts a removed call's size from the total. If the client is shutting down and this was its last call,
+    /// completes the shutdown.
     #[inline]
     pub(in crate::core) fn forget(&mut self, bytes: usize) {
         self.call_bytes -= bytes;
@@ -454,7 +462,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Records that the caller no longer waits for a call. The call continues if it releases
-    /// something or may already have been applied.
+    /// a resource on the server, such as a lock, or may already have been applied.
     pub fn abandon(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
@@ -470,10 +478,12 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Cancels a call that waits in a shard. Its window slot is freed, so later calls report it as
-    /// answered and the shard ends the wait. A call in the wait window is cancelled by an explicit
-    /// request instead. The call stays open until its reply arrives, because it may already have
-    /// been served.
+    /// Cancels a call that waits in a shard. The call stays open until its reply arrives, because the shard may already
+    /// have served it.
+    ///
+    /// - A call in the ordinary window has its slot freed. Later calls then tell the shard that it was answered, which
+    ///   ends its wait.
+    /// - A call in the wait window, the separate window for long waits, is cancelled by an explicit request.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(WindowSlot { sequence, .. }) = call.slot else { return };
@@ -489,7 +499,8 @@ impl<A: ShardRequest> Core<A> {
         in_shard.window.free(sequence);
     }
 
-    /// Cancels a call if it is in the wait window. If it has to be resent, it no longer waits.
+    /// Cancels a call if its sequence number is in the session's separate window for long waits. If the call has to be
+    /// resent, it is resent without waiting.
     fn cancel_long_wait(&mut self, now: Moment, id: CallId) {
         let slot = self.calls.get(id.0).and_then(|call| call.slot);
         if slot.is_some_and(|slot| wire::Call::is_in_wait_window(slot.sequence)) {
@@ -517,8 +528,9 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
-        // A gateway's call may be repeating a wait from a lost session. Only a waiting call can
-        // take that wait over and end it, so such a call keeps a wait of 1 ms.
+        // If the call is resent, it must not wait again, so set its wait to 0 ms. In a gateway's wait session, use 1 ms
+        // instead: the call may be repeating a wait from a lost session, and needs a nonzero wait time to take that
+        // wait over and end it.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {
@@ -547,8 +559,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Keeps a call open without a caller or a deadline until it is answered. Either the call is a
-    /// release, or whatever it obtains must be released.
+    /// Keeps a call open, without a caller or a deadline, until it is answered. This is needed if the call is a
+    /// release, or if it may obtain something that must then be released.
     fn orphan(&mut self, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.caller = Caller::Nobody;
@@ -557,7 +569,8 @@ impl<A: ShardRequest> Core<A> {
         self.place(id, place);
     }
 
-    /// Handles a fired index of the call table. If its call is not due yet, sets the timer again.
+    /// Handles the timer for slot `index` of the call table. If the call in that slot is not due yet, sets the timer
+    /// again.
     pub(in crate::core) fn on_timer_fired(&mut self, now: Moment, index: u32) {
         let Some(key) = self.calls.key_at(index) else { return };
         let call = self.calls.get_mut(key).expect("it was just found");
@@ -583,8 +596,8 @@ impl<A: ShardRequest> Core<A> {
         self.leave_in_doubt(now, id, last);
     }
 
-    /// Reports to the caller that the outcome is unknown. A call that gives something back, or that
-    /// may obtain something, goes on without its caller.
+    /// Reports to the caller that the outcome is unknown. A call that releases or may obtain a lock or a message
+    /// continues without its caller.
     pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
         let call = &self.calls[id.0];
         let (waited, is_release) = (now.since(call.begun), call.ask.is_owed());

@@ -1,13 +1,13 @@
-//! The handling of nodes that refuse the client's credential, and of calls that are not allowed.
+//! The handling of *denials*: a node refuses the client's credential, or a call is not allowed.
 //!
-//! A refused connection is retried like any failed one, with whatever credential the driver has by
-//! then. So a rotated token heals the client, and its session continues. Callers do not wait for
-//! that: once an address has refused for [`CREDENTIAL_GRACE`], each further refusal fails the calls
-//! that are routed there.
+//! A refused connection is retried like any failed one, with the driver's current credential. So the client recovers
+//! once its token is rotated, and its session continues. Callers wait for that only briefly: once an address has
+//! refused for [`CREDENTIAL_GRACE`], each further refusal fails the calls that are routed there.
 //!
 //! # Invariants
-//! - A denial describes one attempt. A call that an earlier attempt may have applied ends as unknown.
-//! - A denial ends no session, and no call that gives something back.
+//! - A denial shows only that one attempt was not applied. If an earlier attempt may have been applied, the call's
+//!   outcome is reported as unknown.
+//! - A denial ends no session, and no call that releases a lock or a message.
 
 use super::calls::Call;
 use crate::core::base::time::Moment;
@@ -18,7 +18,7 @@ use crate::limits::{CREDENTIAL_GRACE, REST_MAX};
 use alloc::sync::Arc;
 use wire::Code;
 
-/// An unbroken series of refusals by one address.
+/// A series of consecutive connection attempts in which one address refused the client's credential.
 pub(in crate::core) struct Denial {
     since: Moment,
     last_at: Moment,
@@ -26,14 +26,16 @@ pub(in crate::core) struct Denial {
 }
 
 impl Denial {
-    /// Returns the series after a connection has ended, or `None` if it ended for another reason.
+    /// Starts or extends the series of refusals when a connection ends. Returns `None` if the connection did not end
+    /// with a denial.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
         let node_error = why.denial()?.1.clone();
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);
         Some(Denial { since, last_at: now, node_error })
     }
 
-    /// Returns the latest time for the next attempt, so that one is made when the grace ends.
+    /// Returns the latest time for the next connection attempt, so that an attempt is made when `CREDENTIAL_GRACE`
+    /// ends.
     pub fn retry_by(&self, now: Moment) -> Moment {
         Some(self.since + CREDENTIAL_GRACE).filter(|end| now < *end).unwrap_or(Moment::MAX)
     }
@@ -44,7 +46,7 @@ impl Denial {
 }
 
 impl NodeError<'_> {
-    /// Returns the code if it says that a credential is missing, expired or revoked, or that the
+    /// Returns this error's code if the error is a denial: the credential is missing, expired or revoked, or the
     /// request is not allowed.
     pub(crate) fn denial(&self) -> Option<Code> {
         Code::from_number(self.code).filter(|code| is_denial(*code))
@@ -70,8 +72,9 @@ pub(crate) fn is_denial(code: Code) -> bool {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Fails the calls, and any startup, that depend on an address that has just refused the
-    /// credential, if the grace period is over.
+    /// Handles a closed connection to `address`. If the address has refused the credential for at least
+    /// `CREDENTIAL_GRACE`, fails the calls that it blocks. A startup in progress then fails too, if every seed address
+    /// has failed and no connection is open.
     pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
         let denial = self.backoffs.get(address).and_then(|backoff| backoff.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
@@ -85,7 +88,8 @@ impl<A: ShardRequest> Core<A> {
             let tried = self.tried(now, begun);
             self.event(Event::Unreached { tried });
         }
-        // A call with neither caller nor deadline gives something back, and goes on until its session ends.
+        // Skip calls that have neither a caller nor a deadline. They release a lock or a message, and are retried until
+        // their session ends.
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
@@ -95,7 +99,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Returns the address that blocks a call by refusing the credential, and its error.
+    /// If a call is blocked because a node refused the client's credential, returns that node's address and error.
     pub(in crate::core) fn denial_of(
         &self,
         now: Moment,
@@ -113,12 +117,13 @@ impl<A: ShardRequest> Core<A> {
             Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
-            // Without any connection, the client cannot learn the leader.
+            // The call has no route. A refusal by any address may be the cause, because the client needs a connection
+            // to learn the leader.
             Err(_) => self.backoffs.keys().find_map(denial_at),
         }
     }
 
-    /// Returns the shard's error if it does not allow this client to open a call's session.
+    /// Returns the shard's error if the shard has denied this client permission to open the call's session.
     pub(in crate::core) fn denied_opening(&mut self, id: CallId) -> Option<NodeError<'static>> {
         let call = &self.calls[id.0];
         let in_shard = self.sessions[call.session.0 as usize].in_shard_mut(call.shard)?;
@@ -127,7 +132,8 @@ impl<A: ShardRequest> Core<A> {
         (!in_shard.opening.is_known()).then(|| node_error.clone())
     }
 
-    /// Reports a denial to the caller of a call that has no attempt in flight.
+    /// Handles an access denial from node `by` for a call with no attempt in flight. If an earlier attempt may have
+    /// been applied, the call's outcome is left in doubt.
     pub(in crate::core) fn deny(
         &mut self,
         now: Moment,

@@ -23,11 +23,11 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// divided by this number.
 const BEAT_AGAIN_DIVISOR: u32 = 20;
 
-/// The handling of an open call when its session ends.
+/// The action to take for an unfinished call when its session ends.
 enum Recovery {
     /// The call may have been applied, so it fails with an unknown outcome.
     Unknown,
-    /// The call is dispatched again in the new session. It fails if it is bound to the old one.
+    /// The call is dispatched again in the new session. A call that is bound to the old session fails instead.
     Restart,
     /// The call is a gateway's wait, which can be sent again whether or not it was applied.
     Repeated,
@@ -36,7 +36,7 @@ enum Recovery {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Queues a call whose window is full.
+    /// Queues a call because its session already has the maximum number of calls in flight.
     pub(in crate::core) fn wait_for_slot(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.last = Some(Obstacle::WindowFull);
@@ -48,9 +48,14 @@ impl<A: ShardRequest> Core<A> {
         self.fill_window(now, key, shard);
     }
 
-    /// Frees the slots of waiting pops that block the window. The shard then ends each wait, unless
-    /// it has just served the pop. The reply shows which happened, and the pop is repeated if
-    /// necessary. An acquire would lose its queue position this way, so it uses the wait window.
+    /// Frees the window slots of waiting pops that block the window. A pop blocks the window from advancing if it is
+    /// the oldest call in it.
+    ///
+    /// The shard then ends each pop's wait, unless the pop has just been given a message. A pop whose wait was ended is
+    /// sent again as a new call.
+    ///
+    /// Acquires use the separate wait window instead, because a repeated acquire would lose its position in the lock's
+    /// queue.
     fn free_blocking_pops(&mut self, session: SessionKey, shard: u32) {
         let Some(in_shard) = self.sessions[session.0 as usize].in_shard_mut(shard) else { return };
         while let Some((sequence, index)) = in_shard.window.oldest() {
@@ -84,7 +89,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Assigns free window slots to queued calls, releases first.
+    /// Assigns free slots in the session's window to queued calls. Calls that release something go first.
     pub(in crate::core) fn fill_window(&mut self, now: Moment, session: SessionKey, shard: u32) {
         for class in [CallClass::GiveBack, CallClass::Call, CallClass::LongWait] {
             self.fill_window_with(now, session, shard, class);
@@ -142,7 +147,8 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// Returns a session if it still has this incarnation, so that late replies are ignored.
+    /// Returns the session only if its incarnation still matches, so that late replies to an earlier incarnation are
+    /// ignored.
     fn current_session(&mut self, key: SessionKey, incarnation: u32) -> Option<&mut Session> {
         Some(&mut self.sessions[key.0 as usize])
             .filter(|session| session.incarnation == incarnation)
@@ -170,7 +176,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Reports a session's lease in a shard, and in the shards that it inherited the session from, whose leases depend on it.
+    /// Reports a session's lease in `shard` to the driver. If splits created `shard`, also reports the leases in its
+    /// ancestor shards. Those may have changed too, because the lease reported for a parent never outlasts its child's.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
         let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
         let mut next = Some(shard);
@@ -234,7 +241,8 @@ impl<A: ShardRequest> Core<A> {
         (0..self.settings.sessions).map(SessionKey)
     }
 
-    /// Sends the heartbeats that are due, one for each session to each engine that leads a shard of it.
+    /// Sends the heartbeats that are due. Each session sends one to every engine that leads a shard that the session
+    /// uses.
     pub fn send_heartbeats(&mut self, now: Moment) {
         for key in self.session_keys() {
             self.beat_for(now, key);
@@ -250,7 +258,8 @@ impl<A: ShardRequest> Core<A> {
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, is_open) in due {
             let again = match self.leader_link(now, shard) {
-                // Only a split makes a heartbeat due before the opening is confirmed.
+                // The shard has not confirmed the session, so send `SessionOpen` instead of a heartbeat. This happens
+                // only after a split; see `Session::inherit`.
                 Ok(link) if self.links[link.0].up && !is_open => {
                     self.open_ahead(now, link, key, shard);
                     now + lease / BEAT_AGAIN_DIVISOR
@@ -259,7 +268,8 @@ impl<A: ShardRequest> Core<A> {
                     by_link.entry(link).or_default().push(shard);
                     now + lease / HEARTBEATS_PER_TTL
                 }
-                // Still connecting. `on_connected` makes the heartbeat due immediately.
+                // The connection is not up yet, so try again later. `on_connected` makes the heartbeat due as soon as
+                // it is up.
                 Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
                 Err((_, until)) => {
                     self.want_map(now);
@@ -276,7 +286,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a heartbeat that should confirm `shards`.
+    /// Sends a session's heartbeat. The reply is expected to confirm that the session is alive in each of `shards`.
     pub(in crate::core) fn send_heartbeat(
         &mut self,
         now: Moment,
@@ -363,7 +373,7 @@ impl<A: ShardRequest> Core<A> {
         self.end_session(now, key, SessionEnd::Closed);
     }
 
-    /// Ends a session in all shards and starts a new one. Its loss in one shard is enough for this.
+    /// Ends a session in all shards and starts a new one. A session that is lost in one shard is ended in all.
     pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
         let Session { id, incarnation, .. } = self.sessions[key.0 as usize];
         let shards = self.sessions[key.0 as usize].open_shards();
@@ -402,7 +412,7 @@ impl<A: ShardRequest> Core<A> {
         if begun && call.may_be_applied() {
             return Recovery::Unknown;
         }
-        // Restart a call that was queued for the old session's window, or numbered but not applied.
+        // Restart a call that was waiting for a window slot, or that has a sequence number but was not applied.
         let waits = call.place == Place::Window && call.slot.is_none();
         if call.ask.facts().is_call && (begun || waits) {
             Recovery::Restart

@@ -25,20 +25,20 @@ use wire::message::{QueueSettle, Topology, Welcome};
 /// The destination of a connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::core) struct LinkKey {
-    /// "host:port".
+    /// The node's address, as `host:port`.
     pub address: Arc<str>,
     pub engine: u32,
-    /// The index among the parallel connections to that engine.
+    /// The index of this connection among the parallel connections to the engine.
     pub lane: u32,
 }
 
 /// The number of low bits of a request id that contain the call's index in the call table. The high
 /// bits contain the frame counter.
 const INDEX_BITS: u32 = 24;
-/// The index in the id of a request that belongs to no call, such as a heartbeat.
+/// The placeholder call index in the id of a request that belongs to no call, such as a heartbeat.
 const NO_INDEX: u64 = (1 << INDEX_BITS) - 1;
 
-/// Builds a request id from the frame counter and the call's table index.
+/// Builds a request id from the frame counter (high bits) and the call's index in the table of open calls (low bits).
 #[inline]
 pub(super) fn request_id(counter: u64, call: CallId) -> u64 {
     let index = call.0.index() as u64;
@@ -60,11 +60,13 @@ pub(in crate::core) struct Sent {
     bytes: u32,
     /// True if the reply is due at once, so that its absence suggests a broken connection.
     prompt: bool,
-    /// True if the request may wait for long, and so is counted separately from ordinary credit.
+    /// True if the request may wait at the server for a long time. Flow control counts such requests separately from
+    /// ordinary ones.
     long_wait: bool,
 }
 
-/// The purpose of an unanswered frame, other than the latest attempt of an open call.
+/// The reason why a still unanswered request frame was sent. The latest attempt of an open call is tracked separately,
+/// and has no `Purpose`.
 pub(in crate::core) enum Purpose {
     /// A superseded attempt, or an attempt of a call that has finished.
     Call(CallId),
@@ -81,14 +83,14 @@ pub(in crate::core) enum Purpose {
     PushesRead,
 }
 
-/// A heartbeat, and the shards that it should confirm.
+/// A session heartbeat, and the shards on which it should confirm that the session is alive.
 pub(in crate::core) struct Beat {
     pub session: SessionKey,
     pub incarnation: u32,
     pub shards: Vec<u32>,
 }
 
-/// A connection.
+/// The client's state for one connection to a node.
 pub(in crate::core) struct Link {
     pub key: LinkKey,
     /// True once the node's welcome has completed the handshake.
@@ -97,29 +99,31 @@ pub(in crate::core) struct Link {
     pub node: u32,
     /// True if the connection carries a subscription, so that it is probed even when idle.
     pub has_subscription: bool,
-    /// Ordinary calls that wait for credit.
+    /// Ordinary calls that are queued until the connection has flow control credit for them.
     pub queue: VecDeque<CallId>,
-    /// Long-waiting calls, such as acquires, that wait for credit.
+    /// Long-waiting calls, such as acquires, that are queued until the connection has flow-control credit.
     pub queue_long: VecDeque<CallId>,
     /// Queued calls that renew a near cache's leases. They have extra credit, and overtake the
     /// calls in `queue_long`.
     pub queue_near: VecDeque<CallId>,
-    /// Queued calls that release something. They are sent first, and may exceed ordinary credit.
+    /// Queued calls that release a resource, such as a lock. They are sent first, and may exceed the connection's
+    /// ordinary flow control credit.
     pub releases: VecDeque<CallId>,
-    /// The number of unanswered frames that use ordinary credit.
+    /// The number of unanswered frames that count against the flow control limit for ordinary (not long-waiting)
+    /// requests.
     pub unanswered: usize,
-    /// Unanswered frames by request id, which is sending order. The latest attempt of an open call
-    /// is stored in `Call::sent` instead.
+    /// Unanswered frames, keyed by request id and therefore in sending order. The latest attempt of an open call is
+    /// stored in `Call::sent` instead.
     pub others: BTreeMap<u64, (Purpose, Sent)>,
-    /// The number of unanswered frames whose reply is due at once. `beats` counts the heartbeats.
+    /// The number of unanswered frames that expect an immediate reply. `beats` counts the unanswered heartbeats.
     prompts: u32,
     beats: u32,
     /// The time at which the last frame was received.
     pub heard: Moment,
-    /// The shortest round-trip time of a request in `others`.
+    /// The shortest round-trip time measured on this connection. Only requests tracked in `others` are measured.
     pub round_trip: Option<Duration>,
-    /// The last error from a topology request or a subscription on this connection. If the
-    /// connection closes, this is reported as the cause, unless the credential was refused.
+    /// The last error from a topology request or a subscription on this connection. If the connection closes, this
+    /// error is reported as the cause. Only a refused credential takes precedence over it.
     pub last_error: Option<ConnectionError>,
     /// The output buffer, which the driver sends.
     pub out: Vec<u8>,
@@ -164,7 +168,8 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
-        // The extra credit is for small frames, which excludes a large batch of acks or nacks.
+        // A release may exceed ordinary credit by `CREDIT_GIVE_BACK` frames. That allowance is meant for small frames,
+        // so a large batch of acks or nacks uses ordinary credit.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
@@ -206,7 +211,8 @@ impl Link {
         }
     }
 
-    /// Appends a frame to the output buffer and charges it to the connection's credit. `Sent` describes the flags.
+    /// Appends a frame to the output buffer and charges it to the connection's credit. `prompt` and `long_wait` are
+    /// described at the fields of `Sent`.
     #[inline]
     fn send(
         &mut self,
@@ -236,14 +242,14 @@ impl Link {
         }
     }
 
-    /// Returns whether the frame just written requires `Core::on_sent`: either the driver does not
-    /// know of the output yet, or the silence timer may have to start.
+    /// Returns true if `Core::on_sent` must be called for the frame just written: either the driver does not know of
+    /// the output yet, or the timer that detects a silent connection may have to start.
     #[inline]
     pub fn needs_on_sent(&self) -> bool {
         !self.is_dirty || self.prompts == 1
     }
 
-    /// Frees the credit of an answered frame.
+    /// Returns the flow control credit that a request frame used, now that the frame has been answered.
     #[inline]
     fn answered(&mut self, sent: Sent) {
         let (frames, bytes) = self.taken_by(sent.long_wait);
@@ -272,8 +278,8 @@ impl Link {
         Some(CallId(key))
     }
 
-    /// Frees the credit of a call's attempts before the `answered` one. No reply to them can still
-    /// come, because a shard answers only the latest attempt of a waiting call.
+    /// Frees the credit of a call's attempts that were sent before the attempt `answered`. They will get no reply,
+    /// because a shard answers only the latest attempt of a waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
         let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Call(call) if *call == of);
         let before = self.others.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
@@ -298,7 +304,7 @@ pub(in crate::core) struct Backoff {
     until: Moment,
     /// The most recent error.
     pub why: ConnectionError,
-    /// Set while the address refuses the client's credential.
+    /// The current series of credential refusals by this address, if any.
     pub denial: Option<Denial>,
 }
 
@@ -425,7 +431,7 @@ impl<A: ShardRequest> Core<A> {
         self.want_map(now);
     }
 
-    /// Closes a connection on the core's initiative.
+    /// Closes a connection that the core itself has decided to drop.
     pub(in crate::core) fn disconnect(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         self.event(Event::Close { link: id });
         self.on_closed(now, id, why);
@@ -504,7 +510,8 @@ impl<A: ShardRequest> Core<A> {
             self.out.dirty.push(id);
         }
         if link.prompts == 1 {
-            // `tick_links` then sets the timer again for as long as replies are due.
+            // Start the silence timer only for the first reply that is due. `tick_links` keeps it running for as long
+            // as any reply is due.
             self.due(now + self.half_silence);
         }
     }
@@ -519,7 +526,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a frame whose answer is due at once.
+    /// Sends a frame that expects an immediate reply.
     pub(in crate::core) fn send_prompt(
         &mut self,
         now: Moment,
@@ -568,7 +575,7 @@ impl<A: ShardRequest> Core<A> {
                 self.due(check_at);
                 continue;
             }
-            // No reply is due, so this is an idle subscription. Probe it with a heartbeat.
+            // If no reply is due, the connection only carries an idle subscription. Probe it with a heartbeat.
             let Some(since) = self.waits_since(id) else {
                 self.send_heartbeat(now, id, SessionKey(0), Vec::new());
                 continue;

@@ -1,10 +1,22 @@
 //! The behaviour of [`Core`](super::Core), one file per concern.
 //!
-//! A call (`calls`) takes a slot in its session's window (`session`, `window`), is routed to its
-//! shard's leader (`routes`) or another replica (`replicas`) and is sent on a connection (`links`). `replies` finishes or retries
-//! it. `lifecycle` opens, renews and ends sessions, and `proxied` shares them among gateways.
-//! `seeds` checks the configured addresses at startup, `subscriptions` receives notifications,
-//! `splits` follows a growing shard count, `denials` handles refused credentials, and `shutdown` closes the client.
+//! A call passes through these files in order:
+//!
+//! - `calls` accepts it and tracks its state.
+//! - `session` and `window` assign its sequence number.
+//! - `routes` finds its shard's leader, or `replicas` chooses another replica.
+//! - `links` sends it on a connection.
+//! - `replies` finishes or retries it.
+//!
+//! The other files:
+//!
+//! - `lifecycle` opens, renews and ends sessions.
+//! - `proxied` shares sessions among gateways, and `waits` has the sessions in which a gateway's calls wait.
+//! - `seeds` checks the configured addresses at startup.
+//! - `subscriptions` receives notifications.
+//! - `splits` follows shard splits.
+//! - `denials` handles refused credentials.
+//! - `shutdown` closes the client.
 
 pub(super) mod calls;
 pub(super) mod denials;

@@ -35,31 +35,35 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// The number of sequence numbers in a run.
+/// The number of sequence numbers in a run, which is a block of numbers that only one gateway uses.
 pub(in crate::core) const RUN_CALLS: u64 = 1 << 15;
 /// The number of node ids that a sequence number can distinguish.
 const NODES: u64 = wire::topology::NODE_ID_SPAN as u64;
-/// The distance between the first sequence numbers of a node's runs in consecutive milliseconds.
+/// The distance between the first sequence numbers of two runs that one node starts a millisecond apart. A run is a
+/// block of consecutive sequence numbers.
 pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
-/// The epoch of run timestamps: the start of 2025, in Unix milliseconds. They suffice until 2094.
+/// The epoch of the timestamps that are encoded in sequence numbers: the start of 2025, in Unix milliseconds.
+/// Timestamps fit until 2094.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// The highest run timestamp that fits in a sequence number.
+/// The highest timestamp, in milliseconds, that can be encoded in a sequence number.
 const MS_MAX: u64 = wire::Call::WAIT_WINDOW_START / RUN_STEP - 1;
-/// The minimum time for which a proxied session is kept after its last use. This ensures that its
-/// next run starts in a different millisecond.
+/// The minimum time for which a proxied session is kept after its last use. Blocks of sequence numbers are derived from
+/// the clock, so this delay ensures that the session's next block comes from a different millisecond.
 const LINGER: Duration = Duration::from_millis(10);
-/// The number of proxied sessions below which unused ones are not swept.
+/// The minimum number of proxied sessions at which unused sessions are removed.
 const SWEEP_MIN: usize = 64;
 
 /// The scheme by which a proxied session's calls get their sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbering {
-    /// Calls are numbered in runs, so each call is distinct. This is for locks and deliveries. Once
-    /// the session has ended, a call fails with a lost session, whether or not it was applied.
+    /// Each gateway takes sequence numbers from its own blocks (runs), so no two calls share a number. This is for
+    /// locks and deliveries. Once the session has ended, a call fails with `SessionLost`, whether or not it was
+    /// applied.
     Runs,
-    /// Calls are numbered from 1, so any caller that repeats a call in the same session gets the
-    /// same reply. This is unsuitable for a call that waits, or that obtains something the core
-    /// might release, because another caller may be using the same grant.
+    /// Calls are numbered from 1, so a caller that repeats a call in the same session gets the original reply.
+    ///
+    /// Do not use this for a call that waits, or that obtains a lock or a message. The core releases what an abandoned
+    /// call obtained, while another caller that repeated the call may be using it.
     Repeated,
 }
 
@@ -72,14 +76,14 @@ struct WallClock {
     ms: u64,
 }
 
-/// The numbering and the usage of one proxied session.
+/// One proxied session's sequence numbering scheme, number of users and time of last use.
 struct Usage {
     numbering: Numbering,
     users: u32,
     used_at: Moment,
 }
 
-/// The proxied sessions of a core.
+/// The sessions in which a gateway's client core makes calls on behalf of its callers.
 #[derive(Default)]
 pub(in crate::core) struct ProxiedSessions {
     /// The wall clock, or `None` if the core does not belong to a gateway.
@@ -93,8 +97,8 @@ pub(in crate::core) struct ProxiedSessions {
 }
 
 impl ProxiedSessions {
-    /// Returns the first sequence number of a run that starts now, or `None` if the session is not
-    /// numbered in runs.
+    /// Returns the first of a new run of consecutive sequence numbers, derived from the wall clock and the node id.
+    /// Returns `None` if the session does not use `Numbering::Runs`.
     #[inline]
     pub fn run(&self, now: Moment, key: SessionKey) -> Option<u64> {
         let WallClock { node, at, ms } = self.wall_clock?;
@@ -130,7 +134,7 @@ impl<A: ShardRequest> Core<A> {
         self.proxied.wall_clock.is_some()
     }
 
-    /// Returns the key for making calls in session `id`. The key is valid until it is
+    /// Attaches session `id`, and returns the key for making calls in it. The key is valid until the session is
     /// [detached](Core::detach_session).
     pub fn attach_session(
         &mut self,
@@ -148,7 +152,7 @@ impl<A: ShardRequest> Core<A> {
         key
     }
 
-    /// Ends one use of an attached session. Its open calls continue.
+    /// Decrements an attached session's user count. The session's calls in progress continue.
     pub fn detach_session(&mut self, now: Moment, key: SessionKey) {
         if let Some(usage) = self.proxied.usages.get_mut(&key) {
             (usage.users, usage.used_at) = (usage.users - 1, now);
@@ -187,8 +191,9 @@ impl<A: ShardRequest> Core<A> {
         *sweep_at = SWEEP_MIN.max(2 * usages.len());
     }
 
-    /// Returns whether a call that was refused as stale was superseded by a later run, and was
-    /// certainly not applied.
+    /// Returns true if a call that was refused as stale is safe to retry under a new sequence number. That requires
+    /// that a later block of sequence numbers superseded the call's number, and that the call was certainly not
+    /// applied.
     pub(in crate::core) fn was_superseded(&self, now: Moment, id: CallId) -> bool {
         let call = &self.calls[id.0];
         let incarnation = self.sessions[call.session.0 as usize].incarnation;
@@ -196,7 +201,8 @@ impl<A: ShardRequest> Core<A> {
         has_slot && !call.ambiguous && self.proxied.run(now, call.session).is_some()
     }
 
-    /// Retries a superseded call under a new sequence number, for the rest of its wait.
+    /// Retries a call under a new sequence number, because the old one was superseded. The time already waited is
+    /// deducted from the call's wait.
     pub(in crate::core) fn renumber(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);

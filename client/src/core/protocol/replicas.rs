@@ -1,7 +1,8 @@
 //! The choice of a replica for reads that any replica may serve.
 //!
-//! A client with a zone uses the replicas in that zone. Otherwise it draws any replica, but not one that is much farther away than the
-//! leader, such as a non-voting replica in another region.
+//! If the shard has replicas in the client's zone, the client picks one of them at random. Otherwise it picks from all
+//! replicas. In that case it falls back to the leader if the chosen replica's round trip is much longer than the
+//! leader's, as for a non-voting replica in another region.
 
 use super::links::Purpose;
 use crate::core::base::time::Moment;
@@ -13,19 +14,20 @@ use alloc::vec::Vec;
 use wire::message::{ZoneMembers, ZoneNodes};
 use wire::{Header, WireError};
 
-/// The client's zone.
+/// The name of the client's zone, and the ids of the nodes in that zone.
 pub(in crate::core) struct Zone {
     name: Box<str>,
     nodes: Vec<u32>,
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Prefers the replicas in a zone. Its nodes are fetched with each topology, so call this before the first one arrives.
+    /// Makes reads prefer the replicas in the zone `name`. The zone's nodes are fetched with each topology, so call
+    /// this before the first topology arrives.
     pub fn set_zone(&mut self, name: &str) {
         self.zone = Some(Zone { name: name.into(), nodes: Vec::new() });
     }
 
-    /// Asks for the nodes of the client's zone, if it has one.
+    /// If the client has a zone configured, requests the list of nodes in that zone.
     pub(in crate::core) fn fetch_zone(&mut self, now: Moment, link: LinkId) {
         let Some(name) = self.zone.as_ref().map(|zone| zone.name.clone()) else { return };
         let (header, request) =
@@ -41,8 +43,10 @@ impl<A: ShardRequest> Core<A> {
         Ok(())
     }
 
-    /// Returns the connection to a random eligible replica of a shard. A missing connection is
-    /// opened for later calls, but this call does not wait for it, because the node may be down.
+    /// Picks a random replica of a shard, preferably in the client's zone, and returns the connection to it. Returns
+    /// `None` if the read should go to the leader instead: the replica is unknown, too distant or not connected.
+    ///
+    /// A missing connection is opened for later reads. This read does not wait for it, because the node may be down.
     pub(in crate::core) fn replica_link(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
         let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
         let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));
@@ -54,7 +58,8 @@ impl<A: ShardRequest> Core<A> {
         (has_local || !self.is_distant(link, shard)).then_some(link)
     }
 
-    /// Whether a connection's round trip is known to be much longer than that to a shard's leader.
+    /// True if a connection's round-trip time is known to be much longer than the round-trip time to the shard's
+    /// leader.
     fn is_distant(&self, link: LinkId, shard: u32) -> bool {
         let round_trip = |link: LinkId| self.links.get(link.0)?.round_trip;
         let leader = self.routes[shard as usize].and_then(round_trip);

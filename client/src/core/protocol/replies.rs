@@ -20,7 +20,7 @@ use wire::message::{
 use wire::{Code, Header, WireError};
 
 impl<A: ShardRequest> Core<A> {
-    /// Handles a received frame. Returns the call that it completes, if a caller waits for one.
+    /// Handles a received frame. If the frame completes a call that a caller is waiting for, returns that call.
     #[inline]
     pub fn on_frame<'f>(
         &mut self,
@@ -61,7 +61,7 @@ impl<A: ShardRequest> Core<A> {
         finished
     }
 
-    /// Handles a frame that does not answer the latest attempt of an open call.
+    /// Handles any frame other than the reply to a pending call's latest attempt.
     fn on_other_frame(
         &mut self,
         now: Moment,
@@ -107,7 +107,7 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) -> Result<(), WireError> {
         match (purpose, refusal) {
-            // The call has finished, or was resent since.
+            // Ignore the reply: the call has finished, or was resent since.
             (Purpose::Call(_), _) => {}
             (Purpose::Open { session, incarnation, shard }, Some(refusal)) => {
                 self.on_open_refused(now, link_id, session, incarnation, shard, &refusal);
@@ -132,7 +132,8 @@ impl<A: ShardRequest> Core<A> {
             }
             (Purpose::Zone, None) => self.on_zone(body)?,
             (Purpose::Layout, None) => self.on_layout(now, link_id, body)?,
-            // A node too old for this request keeps the feature level too low for splits.
+            // Ignore the refusal. The node is too old to know `LayoutFollow`, and no shard can split while the cluster
+            // has such a node.
             (Purpose::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
             (Purpose::Layout, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
@@ -162,7 +163,8 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
         let Some(reply) = call.ask.answer(header.kind, body) else {
-            // The call may still have been applied. Retry it as after any broken connection.
+            // The reply is not valid for this request, so close the connection. The call may still have been applied,
+            // so retry it as after any broken connection.
             let why = ConnectionError::NoSuchAnswer(header.kind);
             let address = Arc::clone(&self.links[link.0].key.address);
             self.disconnect(now, link, why.clone());
@@ -170,8 +172,8 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
         let Call { session, shard, caller, slot, freed_early, .. } = *call;
-        // The reply has no grant time, and `now` is unsafe because the client may have stalled
-        // since the reply arrived. The first send is the only reliable lower bound.
+        // Date a grant from the call's first send, the only time known not to be later than the grant. The reply has no
+        // grant time, and `now` may be much later if the client has stalled since the reply arrived.
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
@@ -204,7 +206,8 @@ impl<A: ShardRequest> Core<A> {
     /// Submits `ask` to release a lock or a message that no caller received, unless the session
     /// that held it has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        // A gateway's grants belong to an owner, so the end of its session would not release them.
+        // A gateway's grants belong to its callers, and outlive the gateway's session. So the release is not bound to
+        // that session.
         let (session, bound) = match self.waits.are_used() {
             true => (SessionKey(0), None),
             false => (session, Some(standing.session)),
@@ -232,7 +235,7 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let address = Arc::clone(&self.links[link.0].key.address);
         let Some(code) = Code::from_number(refusal.code) else {
-            // An unknown code comes from a later version, and is not retried automatically.
+            // An unknown error code comes from a newer server, so the call is not retried automatically.
             let said = NodeError::of(&refusal);
             return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
         };
@@ -249,13 +252,13 @@ impl<A: ShardRequest> Core<A> {
                 self.retry(now, id, pause, why());
             }
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
-                // A deposed leader returns `Unavailable` for calls that it had already begun.
+                // The call may still be applied: a deposed leader returns `Unavailable` for calls that it had begun.
                 call.ambiguous |= code == Code::Unavailable;
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
             Code::Busy => self.back_off(now, id, asked_pause, why()),
-            // The feature level rises shortly after bootstrap, or after the last node's upgrade.
+            // Retry for a while: the feature level rises shortly after bootstrap, or after the last node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -266,7 +269,7 @@ impl<A: ShardRequest> Core<A> {
             _ if is_denial(code) => {
                 return self.on_call_denied(now, id, address, NodeError::of(&refusal));
             }
-            // A release is retried whatever happened to this attempt.
+            // Retry a lock release whether or not this attempt was applied.
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -274,8 +277,8 @@ impl<A: ShardRequest> Core<A> {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {
-                // This attempt was not started, but an earlier one may have been. The call's own
-                // deadline is about to end it. A call without a deadline keeps retrying.
+                // This attempt was not started, but an earlier one may have been applied. So back off, and let the
+                // call's own deadline report the outcome. A call without a deadline keeps retrying.
                 self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
@@ -300,8 +303,9 @@ impl<A: ShardRequest> Core<A> {
         self.retry(now, id, pause, why);
     }
 
-    /// Ends a call whose last attempt was denied. Rights are checked before a shard looks for the
-    /// result of an earlier attempt, so the denial says nothing about that one.
+    /// Ends a call whose last attempt was denied access. If an earlier attempt may have been applied, the outcome is
+    /// reported as unknown. The denial says nothing about that attempt, because a shard checks permissions before it
+    /// looks up earlier results.
     fn on_call_denied<'f>(
         &mut self,
         now: Moment,
@@ -354,7 +358,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Continues a wait that `cap_wait` has capped, under a new sequence number.
+    /// Resends a call whose wait time `cap_wait` shortened, with the remaining wait time and a new sequence number.
     fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (session, shard, slot) = (call.session, call.shard, call.slot.take());
@@ -364,7 +368,7 @@ impl<A: ShardRequest> Core<A> {
         self.free_slot(now, session, shard, slot.expect("it waited under a number"));
     }
 
-    /// Handles a shard's reply that it does not know a call's session.
+    /// Handles a reply saying that the shard does not know the call's session.
     fn on_session_unknown(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = &self.calls[id.0];
         let session = call.session;

@@ -19,7 +19,7 @@ use wire::topology::{Node, engine_of_group};
 #[derive(Default)]
 pub(in crate::core) struct Fetch {
     wanted: bool,
-    /// The connection and the start time of the fetch in progress.
+    /// The connection and the start time of the topology fetch in progress.
     asked: Option<(LinkId, Moment)>,
     not_before: Option<Moment>,
     /// The number of consecutive fetches that returned nothing new.
@@ -27,7 +27,7 @@ pub(in crate::core) struct Fetch {
     cursor: usize,
 }
 
-/// The result of a fetch: a changed topology, or nothing new.
+/// The result of fetching the topology: either it has changed, or it has not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FetchResult {
     Changed,
@@ -35,7 +35,7 @@ enum FetchResult {
 }
 
 impl Fetch {
-    /// Returns whether the fetch in progress uses `link`.
+    /// Returns whether the topology fetch in progress uses `link`.
     pub fn is_from(&self, link: LinkId) -> bool {
         self.asked.is_some_and(|(id, _)| id == link)
     }
@@ -66,7 +66,9 @@ impl<A: ShardRequest> Core<A> {
         Ok(link)
     }
 
-    /// Describes the last failure of an address, and where the address came from if it is no seed.
+    /// Returns an `Obstacle` that describes the last failure to connect to `address`. An address that is not a seed was
+    /// advertised by a node. If such an address is unreachable or belongs to another cluster, the text points to
+    /// `tercetd --advertise`.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
         let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
@@ -84,14 +86,15 @@ impl<A: ShardRequest> Core<A> {
         Obstacle::Lost(Arc::new((address, why)))
     }
 
-    /// Returns the destination of a shard's leader, or the reason why it is unknown.
+    /// Returns the key of the connection to a shard's leader, or the reason why the leader is unknown.
     pub(in crate::core) fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
         let map = self.map.as_ref().ok_or(Obstacle::NoMap)?;
         let leader = map.placement.get(&shard).map_or(0, |p| p.leader);
         self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })
     }
 
-    /// Returns the address, the engine and the lane for reaching a shard's replica on `node`.
+    /// Returns the key of the connection to a shard's replica on `node`: the address, the engine, and the lane (one of
+    /// the parallel connections to that engine).
     pub(in crate::core) fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
@@ -105,7 +108,8 @@ impl<A: ShardRequest> Core<A> {
             .map_or_else(|| Arc::from(node.address.as_str()), |it| Arc::clone(&it.1))
     }
 
-    /// Returns the only node of a map that came over `from`, with an address at which it is connected.
+    /// If `map`, which arrived on connection `from`, has exactly one node, returns that node's id and an address at
+    /// which the client is connected to it.
     fn find_lone_node(&self, map: &ClusterMap, from: LinkId) -> Option<(u32, Arc<str>)> {
         let id = *map.nodes.keys().next().filter(|_| map.nodes.len() == 1)?;
         let is_in_use =
@@ -115,7 +119,8 @@ impl<A: ShardRequest> Core<A> {
         Some((id, Arc::clone(&link.key.address)))
     }
 
-    /// Returns to advertised addresses if another node answers at the address of the lone node.
+    /// Clears the `lone_node` address override if a different node answers at that address. Routing then uses the
+    /// advertised addresses again.
     pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
         if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
             self.routes.fill(None);
@@ -153,7 +158,7 @@ impl<A: ShardRequest> Core<A> {
         self.tick_fetch(now);
     }
 
-    /// Fetches the topology if a fetch is wanted and due.
+    /// Fetches the topology if a fetch has been requested and its scheduled time has come.
     pub(in crate::core) fn tick_fetch(&mut self, now: Moment) {
         if self.seeds.is_some() {
             return self.tick_seeds(now);
@@ -226,7 +231,7 @@ impl<A: ShardRequest> Core<A> {
         addresses
     }
 
-    /// Delays the next fetch. The delay grows with each consecutive fetch that returns nothing new.
+    /// Delays the next topology fetch. The delay grows with each consecutive fetch that returns nothing new.
     fn delay_fetch(&mut self, now: Moment, result: FetchResult) {
         // The backoff starts over after a quiet period.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
@@ -244,7 +249,7 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// Restarts the fetch in progress if it was using the lost connection.
+    /// Restarts the topology fetch in progress if it was using the lost connection.
     pub(in crate::core) fn on_fetch_lost(&mut self, now: Moment, link: LinkId) {
         if self.fetch.is_from(link) {
             self.fetch.asked = None;
@@ -307,7 +312,7 @@ impl<A: ShardRequest> Core<A> {
         self.unpark(now);
     }
 
-    /// Gives up on the first topology at the deadline.
+    /// Emits `Event::Unreached` if no topology has arrived by the startup deadline.
     pub(in crate::core) fn tick_ready(&mut self, now: Moment) {
         let Some((begun, until)) = self.unready else { return };
         if now < until {
@@ -332,7 +337,7 @@ impl<A: ShardRequest> Core<A> {
     }
 }
 
-/// Sets a node's number of engines in a map. Returns whether that changed it.
+/// Sets a node's engine count in the cluster map. Returns whether the count changed.
 fn set_engines(map: &mut ClusterMap, node: u32, engines: u32) -> bool {
     let row = map.nodes.get_mut(&node).filter(|_| engines > 0);
     row.is_some_and(|row| core::mem::replace(&mut row.engines, engines) != engines)

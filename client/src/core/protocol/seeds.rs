@@ -1,4 +1,5 @@
-//! The check of the seeds: before a client uses any configured address, all that answer must belong to one cluster.
+//! Checks the seeds, which are the client's configured addresses. Before the client uses any of them, all seeds that
+//! answer must belong to one cluster.
 //!
 //! Two clusters behind one address list would each grant the same lock. So the client connects to
 //! all seeds at once, and fetches the topology only when each has answered, failed or timed out. A
@@ -18,29 +19,30 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Code;
 
-/// How long the other seeds may take after the first has answered.
+/// The maximum time to wait for the remaining seeds after the first seed has answered.
 pub(in crate::core) const WAIT: Duration = Duration::from_secs(1);
-/// Replaces `WAIT` once a majority has answered, so that one dead host does not slow every start.
+/// The shorter wait that applies once a majority of the seeds has answered, so that one dead host does not slow every
+/// start.
 pub(in crate::core) const WAIT_AFTER_MAJORITY: Duration = Duration::from_millis(100);
 
-/// The state of the check.
+/// The state of the startup check that all seed addresses belong to one cluster.
 pub(in crate::core) struct SeedCheck {
-    /// Each seed, with its cluster once it has answered.
+    /// Maps each seed address to the cluster id that it reported, or to `None` until it answers.
     seeds: BTreeMap<Arc<str>, Option<[u8; 16]>>,
     first_answer_at: Option<Moment>,
-    /// Set when the answers are compared. After a conflict it stays set, and no topology is
-    /// fetched.
+    /// True once the seeds' answers have been compared. If they named different clusters, the check is never removed,
+    /// which prevents any topology fetch.
     is_over: bool,
 }
 
 impl SeedCheck {
-    /// A check of these addresses, unless there is only one.
+    /// Creates a check of these addresses, or returns `None` if there is only one distinct address.
     pub fn of(addresses: &[Arc<str>]) -> Option<SeedCheck> {
         let seeds: BTreeMap<_, _> = addresses.iter().map(|it| (Arc::clone(it), None)).collect();
         (seeds.len() > 1).then_some(SeedCheck { seeds, first_answer_at: None, is_over: false })
     }
 
-    /// Records the cluster id that a seed has reported.
+    /// Records the cluster id reported by the node at a seed address.
     pub fn on_welcome(&mut self, now: Moment, address: &str, cluster: [u8; 16]) {
         if let Some(seed) = self.seeds.get_mut(address) {
             *seed = Some(cluster);
@@ -53,7 +55,7 @@ impl SeedCheck {
     }
 }
 
-/// The report for each address, if the addresses answer for more than one cluster.
+/// Returns an error for each address if the addresses report more than one cluster id, and otherwise `None`.
 pub(crate) fn conflict<'a>(
     answers: impl Iterator<Item = (&'a str, [u8; 16])> + Clone,
 ) -> Option<Vec<(Arc<str>, ConnectionError)>> {
@@ -67,7 +69,7 @@ pub(crate) fn conflict<'a>(
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Advances the check, if one is under way.
+    /// Advances the seed check, if it is in progress.
     pub(in crate::core) fn tick_seeds(&mut self, now: Moment) {
         let Some(check) = self.seeds.as_ref().filter(|check| !check.is_over) else { return };
         let Some(first_answer_at) = check.first_answer_at else {
@@ -92,7 +94,8 @@ impl<A: ShardRequest> Core<A> {
         check.is_over = true;
         let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
         let conflict = conflict(answers.into_iter());
-        // One connection is kept for the topology. The others would take slots at nodes that may never be used.
+        // Keep one connection to fetch the topology, and close the others. They would count towards the connection
+        // limits of nodes that the client may never use.
         let links = self.seed_links();
         let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
         for link in links.iter().filter(|link| Some(*link) != kept) {
@@ -117,7 +120,7 @@ impl<A: ShardRequest> Core<A> {
         self.settings.addresses.iter().map(key).collect()
     }
 
-    /// The connections to seeds, each once, in the configured order.
+    /// Returns the connections to the seed addresses in the configured order, without duplicates.
     fn seed_links(&self) -> Vec<LinkId> {
         let mut seen = BTreeSet::new();
         let links = self.seed_keys().into_iter().filter_map(|key| self.by_key.get(&key).copied());

@@ -48,12 +48,13 @@ impl Opening {
     }
 }
 
-/// The class of a call, which determines its window and its queue.
+/// The class of a call. It determines which window of in-flight calls the call uses, and where it is queued while that
+/// window is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum CallClass {
     /// An ordinary call.
     Call,
-    /// A call that releases something, such as a lock or a message.
+    /// A call that releases a lock, a message or another resource that the session holds.
     GiveBack,
     /// A call that may wait for long. It uses the separate *wait window*, so that it does not block
     /// ordinary calls.
@@ -94,20 +95,23 @@ pub(in crate::core) struct ShardSession {
     pub until: Moment,
     /// The error with which the shard last refused to open the session.
     pub last_error: Option<Arc<NodeError<'static>>>,
-    /// When the next heartbeat is due.
+    /// The time at which the next heartbeat is due.
     pub beat_at: Moment,
     pub window: Window,
-    /// The wait window, which is created for the first long-waiting call.
+    /// The separate window for long-waiting calls. It is created for the first such call.
     wait_window: Option<Window>,
-    /// The first sequence number: 1, the resume point, or the start of the latest run.
+    /// The sequence number from which a new window counts. It is 1 by default, `Resume::sequence` in a resumed session,
+    /// and `run` in a session that gateways share.
     first: u64,
-    /// The start of a run as of the last `catch_up`, if the session is numbered in runs.
+    /// The number at which this gateway's next run (block of sequence numbers) would start, as of the last `catch_up`.
+    /// `None` unless gateways share the session; see `proxied.rs`.
     run: Option<u64>,
     /// Ordinary calls that are queued for a window slot, oldest first.
     pub waiting: VecDeque<CallId>,
     /// Long-waiting calls that are queued for a window slot.
     pub waiting_long: VecDeque<CallId>,
-    /// Releases that are queued for a window slot. They go first, and have reserved slots.
+    /// Release calls that wait for a slot in the window of in-flight calls. They are sent before other calls, and have
+    /// reserved slots.
     pub releases: VecDeque<CallId>,
     /// The parent shard from which a split copied this state.
     pub parent: Option<u32>,
@@ -118,7 +122,8 @@ pub(in crate::core) struct ShardSession {
 impl ShardSession {
     fn new(origin: Origin, now: Moment) -> ShardSession {
         let (opening, until, beat_at, first) = match origin {
-            // Grants are valid while the session is being opened. `holds_until` bounds them.
+            // `until` starts unlimited, so that a grant that arrives before `SessionOpen` is confirmed counts as valid.
+            // `holds_until` limits such a grant to one lease period.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
@@ -141,8 +146,8 @@ impl ShardSession {
         }
     }
 
-    /// Starts a run at sequence number `run` in each window whose current run is idle or
-    /// superseded.
+    /// Starts a new run (a gateway's block of sequence numbers) at `run`. This applies to each window that has no open
+    /// call, or whose current run was superseded by another gateway's.
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
@@ -156,14 +161,14 @@ impl ShardSession {
         self.window_of(sequence).on_superseded(sequence);
     }
 
-    /// Whether the wait window has room for another call.
+    /// Returns whether the sequence number window for long-waiting calls has room for another call.
     pub fn has_wait_room(&self) -> bool {
         self.wait_window
             .as_ref()
             .is_none_or(|wait_window| wait_window.has_room(CallClass::LongWait.room()))
     }
 
-    /// Whether no call is open.
+    /// Returns true if no call is in flight.
     pub fn is_idle(&self) -> bool {
         self.window.is_empty() && self.wait_window.as_ref().is_none_or(Window::is_empty)
     }
@@ -197,7 +202,8 @@ impl ShardSession {
         if class == CallClass::LongWait {
             let first = wire::Call::WAIT_WINDOW_START | self.first;
             let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
-            // One very long wait can block the wait window. Then use the ordinary window.
+            // Fall back to the ordinary window if the wait window is full. A single very long wait can cause that,
+            // because a window cannot advance past its oldest open call.
             return match wait_window.take(index, class.room()) {
                 None => self.window.take(index, CallClass::Call.room()),
                 sequence => sequence,
@@ -215,15 +221,17 @@ impl ShardSession {
         }
     }
 
-    /// Returns the call identity by which the shard applies a call exactly once.
+    /// Returns the call's identity, which the shard uses to apply the call exactly once.
     #[inline]
     pub fn identity(&mut self, session: SessionId, sequence: u64) -> wire::Call {
-        // A sequence number from an earlier run is below the window's `answered_below`.
+        // Cap `answered_below` at `sequence`, so that the call does not declare itself answered. The window is already
+        // past `sequence` if a new run began after the call was numbered.
         let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
     }
 
-    /// Frees a sequence number that will not be sent again. Returns whether any calls are queued.
+    /// Frees the window slot of a sequence number that will not be sent again. Returns whether any calls are waiting
+    /// for a slot.
     #[inline]
     pub fn free(&mut self, sequence: u64) -> bool {
         self.window_of(sequence).free(sequence);
@@ -262,7 +270,7 @@ impl ShardSession {
     }
 }
 
-/// A session.
+/// A session's id and its state in each shard that it has used.
 pub(in crate::core) struct Session {
     pub id: SessionId,
     /// The incarnation: the number of earlier sessions that had the same `SessionKey`.
@@ -272,7 +280,7 @@ pub(in crate::core) struct Session {
     origin: Origin,
 }
 
-/// The party that opens a session.
+/// The way in which a session was opened: by this client, by a process that it resumes, or by a proxied owner.
 #[derive(Clone, Copy)]
 enum Origin {
     Own,
@@ -284,18 +292,18 @@ enum Origin {
 }
 
 impl Session {
-    /// A session that nobody has opened yet.
+    /// Creates a session that is not open in any shard yet.
     pub fn new(id: SessionId, incarnation: u32) -> Session {
         Session { id, incarnation, by_shard: Vec::new(), origin: Origin::Own }
     }
 
-    /// A session that another process left behind. Sequences go on from `sequence`, which must be above
-    /// all that it used.
+    /// Creates the state for a session that another process opened. Sequence numbers continue from `sequence`, which
+    /// must exceed every number that the other process used.
     pub fn resumed(id: SessionId, sequence: u64) -> Session {
         Session { origin: Origin::Resumed(sequence), ..Session::new(id, 0) }
     }
 
-    /// Creates a proxied session, which its owner opens and renews.
+    /// Creates a session that this client uses on behalf of another. The session's owner opens and renews it.
     pub fn proxied(id: SessionId, incarnation: u32) -> Session {
         Session { origin: Origin::Proxied, ..Session::new(id, incarnation) }
     }
@@ -333,14 +341,17 @@ impl Session {
         by_shard.filter_map(|(shard, in_shard)| Some((shard, in_shard.as_deref_mut()?)))
     }
 
-    /// Copies the session's state in a parent shard, if it has any, to the child of its split.
+    /// After a shard split, copies the session's state from shard `parent` to shard `child`. Does nothing if `parent`
+    /// has no such state.
     pub fn inherit(&mut self, now: Moment, parent: u32, child: u32) {
         let Some(in_shard) = self.in_shard_mut(parent) else { return };
         let mut inherited =
             ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
         if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
         {
-            // One half may get no call that would carry the opening, so it is sent in place of a heartbeat.
+            // The session is not confirmed yet. `SessionOpen` is normally resent ahead of the next call, but one of the
+            // two shards may get no further call. So make a heartbeat due in both: `beat_for` sends `SessionOpen` in
+            // its place.
             inherited.opening = Opening::Due { since: Some(since) };
             (in_shard.beat_at, inherited.beat_at) = (now, now);
         }
@@ -348,7 +359,8 @@ impl Session {
         *self.in_shard_or_insert(child, now) = inherited;
     }
 
-    /// After a split has copied the window queues, keeps each queued call only in its own shard's.
+    /// After a split has copied the parent's call queues to the child, removes each queued call from the shard to which
+    /// it does not belong.
     pub fn divide_queues(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
         for shard in [parent, child] {
             let Some(in_shard) = self.in_shard_mut(shard) else { return };
@@ -358,7 +370,8 @@ impl Session {
         }
     }
 
-    /// Limits the end of a shard's lease to the leases in its child shards, to which some of its grants may have moved.
+    /// Returns the earliest of `until` and the ends of the session's leases in all shards that have split off from this
+    /// one. A grant that this shard made may have moved to any of them.
     #[inline]
     pub fn capped_by_children(
         &self,
@@ -388,7 +401,8 @@ impl Session {
     pub fn expired_shard(&self, now: Moment, lease: Duration) -> Option<u32> {
         let out = |in_shard: &ShardSession| match in_shard.opening {
             Opening::Confirmed => now >= in_shard.until,
-            // An unconfirmed `SessionOpen` may have been applied, and its lease may have expired.
+            // An unconfirmed `SessionOpen` may have been applied, so count the lease from when it was first sent, or
+            // from when the session was resumed.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
             | Opening::Resumed { since } => now >= since + lease,

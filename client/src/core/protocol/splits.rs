@@ -1,18 +1,21 @@
-//! Following shard splits.
+//! The client's handling of shard splits.
 //!
-//! Every connection begins with a `LayoutFollow`. The node then sends each new layout before any reply that depends on it. So all that
-//! the core has heard from a parent shard when it learns of the split dates from before the split, and the child has inherited it:
+//! Every connection begins with a `LayoutFollow` request. The node then sends each new layout before any reply that
+//! depends on it. So when the core learns of a split, every reply that it has had from the parent shard predates the
+//! split, and also holds for the child. The core then does the following:
 //!
-//! - Each session's state in the parent is copied to the child, with its lease and its numbering.
-//! - Open calls move by name, and keep their sequence numbers. The child remembers the parent's replies, so they are applied once.
-//! - An attempt that is in flight stays valid, because the parent either answered it before the split or refuses it.
-//! - A call that is routed by a name but does not contain it would succeed in the parent without
-//!   effect, so it is sent again.
+//! - It copies each session's state in the parent to the child, including the lease and the sequence numbers.
+//! - It assigns each open call to the shard that now has the call's name. The call keeps its sequence number. The child
+//!   inherits the parent's stored replies, so the call is still applied only once.
+//! - It leaves attempts in flight alone. If the name has moved, the parent either answered the attempt before the split
+//!   or refuses it.
+//! - As an exception, it resends a moved call whose request does not contain the name that routes it (`Call::anchor`).
+//!   The parent cannot tell that such a call has moved, and would report success without any effect.
 //!
 //! # Invariants
 //! - The layout only grows, and the map has a placement row for each of its shards.
-//! - A lease that is reported for a shard never outlasts the leases in the shards that inherited the session from it. A driver can
-//!   therefore keep a grant under the shard that made it.
+//! - The lease reported for a shard never outlasts the session's leases in that shard's children. A driver can
+//!   therefore keep checking a grant against the lease of the shard that made it, even after the grant has moved.
 
 use super::calls::FreedEarly;
 use super::lifecycle::close;
@@ -38,7 +41,8 @@ impl<A: ShardRequest> Core<A> {
         self.bootstrap_shards.unwrap_or(self.layout.base())
     }
 
-    /// Like [`Core::submit`], for a request that belongs in the shard of `name`, whether or not it contains that name.
+    /// Like [`Core::submit`], but routes the request to the shard of `name`. The request itself need not contain that
+    /// name.
     pub fn submit_for(&mut self, now: Moment, order: Submission<A>, name: &[u8]) -> CallId {
         self.submit_for_hash(now, order, wire::name::hash(name))
     }
@@ -57,7 +61,7 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// The shard of a request for which the caller has chosen `shard`, perhaps by an earlier layout.
+    /// Returns the descendant of `shard` to which splits have moved `name`, or else `shard`.
     pub(in crate::core) fn present_shard(&self, shard: u32, name: &[u8]) -> u32 {
         let initial_shards = self.birth_shards();
         if self.layout.count() == initial_shards || name.is_empty() {
@@ -71,7 +75,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Asks for the layouts on a connection, before anything else is sent on it.
+    /// Subscribes to layout changes on a connection. This must be the connection's first request.
     pub(in crate::core) fn follow_layout(&mut self, now: Moment, link: LinkId) {
         let (header, follow) = (Header::new(LayoutFollow::KIND, 0), LayoutFollow { reserved: 0 });
         self.send_prompt(now, link, header, Purpose::Layout, |out| follow.encode(out));
@@ -87,7 +91,8 @@ impl<A: ShardRequest> Core<A> {
         let announced = ShardLayout::decode(body)?;
         let layout = announced.layout().ok_or(WireError::Malformed)?;
         if self.map.is_none() {
-            // The first topology may come from a node that knows of fewer splits.
+            // There is no topology yet. Remember the newest layout, because the first topology may come from a node
+            // that knows of fewer splits.
             self.layout = self.layout.max(layout);
         } else if self.is_related(layout) {
             self.grow(now, layout);
@@ -99,12 +104,12 @@ impl<A: ShardRequest> Core<A> {
         Ok(())
     }
 
-    /// Whether a layout can be an earlier or a later one of this cluster.
+    /// True if `layout` could be an earlier or a later layout of this cluster.
     pub(in crate::core) fn is_related(&self, layout: Layout) -> bool {
         self.layout.leads_to(layout) || layout.leads_to(self.layout)
     }
 
-    /// Follows the splits that lead to `layout`, if it is later than the known one.
+    /// If `layout` is later than the core's current layout, applies each split between the two.
     pub(in crate::core) fn grow(&mut self, now: Moment, layout: Layout) {
         while self.layout < layout {
             let [parent, child] = self.layout.range(self.layout.split()).halves();
@@ -125,7 +130,7 @@ impl<A: ShardRequest> Core<A> {
             let has_moved = |id: &CallId| self.calls.get(id.0).is_some_and(|it| it.shard != parent);
             session.divide_queues(parent, child.shard, has_moved);
         }
-        // From here on calls are sent, which needs consistent windows.
+        // Send calls only now, once the windows of both shards are consistent.
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
             if call.shard == child.shard && call.anchor.is_some() {
@@ -142,7 +147,8 @@ impl<A: ShardRequest> Core<A> {
         self.session_due(now);
     }
 
-    /// Gives a call of the parent to one half, and frees its sequence number in the other.
+    /// Assigns an open call of a shard that has split to the parent or the child, and frees its sequence number in the
+    /// other shard's window.
     fn assign(&mut self, id: CallId, parent: u32, child: Range) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let name = Some(call.ask.name()).filter(|name| !name.is_empty());
@@ -160,7 +166,8 @@ impl<A: ShardRequest> Core<A> {
     }
 }
 
-/// Adds the shards of a later layout to a map. A child begins on the nodes of its parent.
+/// Adds the shards of a later layout to a cluster map. Each new shard starts on the nodes of the shard that it was
+/// split from.
 pub(super) fn extend(map: &mut ClusterMap, layout: Layout) {
     for shard in map.layout().count()..layout.count() {
         let parent = map.placement.get(&(shard - layout.range(shard).modulus / 2));

@@ -32,7 +32,7 @@ use wire::{Header, Kind, WireError};
 /// A stream of notifications to which a client can subscribe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feed {
-    /// The topology as one engine knows it, sent as [`TopologyPush`].
+    /// Updates to one engine's view of the topology, sent as [`TopologyPush`].
     Topology {
         /// The engine's index, on whichever node serves the subscription.
         engine: u32,
@@ -59,7 +59,8 @@ impl Feed {
         }
     }
 
-    /// Validates a notification and returns its cursor, or `None` if its kind is not this feed's.
+    /// Validates a notification and returns its cursor. Returns `None` if this feed does not send messages of that
+    /// kind.
     fn cursor(self, kind: Kind, body: &[u8]) -> Result<Option<u64>, WireError> {
         match self {
             Feed::Topology { .. } if kind == TopologyPush::KIND => {
@@ -73,7 +74,7 @@ impl Feed {
     }
 }
 
-/// A subscription.
+/// The delivery and connection state of one subscription.
 struct Flow {
     feed: Feed,
     credit: u32,
@@ -94,11 +95,11 @@ struct Flow {
 enum Place {
     /// Backing off until this time.
     Backoff(Moment),
-    /// Interrupted. The core subscribes again once all delivered notifications are acknowledged.
+    /// The subscription was interrupted. The core subscribes again once all delivered notifications are acknowledged.
     Unread,
     /// The connection is being made.
     Connecting(LinkId),
-    /// Requested on this connection with this request id, which the notifications also carry.
+    /// The subscription was requested on this connection with this request id. Its notifications carry the same id.
     On(LinkId, u64),
 }
 
@@ -157,7 +158,7 @@ impl<A: ShardRequest> Core<A> {
     /// Acknowledges the notifications up to and including `cursor`, which frees their credit.
     pub fn ack_notifications(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
         let flow = &mut self.subscriptions.flows[id.0];
-        // A repeated acknowledgement frees no credit.
+        // Ignore a cursor that was already acknowledged, so that its credit is not freed twice.
         let read = flow.unread.iter().position(|unread| *unread == cursor);
         let Some(last) = read else { return };
         flow.unread.drain(..=last);
@@ -200,7 +201,8 @@ impl<A: ShardRequest> Core<A> {
         self.due(again);
         let flow = &mut self.subscriptions.flows[id.0];
         flow.place = Place::Backoff(again);
-        // Report an outage only after a failed attempt: the last node may merely be in backoff.
+        // Report an outage only if an attempt to subscribe has failed. This point is also reached without any attempt,
+        // when every address is in reconnection backoff.
         let has_failed = core::mem::take(&mut flow.failures) > 0;
         if let Outage::Since(since) = flow.outage
             && has_failed
@@ -222,7 +224,7 @@ impl<A: ShardRequest> Core<A> {
         flow.place = Place::On(on, request);
     }
 
-    /// Requests the subscriptions that were waiting for a connection's handshake.
+    /// Sends the subscription requests that were waiting for the handshake of `link` to finish.
     pub(in crate::core) fn subscribe_on(&mut self, now: Moment, link: LinkId) {
         for id in self.subscriptions.on(link) {
             self.send_subscribe(now, link, id);
@@ -263,7 +265,7 @@ impl<A: ShardRequest> Core<A> {
         let flow = &mut self.subscriptions.flows[id.0];
         let cursor = match flow.feed.cursor(header.kind, body) {
             Ok(Some(cursor)) => cursor,
-            // Ignore a kind of notification from a later version.
+            // Ignore an unknown kind of notification, which a newer server may send.
             Ok(None) => return,
             Err(error) => return self.disconnect(now, link, ConnectionError::Malformed(error)),
         };

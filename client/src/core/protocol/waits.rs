@@ -1,12 +1,13 @@
-//! A gateway's wait sessions.
+//! A gateway's *wait sessions*: the short-lived sessions in which it makes calls that wait.
 //!
-//! A gateway's calls use a session with a long TTL, so that they survive an election. Its waits
-//! must end soon after the gateway dies, so they use sessions with a TTL of [`WAIT_SESSION_TTL`].
-//! These sessions own nothing. If one is lost, its waits are resent in its replacement, and take
-//! over the state recorded under their idempotency keys.
+//! A gateway's ordinary calls use a session with a long TTL, so that they survive an election. Its waiting calls must
+//! end soon after the gateway dies, so they use sessions with a TTL of [`WAIT_SESSION_TTL`].
 //!
-//! One long wait holds its session's wait window back, so there are several such sessions. Each is opened on first use, and closed
-//! when idle.
+//! A wait session owns no lock or message. If it is lost, its calls are resent in the session that replaces it. Each
+//! resent call takes over the wait or grant that the shard has recorded under its idempotency key.
+//!
+//! There are several wait sessions, because a session's window cannot advance past its oldest open call, so one long
+//! wait can block it. Each is opened on first use, and closed when idle.
 
 use super::calls::Call;
 use crate::core::base::time::{Moment, millis, minus_drift};
@@ -18,10 +19,10 @@ use crate::limits::{WAIT_SESSION_IDLE, WAIT_SESSION_TTL, WAIT_SESSIONS};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// The wait sessions of a core. There are none unless it is a gateway's.
+/// The short-TTL sessions in which a gateway makes calls that wait. Empty unless the core belongs to a gateway.
 #[derive(Default)]
 pub(in crate::core) struct WaitSessions {
-    /// The key of the first wait session. The others follow consecutively.
+    /// The `SessionKey` of the first session reserved for waiting calls. The other such sessions have consecutive keys.
     first: u32,
     /// The time at which each wait session was last assigned a call.
     used_at: Vec<Moment>,
@@ -38,7 +39,8 @@ impl WaitSessions {
         (key.0.wrapping_sub(self.first) as usize) < self.used_at.len()
     }
 
-    /// Whether a call may be sent again in a new session, even if it has been applied.
+    /// Returns whether a call is resent when its session is lost, even if it may have been applied. That is true for a
+    /// call in a wait session whose request can obtain a lock or a message.
     pub fn repeats<A: ShardRequest>(&self, call: &Call<A>) -> bool {
         self.contains(call.session) && call.ask.facts().grants
     }
@@ -49,8 +51,9 @@ impl WaitSessions {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Makes this core a gateway's: from now on, calls that wait go into wait sessions. They must acquire nothing for those
-    /// sessions, which the requests of [`gateway`](crate::core::gateway) ensure.
+    /// Puts this core in gateway mode: from now on, calls that wait use short-TTL wait sessions. Those calls must not
+    /// make a wait session the owner of a lock or a message. The requests that [`gateway`](crate::core::gateway) builds
+    /// ensure this.
     pub fn use_wait_sessions(&mut self, now: Moment) {
         if self.waits.are_used() {
             return;
@@ -67,7 +70,7 @@ impl<A: ShardRequest> Core<A> {
         self.sessions.extend((0..WAIT_SESSIONS).map(|_| Session::new(self.rng.session_id(), 0)));
     }
 
-    /// Whether a key is that of a wait session.
+    /// Returns whether `key` identifies one of the sessions that a gateway uses for waiting calls.
     pub fn is_wait_session(&self, key: SessionKey) -> bool {
         self.waits.contains(key)
     }
@@ -76,12 +79,13 @@ impl<A: ShardRequest> Core<A> {
         if self.waits.contains(key) { WAIT_SESSION_TTL } else { self.settings.session_ttl }
     }
 
-    /// The time for which a session certainly lives after a heartbeat was sent.
+    /// Returns how long a session is guaranteed to stay alive, counted from when a heartbeat was sent.
     pub(in crate::core) fn lease_of(&self, key: SessionKey) -> Duration {
         if self.waits.contains(key) { minus_drift(WAIT_SESSION_TTL) } else { self.lease }
     }
 
-    /// Chooses the first wait session whose window in a shard has room.
+    /// Chooses the session for a gateway's waiting call: the first wait session that has room in its window for
+    /// `shard`.
     #[cold]
     pub(in crate::core) fn wait_session(&mut self, now: Moment, shard: u32) -> SessionKey {
         let has_room = |key: &SessionKey| {
@@ -94,7 +98,8 @@ impl<A: ShardRequest> Core<A> {
         key
     }
 
-    /// Closes the wait sessions that are open and idle, so that an idle gateway causes no renewals.
+    /// Closes the idle sessions among those reserved for waiting calls, so that an idle gateway sends no session
+    /// renewals.
     pub(in crate::core) fn close_idle_wait_sessions(&mut self, now: Moment) {
         for (at, key) in self.waits.keys().enumerate() {
             let session = &self.sessions[key.0 as usize];
@@ -107,14 +112,15 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a wait again, for the rest of its time, in the session that has replaced its own.
+    /// Resends a waiting call whose session was lost. The call uses the replacement session, and waits for its
+    /// remaining time.
     pub(in crate::core) fn repeat_wait(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.ambiguous |= call.may_be_applied();
         if call.ask.wait_ms() > 0 {
             let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
             let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
-            // Wait at least 1 ms: only a waiting call takes over the earlier wait, and so ends it.
+            // Wait at least 1 ms, because only a retry that itself waits replaces the earlier attempt's wait.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
         call.slot = None;

@@ -6,7 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
-/// The initial number of slots. The ring grows when the open sequence numbers span more.
+/// The initial number of slots. The ring grows when the open calls' sequence numbers span a wider range.
 const SLOTS: usize = WINDOW_REPLIES_MAX as usize;
 /// The marker of a free slot. No call has this index.
 const FREE: u32 = u32::MAX;
@@ -17,11 +17,13 @@ const _: () = assert!(SLOTS.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_tw
 /// because a shard remembers only a limited number of replies.
 #[derive(Clone)]
 pub struct Window {
-    /// The window's first sequence number, or the first of the current run.
+    /// The window's first sequence number. In a session that gateways share, this is the start of the current *run*: a
+    /// block of numbers that only this gateway uses. See `proxied.rs`.
     first: u64,
-    /// Whether another gateway has begun a later run.
+    /// True if another gateway has claimed a later block of sequence numbers. The shard then refuses this window's
+    /// numbers.
     is_superseded: bool,
-    /// The oldest open sequence, or the next one when none is open.
+    /// The sequence number of the oldest open call, or `next` if no call is open.
     answered_below: u64,
     next: u64,
     /// The table index of each open call, stored at its sequence number modulo the ring's length.
@@ -30,7 +32,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// A window whose first sequence is `first`.
+    /// Creates a window whose first sequence number is `first`.
     pub fn new(first: u64) -> Window {
         Window {
             first,
@@ -46,22 +48,25 @@ impl Window {
         self.is_superseded |= sequence >= self.first;
     }
 
-    /// Starts a run at `first`, unless open calls can still succeed in the current run.
+    /// Skips ahead to a new run (a block of sequence numbers) that starts at `first`, if `first` is ahead of the
+    /// window.
+    ///
+    /// A run that has open calls and is not superseded continues instead, so that those calls can still succeed.
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
         if first > self.next && (self.is_superseded || self.answered_below == self.next) {
             self.begin_run(first);
         }
     }
 
-    /// Starts a new run if the current one is exhausted: at `first`, or at this node's next
-    /// possible run if that is later.
+    /// Starts a new run (a block of sequence numbers) if the current run has used all of its `RUN_CALLS` numbers. The
+    /// new run starts at `first` or at this node's next block, whichever is later.
     pub(in crate::core) fn renew_exhausted_run(&mut self, first: u64) {
         if self.next - self.first >= RUN_CALLS {
             self.begin_run(first.max(self.first + RUN_STEP));
         }
     }
 
-    /// Starts a run at `first`. Open calls of the previous run lose their slots.
+    /// Restarts the sequence numbers at `first`. Open calls with earlier numbers lose their slots.
     fn begin_run(&mut self, first: u64) {
         for sequence in self.answered_below..self.next {
             let at = self.slot_of(sequence);
@@ -77,7 +82,7 @@ impl Window {
         self.answered_below
     }
 
-    /// Whether the next sequence would be less than `room` ahead of the oldest open one.
+    /// Returns whether the next sequence number is less than `room` ahead of the oldest open call's.
     #[inline]
     pub fn has_room(&self, room: u64) -> bool {
         self.next - self.answered_below < room

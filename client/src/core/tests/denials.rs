@@ -1,10 +1,11 @@
-//! Refused credentials, and calls that are not allowed.
+//! Tests how the client handles refused credentials and calls that it has no permission for.
 
 use super::*;
 use crate::limits::{CREDENTIAL_GRACE, REST_MAX};
 
 impl World {
-    /// Lets time pass while every hello is refused. Returns the number of hellos and the other events.
+    /// Advances the clock by `time`, and refuses every connection attempt with `CredentialRevoked`. Returns the number
+    /// of attempts, and all events other than `Event::Connect`.
     fn refuse_hellos(&mut self, time: Duration) -> (u32, Vec<Event>) {
         let (until, mut hellos, mut others) = (self.now + time, 0, Vec::new());
         while self.now < until {
@@ -36,7 +37,7 @@ impl World {
         finished.remove(0).1
     }
 
-    /// Accepts connections until a frame of this kind is sent, and returns it.
+    /// Accepts connections until the core sends a frame of this kind, and returns that frame.
     fn accept_until(&mut self, kind: Kind) -> Frame {
         for _ in 0..2_000 {
             while self.core.out.events.iter().any(|it| matches!(it, Event::Connect { .. })) {

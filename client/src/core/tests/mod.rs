@@ -22,11 +22,11 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A core in a scripted cluster. Nodes 1 and 2 replicate two shards, and node 1 leads both.
+/// A client core in a scripted cluster. Nodes 1 and 2 replicate two shards, and node 1 leads both shards.
 struct World {
     core: Core<CallRequest>,
     now: Moment,
-    /// Every frame that was sent.
+    /// The bytes of all frames that the core has sent.
     all: Vec<u8>,
 }
 
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Takes the first frame of a new connection, which asks for the layout, and answers it.
+    /// Answers the first frame of a new connection, in which the core asks for the shard layout.
     fn answer_layout_follow(&mut self, link: LinkId) {
         let Some(bytes) = self.core.bytes_of(link) else { return };
         let first = wire::split(bytes, FRAME_BYTES_MAX).unwrap().expect("a frame was sent");
@@ -141,7 +141,8 @@ impl World {
         self.sent().iter().map(|frame| frame.header.kind).collect()
     }
 
-    /// Returns the only new frame, which must have this kind.
+    /// Returns the frame that the core has sent since the last check. Panics unless there is exactly one, and it has
+    /// this kind.
     fn only(&mut self, kind: Kind) -> Frame {
         let mut sent = self.sent();
         assert_eq!(sent.iter().map(|frame| frame.header.kind).collect::<Vec<_>>(), [kind]);
@@ -245,7 +246,7 @@ fn a_grant_in_an_unconfirmed_session_lasts_at_most_one_ttl() {
     world.ask(ONE, 0, acquire(5_000));
     let sent = world.sent();
     world.pass(ms(500));
-    // The reply to `SessionOpen` was lost or overtaken.
+    // Answer the acquire but not `SessionOpen`, as if that reply were lost or overtaken.
     let outcome = world.done(&sent[1], 5).unwrap();
     let until = begun + minus_drift(Duration::from_secs(10));
     assert!(outcome.contains(&format!("until: {until:?}")), "{outcome}");
@@ -365,7 +366,7 @@ fn a_cancelled_wait_frees_its_slot_and_ends_with_its_reply() {
     assert_eq!(world.sent()[0].put(), (5, 3));
 }
 
-/// Returns an acquire that uses the wait window.
+/// Returns an acquire that counts against the session's separate window for waiting calls.
 fn acquire_in_wait_window(wait_ms: u32) -> Op {
     Op::new(LockAcquireFor {
         call: Call::NONE,
@@ -421,7 +422,8 @@ fn an_acquire_that_nobody_wants_any_more_is_not_asked_again() {
     let acquire = world.only(LockAcquireFor::KIND);
     world.core.abandon(world.now, waits);
     world.only(CallCancel::KIND);
-    // The acquire was not applied. A retry with a minimum hold time would close the lock although no caller wants it.
+    // The acquire was not applied, and must not be retried: with a minimum hold time, it would block the lock although
+    // no caller wants it.
     assert_eq!(world.refuse(&acquire, Code::Busy, 0), None);
     world.pass(ms(500));
     assert!(!world.kinds().contains(&LockAcquireFor::KIND));
@@ -498,7 +500,8 @@ fn timers_of_calls_that_were_answered_leave_nothing() {
         world.now = world.now + Duration::from_micros(10);
     }
     assert!(world.core.timers.len() <= 8, "{}", world.core.timers.len());
-    // An unanswered call ends at its own deadline, although its index has an older timer entry.
+    // An unanswered call must end at its own deadline, although it reuses a slot of the call table for which an earlier
+    // call's timer is still set.
     world.now = world.now + ms(100);
     let call = world.put(ONE, 0);
     world.sent();

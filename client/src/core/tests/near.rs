@@ -1,4 +1,4 @@
-//! The requests that renew a near cache's leases.
+//! Tests of the requests that renew a near cache's leases.
 
 use super::*;
 

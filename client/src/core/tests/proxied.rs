@@ -1,4 +1,4 @@
-//! Gateways that share a session, tested against a reference model of the shard's window.
+//! Tests gateways that share a session against a reference model of the shard's deduplication window.
 
 use super::*;
 use crate::core::protocol::proxied::RUN_CALLS;
@@ -99,8 +99,8 @@ struct ReferenceModel {
 }
 
 impl ReferenceModel {
-    /// Applies a put. Returns the number of the first put with the same sequence number, or `None` if the sequence
-    /// number is stale.
+    /// Applies a put, unless its sequence number was seen before. Returns the `version` field, which identifies a put
+    /// in these tests, of the first put that had this sequence number. Returns `None` if the sequence number is stale.
     fn apply(&mut self, frame: &Frame) -> Option<u64> {
         let CachePut { call, version, .. } = CachePut::decode(&frame.body).unwrap();
         call.validate().unwrap();
@@ -114,8 +114,8 @@ impl ReferenceModel {
     }
 }
 
-/// Runs three gateways, whose wall clocks are skewed for odd seeds. Calls are delayed and reordered, and replies are
-/// lost.
+/// Runs three gateways that send puts in one session, and adds the outcomes to `counts`. Calls are delayed and
+/// reordered, and some replies are lost. For odd seeds, the gateways' wall clocks are skewed.
 fn share(seed: u64, counts: &mut BTreeMap<&str, u32>) {
     let mut random = Random::new(seed);
     let mut all =

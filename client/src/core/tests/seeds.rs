@@ -4,7 +4,7 @@ use crate::core::protocol::seeds::{WAIT, WAIT_AFTER_MAJORITY};
 
 const START: Moment = Moment(1_000_000);
 
-/// A core with three seeds, and its connections to them.
+/// Creates a client core with three seed addresses. Returns the core and its connections to them.
 fn start() -> (Core<CallRequest>, Vec<LinkId>) {
     let addresses = ["a:1", "b:1", "c:1", "a:1"].map(Arc::from).into();
     let settings = Settings { addresses, ready_within: Duration::from_secs(5), ..settings(1) };

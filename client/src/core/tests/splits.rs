@@ -1,11 +1,11 @@
-//! Tests of a core that follows splits. Shard 0 of 2 splits into 0 and 2.
+//! Tests of the client core during shard splits. In a cluster of 2 shards, shard 0 splits into shards 0 and 2.
 
 use super::*;
 use wire::layout::Layout;
 
 const CHILD: u32 = 2;
 
-/// A name whose shard is `shard` of 4.
+/// Returns a name that maps to `shard` in a cluster of 4 shards.
 fn name_in(shard: u32) -> Vec<u8> {
     let names = (0..).map(|number| format!("name-{number}").into_bytes());
     names.into_iter().find(|name| wire::name::shard(name, 2 * SHARDS) == shard).unwrap()
@@ -17,7 +17,7 @@ fn put(key: &[u8]) -> Op {
 }
 
 impl World {
-    /// A core whose session is open in shard 0, and its connection.
+    /// Creates a client core whose session is open in shard 0, and returns it with its connection.
     fn opened() -> (World, LinkId) {
         let mut world = World::new(1);
         world.ask(ONE, 0, put(&name_in(0)));
@@ -37,7 +37,8 @@ impl World {
         self.sent().into_iter().filter(|frame| frame.header.kind == kind).collect()
     }
 
-    /// Answers the heartbeats that were sent, and returns the last lease that is reported for shard 0.
+    /// Answers each sent heartbeat, confirming the session in `shards`. Returns the end of the last lease that the core
+    /// then reports for shard 0.
     fn confirm(&mut self, shards: &[u32]) -> Option<Moment> {
         let shards: Vec<u8> = shards.iter().flat_map(|shard| shard.to_le_bytes()).collect();
         let mut body = Vec::new();
@@ -75,7 +76,7 @@ fn a_moved_call_keeps_its_sequence_and_each_half_goes_on_numbering() {
         places
     };
     assert_eq!(places(world.sent_of(CachePut::KIND)), [(0, (2, 2)), (CHILD, (3, 3))]);
-    // The caller's shard is that of the earlier layout.
+    // The caller chooses shard 0 for both names, as in the layout before the split.
     for shard in [0, CHILD] {
         world.ask(ONE, 0, put(&name_in(shard)));
     }

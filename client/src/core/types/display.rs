@@ -1,4 +1,5 @@
-//! The text of the core's failures. It is formatted on display, not for each attempt.
+//! Error messages for the core's failures. A message is formatted only when it is displayed, not on each failed
+//! attempt.
 
 use super::outcome::{
     AfterDeadline, ConnectionError, NodeError, Obstacle, SessionEnd, SessionLoss, UnknownReason,

@@ -9,11 +9,12 @@ use wire::topology::{Node, Placement, read_nodes, read_placement};
 /// The cluster's nodes and the placement of its shards, as reported by one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterMap {
-    /// Rises whenever the cluster's nodes change.
+    /// A counter that increases whenever the cluster's nodes change.
     pub epoch: u64,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// The number of shards before the doubling that is in progress, or of all shards if none is. See [`ClusterMap::layout`].
+    /// The number of shards. While splits are doubling that number, this is the count before the doubling. See
+    /// [`ClusterMap::layout`].
     pub shards: u32,
     /// The nodes, by id.
     pub nodes: BTreeMap<u32, Node>,
@@ -22,7 +23,8 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// The layout of the shards. During a doubling, the placement has a row for each new shard too.
+    /// Returns the shard layout. While splits are doubling the shard count, each row of `placement` beyond `shards`
+    /// counts as one shard that has already split.
     pub fn layout(&self) -> Layout {
         let count = u32::try_from(self.placement.len()).unwrap_or(0);
         let even = Layout::even(self.shards.max(1));

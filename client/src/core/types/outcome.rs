@@ -1,5 +1,5 @@
-//! The core's outputs: the outcomes of calls, and events for the driver. They are plain data, which
-//! `display` formats.
+//! The core's outputs: the outcomes of calls, and events for the driver. They are plain data; the `display` module
+//! formats them as text.
 
 use super::request::Reply;
 use crate::core::base::time::Moment;
@@ -28,16 +28,16 @@ pub struct Finished<'f, A> {
 pub enum Outcome<'f> {
     /// The call succeeded.
     Done {
-        /// The answer.
+        /// The node's decoded reply.
         reply: Reply<'f>,
         /// The session's lease in the shard, if the call had a sequence number.
         standing: Option<SessionLease>,
-        /// A lower bound on the time of any grant in the reply: when the call was first sent.
+        /// The time when the call was first sent. No grant in the reply can be older than this.
         granted_at: Moment,
     },
     /// A node refused the call.
     Refused {
-        /// The error code, or [`Code::UnknownKind`] if this version does not know the code.
+        /// The error code, or [`Code::UnknownKind`] if this client version does not know the code.
         code: Code,
         /// The address of the node.
         by: Arc<str>,
@@ -51,9 +51,9 @@ pub enum Outcome<'f> {
 /// A session's lease in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionLease {
-    /// The session.
+    /// The id of the session that has the lease.
     pub session: SessionId,
-    /// The shard.
+    /// The number of the shard that granted the lease.
     pub shard: u32,
     /// The time until which the session is guaranteed to be alive in the shard.
     pub until: Moment,
@@ -84,7 +84,7 @@ pub enum Failure {
     Closed,
 }
 
-/// Why it is not known whether a call was applied.
+/// The reason why it is unknown whether a call was applied.
 #[derive(Clone, Debug)]
 pub enum UnknownReason {
     /// No reply arrived in time.
@@ -93,18 +93,18 @@ pub enum UnknownReason {
         waited: Duration,
         /// The most recent reason why the call could not complete.
         last: Obstacle,
-        /// The core's further handling of the call.
+        /// Indicates whether the core keeps retrying the call after its deadline.
         after: AfterDeadline,
     },
     /// The session ended before the call was answered.
     SessionEnded(SessionEnd),
-    /// A node's error leaves the outcome unknown.
+    /// A node replied with an error that does not reveal whether the call was applied.
     Told(Obstacle),
     /// The client was closed.
     Closed,
 }
 
-/// The handling of a call after its deadline.
+/// Specifies what happens to a call after its deadline has passed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterDeadline {
     /// The core no longer tries to make the call take effect.
@@ -113,7 +113,7 @@ pub enum AfterDeadline {
     GoesOn,
 }
 
-/// How a call lost its session.
+/// The way in which a call found that its session had ended.
 #[derive(Clone, Debug)]
 pub enum SessionLoss {
     /// The session ended before the call was sent.
@@ -122,12 +122,12 @@ pub enum SessionLoss {
     Told(Obstacle),
 }
 
-/// Why a session ended.
+/// The reason why a session ended.
 #[derive(Clone, Debug)]
 pub enum SessionEnd {
-    /// The lease expired because a shard confirmed no heartbeat in time.
+    /// The session's lease expired because a shard did not confirm a heartbeat in time.
     Silent {
-        /// The shard.
+        /// The number of the shard that confirmed no heartbeat.
         shard: u32,
         /// The duration of the lease.
         tenure: Duration,
@@ -145,13 +145,13 @@ pub enum Obstacle {
     Unsent,
     /// There is no known obstacle: the call was sent and awaits its reply.
     Nothing,
-    /// The session's call window in the shard is full.
+    /// The session already has the maximum number of outstanding calls in this shard.
     WindowFull,
-    /// The topology is not known yet.
+    /// The client does not know the cluster's topology yet.
     NoMap,
     /// The shard's leader is not known.
     NoLeader {
-        /// The shard.
+        /// The number of the shard without a known leader.
         shard: u32,
     },
     /// The leader's address failed recently, and reconnection is backing off.
@@ -160,7 +160,7 @@ pub enum Obstacle {
     Lost(Arc<(Arc<str>, ConnectionError)>),
     /// The node at this address refused the call.
     Refused(Arc<(Arc<str>, NodeError<'static>)>),
-    /// A node did not open the session.
+    /// A node refused to open the session.
     Unopened(Arc<NodeError<'static>>),
 }
 
@@ -198,7 +198,7 @@ pub enum ConnectionError {
     Malformed(WireError),
     /// The node sent more notifications than the subscription's credit allows.
     PushedTooMuch,
-    /// A reply of this kind is not a valid answer to its request.
+    /// The node replied with this message kind, which is not a valid reply to the request.
     NoSuchAnswer(Kind),
     /// The connection is no longer needed.
     Unwanted,
@@ -214,7 +214,7 @@ impl ConnectionError {
 /// An error that a node reported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeError<'f> {
-    /// The number of a [`Code`].
+    /// The numeric value of the error's [`Code`].
     pub code: u16,
     /// The human-readable message, in UTF-8. It may be empty.
     pub text: Cow<'f, [u8]>,
@@ -268,7 +268,7 @@ pub enum Event {
         subscription: SubscriptionId,
         /// The node's id.
         node: u32,
-        /// Its address.
+        /// The node's address.
         address: Arc<str>,
     },
     /// A notification has arrived.
@@ -281,7 +281,7 @@ pub enum Event {
         /// The encoded notification. The feed determines its message type.
         body: Box<[u8]>,
     },
-    /// No node serves a subscription. The core keeps retrying, and reports this once per outage.
+    /// A subscription cannot reach any node that serves it. The core keeps retrying, and reports this once per outage.
     Untold {
         /// The subscription's id.
         subscription: SubscriptionId,
@@ -292,7 +292,7 @@ pub enum Event {
     Renewed {
         /// The session's key.
         session: SessionKey,
-        /// The current lease.
+        /// The session's current lease.
         standing: SessionLease,
     },
     /// A session has ended, and everything that it held is lost. A new session replaces it, unless

@@ -1,5 +1,5 @@
-//! The requests that the core sends to shards, and their decoded replies. Neither prescribes where
-//! the bytes are stored.
+//! The requests that the client core sends to shards, and their decoded replies. These types do not dictate where their
+//! bytes are stored.
 
 use crate::core::SessionId;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use wire::message::{
     CacheState, Delivery, Done, LockNotice, LockPast, LockRows, LockState, QueueRows, Value,
 };
 use wire::request::Facts;
-use wire::{Call, Kind, lines, locks, namespaces, past};
+use wire::{Call, Kind, cache, locks};
 
 /// A request to a shard, kept until it is answered.
 ///
@@ -22,15 +22,16 @@ pub trait ShardRequest: Clone {
     fn name(&self) -> &[u8];
     /// Returns the time for which the request may wait in the shard, in milliseconds.
     fn wait_ms(&self) -> u32;
-    /// Replaces the wait time.
+    /// Sets how long the request may wait at the shard, in milliseconds.
     fn set_wait_ms(&mut self, wait_ms: u32);
     /// Returns the size of the name and payload, in bytes.
     fn bytes(&self) -> usize;
     /// Appends the message body to `out`. A request without a sequence number ignores `call`.
     fn encode(&self, call: Call, out: &mut Vec<u8>);
-    /// Returns the request that releases the lock or messages that `reply` granted, if any.
+    /// Returns a request that releases whatever `reply` granted: a lock or messages. Returns `None` if it granted
+    /// nothing.
     fn undo(&self, reply: &Reply<'_>) -> Option<Self>;
-    /// Returns the request that cancels the wait of the session's call with this sequence number.
+    /// Builds a request that cancels a waiting call. `sequence` is that call's sequence number in the session.
     fn cancel_call(sequence: u64) -> Self;
     /// Returns the request that closes a session in a shard.
     fn close_session(session: SessionId) -> Self;
@@ -53,12 +54,14 @@ pub trait ShardRequest: Clone {
         [0; 16]
     }
 
-    /// Returns whether the request is retried for a while if the cluster is below its feature level.
+    /// True if the client should keep retrying this request for a while when the cluster's feature level is too low for
+    /// it.
     fn awaits_level(&self) -> bool {
         true
     }
 
-    /// Returns whether the request releases something, and so is retried even after its deadline or without a caller.
+    /// Returns whether the request releases something. Such a request is retried even after its deadline, or after its
+    /// caller has gone.
     #[inline]
     fn is_owed(&self) -> bool {
         self.facts().gives_back && self.facts().is_call
@@ -78,7 +81,7 @@ pub enum Reply<'f> {
     Done {
         /// The result: a lock's fencing token, a pushed message's id or a cache entry's version; 0 = none.
         token: u64,
-        /// The index up to which the shard's log was applied.
+        /// The shard's applied log index.
         index: u64,
     },
     /// A delivered queue message.
@@ -92,32 +95,33 @@ pub enum Reply<'f> {
         /// The message's payload.
         payload: &'f [u8],
     },
-    /// A cache entry. For an [`AuthIdentity`], the principal's number and its encoded policy.
+    /// A cache entry. This variant also carries an [`AuthIdentity`] reply: `version` is then the principal's number,
+    /// and `value` its encoded policy.
     Value {
         /// The entry's version.
         version: u64,
         /// The entry's value.
         value: &'f [u8],
     },
-    /// A lock's holders and waiters. The rows are validated.
+    /// A lock's holders and waiters. The rows have already been validated.
     Lock(LockState<'f>),
     /// A notification for a lock's holder.
     Notice(LockNotice),
-    /// A page of a shard's locks. The rows are validated.
+    /// A page of a shard's locks. The rows have already been validated.
     Locks(LockRows<'f>),
-    /// Lock history. The rows are validated.
+    /// Lock history. The rows have already been validated.
     Past(LockPast<'f>),
-    /// A page of a shard's cache entries. The rows are validated.
+    /// A page of a shard's cache entries. The rows have already been validated.
     Lines(CacheRows<'f>),
-    /// Changes to cache entries. The rows are validated.
+    /// Changes to cache entries. The rows have already been validated.
     Changes(CacheChanges<'f>),
     /// A cache entry, with the time for which a near cache may keep it.
     Copy(CacheCopy<'f>),
     /// Invalidations for a near cache.
     News(CacheNews<'f>),
-    /// A consistent read of several cache entries. The rows are validated.
+    /// A consistent read of several cache entries. The rows have already been validated.
     Values(CacheLines<'f>),
-    /// The policies of namespaces. The rows are validated.
+    /// The policies of cache namespaces. The rows have already been validated.
     Policies(CachePolicies<'f>),
     /// The near-cache state of one key.
     Line(CacheState),
@@ -152,26 +156,28 @@ impl<'f> Reply<'f> {
                 locks::read_rows(page.rows).is_ok().then_some(Reply::Locks(page))
             }
             LockPast::KIND => {
-                let past = LockPast::decode(body).ok()?;
-                past::Rows::read(past.told, past.rows).is_ok().then_some(Reply::Past(past))
+                let report = LockPast::decode(body).ok()?;
+                locks::history::Rows::read(report.told, report.rows)
+                    .is_ok()
+                    .then_some(Reply::Past(report))
             }
             CacheRows::KIND => {
                 let page = CacheRows::decode(body).ok()?;
-                lines::read_rows(page.rows).is_ok().then_some(Reply::Lines(page))
+                cache::read_rows(page.rows).is_ok().then_some(Reply::Lines(page))
             }
             CacheChanges::KIND => {
                 let changes = CacheChanges::decode(body).ok()?;
-                lines::read_changes(changes.rows).is_ok().then_some(Reply::Changes(changes))
+                cache::read_changes(changes.rows).is_ok().then_some(Reply::Changes(changes))
             }
             CacheCopy::KIND => CacheCopy::decode(body).ok().map(Reply::Copy),
             CacheNews::KIND => CacheNews::decode(body).ok().map(Reply::News),
             CacheLines::KIND => {
                 let read = CacheLines::decode(body).ok()?;
-                lines::read_values(read.rows).is_ok().then_some(Reply::Values(read))
+                cache::read_values(read.rows).is_ok().then_some(Reply::Values(read))
             }
             CachePolicies::KIND => {
                 let all = CachePolicies::decode(body).ok()?;
-                namespaces::read_rows(all.rows).is_ok().then_some(Reply::Policies(all))
+                cache::namespaces::read_rows(all.rows).is_ok().then_some(Reply::Policies(all))
             }
             CacheState::KIND => CacheState::decode(body).ok().map(Reply::Line),
             QueueRows::KIND => QueueRows::decode(body).ok().map(Reply::Queue),

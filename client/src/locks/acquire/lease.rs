@@ -1,8 +1,8 @@
-//! A guard's view of its lease.
+//! A guard's estimate of when its lease ends.
 //!
-//! The answer to an acquire does not say when the lock was granted, so a guard counts its lease from when it asked. That is
-//! never too long. It is too short in two cases, which are corrected here: the acquire waited, or the transaction acquired
-//! the lock again with a longer lease.
+//! The reply to an acquire does not say when the lock was granted, so a guard counts its lease from when the request
+//! was sent. This estimate is never too late. This module corrects the two cases in which it is much too early: the
+//! acquire waited, or the transaction acquired the lock again with a longer lease.
 
 use super::{Lock, LockGuard};
 use crate::core::minus_drift;
@@ -29,7 +29,7 @@ impl Grants {
     pub(crate) fn add(&self, held: &Arc<Held>) {
         let mut all = self.all();
         let guards = all.entry(held.fence).or_default();
-        // Two shards may give out the same fence.
+        // Compare the names too, because two shards may issue the same fencing token.
         for other in guards.iter().filter(|other| other.name == held.name) {
             other.extend(held.until());
             held.extend(other.until());
@@ -47,7 +47,8 @@ impl Grants {
     }
 }
 
-/// Asks the cluster when the lease ends, if the wait took more than a tenth of it. `asked` is the acquire, with its owner.
+/// Corrects the guard's estimate of its lease end by asking the cluster, if the acquire took more than a tenth of the
+/// lease. `asked` is the original request with its owner set, so that the same owner can acquire the lock again.
 pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> LockGuard {
     let has_waited = guard.held.until().since(Moment::now()) < minus_drift(lease) * 9 / 10;
     // Without a reply, the guard keeps its conservative estimate.
@@ -65,7 +66,7 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
         .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)));
     let seen = seen.await?;
     if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
-        // The cluster rounds up to milliseconds.
+        // Subtract 1 ms, because the cluster rounds the remaining time up to whole milliseconds.
         let end =
             |left: Duration| sent + minus_drift(left.saturating_sub(Duration::from_millis(1)));
         return Ok(Some(grant.left.map_or(Moment::MAX, end)));
@@ -73,7 +74,8 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
     if seen.held.len() == seen.holders as usize {
         return Ok(None);
     }
-    // Only the first holders are shown. Acquiring the lock again restarts the lease, at a moment that is known.
+    // `LockShow` lists only the first holders, and this guard is not among them. Acquire the lock again instead, which
+    // restarts the lease at a known time.
     let again = Lock { permits: seen.permits, ..asked }.try_once().acquire().await?;
     let until = (again.fence() == guard.fence()).then(|| again.held.until());
     again.release().await?;

@@ -22,10 +22,10 @@ use wire::message::LockAcquire;
 use wire::text::Readable;
 use wire::{Call, Code};
 
-/// How often an acquire that waits behind a guard of the same client checks whether it is next.
+/// The interval at which an acquire in the client's local wait queue checks whether it may proceed.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
-/// An acquire that needs nothing but feature level 1.
+/// The options of an acquire that uses no feature above level 1, and so can fall back to `LockAcquire`.
 pub(crate) struct Plain {
     pub name: Vec<u8>,
     pub mode: Mode,
@@ -33,22 +33,24 @@ pub(crate) struct Plain {
     pub lease: Option<Duration>,
 }
 
-/// A client's own wait queues.
+/// The client's local wait queues, which make its own guards exclude each other below feature level 6.
 #[derive(Default)]
 struct WaitQueues {
     /// The guards and waiting acquires of each name, oldest first.
     by_name: BTreeMap<Vec<u8>, Vec<Weak<Place>>>,
 }
 
-/// A place in a wait queue. Dropping it lets the next acquire go on.
+/// An acquire's position in a wait queue. Dropping the `Place` lets the next acquire proceed.
 pub(crate) struct Place {
     is_exclusive: AtomicBool,
-    /// Set by the grant: the holding session, and the time by which the lease has certainly expired.
+    /// The session that holds the lock, and the time by which the lease has certainly expired. Set when the lock is
+    /// granted.
     granted: OnceLock<(Arc<SessionState>, Moment)>,
 }
 
 impl Place {
-    /// Marks the place as exclusive before its guard is converted, which feature level 5 allows.
+    /// Marks the place as exclusive, so that it blocks all later local acquires. Called before the guard's lock mode is
+    /// converted. Conversions need only feature level 5, so they can occur while this fallback is in use.
     pub fn make_exclusive(&self) {
         self.is_exclusive.store(true, Ordering::SeqCst);
     }
@@ -78,10 +80,12 @@ impl WaitQueues {
 }
 
 impl Plain {
-    /// Sends `op`, the current form of this acquire, and falls back to `LockAcquire` if the cluster is too old for it.
+    /// Sends `op`, which is this acquire as a `LockAcquireFor` request. Falls back to `LockAcquire` if the cluster's
+    /// feature level is too low for it.
     pub fn acquire(self, handle: &Arc<Handle>, op: Op) -> Pending<LockGuard> {
-        // A new cluster reaches its feature level shortly after it starts. Wait for that only once, and only if the
-        // deadline allows.
+        // `LevelTooLow` is normally retried for a while, because a new cluster raises its feature level shortly after
+        // it starts. Skip those retries if this client has fallen back before, or if the deadline leaves no time for
+        // them.
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
         let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
         let op = if at_once { op.at_present_level() } else { op };
@@ -118,7 +122,8 @@ impl Plain {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, true))
         });
         let mut guard = granted.await?;
-        // The cluster's clock may be 5 % slower, and the cluster may end a lease up to a second late.
+        // Add 10 % and 1 s, so that the lease has certainly ended before the next local acquire proceeds. The cluster's
+        // clock may be 5 % slower, and the cluster may end a lease up to a second late.
         let over = |lease: Duration| Moment::now() + lease * 11 / 10 + Duration::from_secs(1);
         let session = Arc::clone(&guard.held.session_lease.session_state);
         place.granted.get_or_init(|| (session, lease.map_or(Moment::MAX, over)));

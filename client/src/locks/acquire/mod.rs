@@ -52,7 +52,7 @@ pub struct Lock {
     name: Vec<u8>,
     /// The owning transaction, or `None` if each guard is its own owner.
     owner: Option<Owner>,
-    /// The guards of the owning [`Transaction`].
+    /// The guards of the [`Transaction`] that this lock request belongs to.
     grants: Option<Arc<Grants>>,
     mode: Mode,
     wait: Duration,
@@ -188,9 +188,10 @@ impl Lock {
 
     /// Waits for the lock for up to `wait`, which has no upper limit and replaces [`Lock::wait`].
     ///
-    /// The wait survives outages: if the session ends, it joins the end of the wait queue under a
-    /// new one. It also does so every 10 min. In a [`Transaction`] it fails instead when the session
-    /// ends, because the transaction's other locks are lost.
+    /// The wait survives outages: if the session ends, the request joins the end of the wait queue in a new session.
+    /// The request also moves to the end of the queue every 10 min, the longest wait of a single request.
+    ///
+    /// In a [`Transaction`], the call fails when the session ends, because the transaction's other locks are lost.
     pub fn acquire_within(self, wait: Duration) -> Operation<LockGuard> {
         let (until, longest) = (Moment::now() + wait, Duration::from_millis(WAIT_MS_MAX.into()));
         let may_resume = self.owner.is_none() && !self.handle.is_proxied();
@@ -216,7 +217,7 @@ impl Lock {
         })
     }
 
-    /// Sends the acquire.
+    /// Sends the acquire request.
     fn send(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
@@ -303,7 +304,7 @@ impl Lock {
     }
 }
 
-/// Returns a new owner for a guard outside any transaction.
+/// Creates the lock owner for a guard that belongs to no transaction. The owner gets a transaction id of its own.
 fn standalone_owner(handle: &Handle) -> Owner {
     let transaction = handle.shared().with(|inner, _| inner.core.new_transaction());
     Owner { transaction, begun_ms: 0 }
@@ -344,7 +345,8 @@ pub struct LockGuard {
     release_op: Option<Op>,
     /// The guards of the owning [`Transaction`], including this one.
     grants: Option<Arc<Grants>>,
-    /// The conversion in flight. It is tracked only if other guards can share the grant.
+    /// The id of this guard's upgrade or downgrade in flight, so that a release on drop is sent after it. It is tracked
+    /// only if other guards can share the grant.
     converting: Option<Arc<OnceLock<CallId>>>,
     /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after the release is
     /// sent.
@@ -531,7 +533,8 @@ impl LockGuard {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
-            // An unchanged fencing token means the same grant, which keeps its release request and its watchers.
+            // If the fencing token has changed, this is a new grant, so replace the guard's state and release request.
+            // Otherwise `undo` is `None`, and the guard keeps both, along with its watchers.
             if let Some((release_op, _)) = answer.undo {
                 let Held { name, session_lease, .. } = &*self.held;
                 let held =
@@ -622,12 +625,12 @@ impl LockGuard {
         let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
         let (handle, bound) =
             (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
-        // The client retries this call even without a caller. A plain release on drop could overtake it and lose the
-        // value.
+        // Disable the plain release on drop, which could overtake this call and lose the value. The lock is still
+        // released, because the client retries this call even if nobody waits for its result.
         let release_op = self.release_op.take();
         if self.mode != Mode::Exclusive {
-            // Refuse locally: a node would accept the value if another guard of the transaction holds the lock
-            // exclusively.
+            // Refuse the value in the client, and send only a plain release. A node would wrongly accept the value if
+            // another guard of the transaction holds the lock exclusively.
             let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
             let (subject, node) = (op.to_string(), String::from("this client"));
             let text = String::from(code.advice());
@@ -650,7 +653,7 @@ impl LockGuard {
         })
     }
 
-    /// Restores the plain release after a release with a value was definitely refused.
+    /// Re-enables the release of the lock on drop. Called after `release_with` was definitely refused.
     fn release_when_dropped(&mut self, release_op: Option<Op>) {
         self.release_op = self.release_op.take().or(release_op);
     }

@@ -21,7 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 use wire::text::Readable;
 
-/// The time for which locks are tried one by one. The rest are then requested concurrently.
+/// The time limit for trying the locks one by one. The remaining locks are then requested concurrently.
 const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Acquires all of `locks` for one transaction within `wait`. The guards are in the order of `locks`.
@@ -44,7 +44,7 @@ pub(crate) fn all(
                 }
             }
         }
-        // The session may have ended during a later wait, which loses the earlier locks.
+        // Check that all guards are still valid. If the session ended during a later wait, the earlier locks are lost.
         match together.held().iter().find_map(LockGuard::lost) {
             Some(lost) => Err(lost),
             None => Ok(together.finish()),
@@ -66,7 +66,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         for mut tried in tries.by_ref() {
             match before(&mut timeout, &mut tried).await {
                 Some(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
-                // Another lock may still be free.
+                // Remember the error and try the next lock, which may be free.
                 Some(Err(error)) => refused = Some(error),
                 None => {
                     open.push(tried);
@@ -77,7 +77,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         if wait.is_zero() {
             open.extend(tries);
         } else {
-            // Wait at least 1 ms, so that the error is a timeout however long the tries took.
+            // Wait at least 1 ms, so that the error is a timeout even if the earlier attempts used all the time.
             let wait = until.since(Moment::now()).max(Duration::from_millis(1));
             open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }
@@ -88,7 +88,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
     })
 }
 
-/// The result of an acquire, unless a timer ends first.
+/// Waits for the result of `acquire`. Returns `None` if `timer` fires first.
 async fn before(
     timer: &mut Sleep,
     acquire: &mut Pending<LockGuard>,

@@ -13,9 +13,10 @@ use wire::Detail;
 
 /// The maximum number of locks that the search inspects.
 const LOCKS_MAX: usize = 32;
-/// The maximum number of holders that are followed per lock.
+/// The maximum number of holders per lock whose own waits the search follows.
 const HOLDERS_MAX: usize = 8;
-/// If a holder's transaction waits for nothing, up to this many waits of its client's other transactions are followed.
+/// If a holder's transaction is not waiting, the search follows the waits of the same client's other transactions
+/// instead. This is the maximum number of those waits.
 const OTHER_WAITS_MAX: usize = 4;
 
 /// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
@@ -29,23 +30,23 @@ pub struct Explanation {
     pub broken: Result<Option<Deadlock>, Error>,
 }
 
-/// One step of the search.
+/// One step of the search along a lock's wait chains.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The number of waits followed to reach this step.
     pub depth: usize,
-    /// The finding.
+    /// The lock, holder, wait or cycle that the search found at this step.
     pub found: Finding,
 }
 
-/// A finding of the search.
+/// One finding of the search along a lock's wait chains.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
     /// A lock's name and state.
     Lock(Vec<u8>, LockInfo),
-    /// A holder of that lock.
+    /// A holder of the lock that is being inspected.
     Holder(Party),
-    /// The number of further holders, which are not followed.
+    /// The number of remaining holders, whose waits the search does not follow.
     OtherHolders(usize),
     /// The holder is not waiting for any lock.
     NoWait,
@@ -53,13 +54,13 @@ pub enum Finding {
     Upgrade(Hop),
     /// The holder, or its client, is waiting for a lock.
     Wait(Hop),
-    /// The awaited lock appears in an earlier step.
+    /// The awaited lock was already inspected in an earlier step.
     Earlier(Vec<u8>),
     /// The awaited lock is not inspected, because the search has reached its limit of 32 locks.
     TooFar(Vec<u8>),
     /// The wait closes a deadlock cycle, which a second read confirmed.
     Circle(Cycle),
-    /// The wait closed a cycle that had dissolved by the second read.
+    /// The wait appeared to complete a deadlock cycle, but the cycle no longer existed when its locks were read again.
     CircleGone,
 }
 
@@ -68,7 +69,7 @@ pub enum Finding {
 pub struct Hop {
     /// The name of the held lock.
     pub lock: Vec<u8>,
-    /// The holder.
+    /// The party that holds `lock`.
     pub holder: Party,
     /// The awaited lock, with the waiting request.
     pub wait: Listed,
@@ -77,7 +78,7 @@ pub struct Hop {
 /// A deadlock cycle, in which each holder waits for the next one's lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cycle {
-    /// The links, starting with the lock to which the search returned.
+    /// The links of the cycle, starting with the lock that the search reached twice.
     pub hops: Vec<Hop>,
 }
 
@@ -128,8 +129,8 @@ impl Explanation {
 }
 
 impl Hop {
-    /// Returns whether the same transaction both holds and waits. Otherwise only the client is the
-    /// same, and possibly the thread.
+    /// Returns true if the holder and the waiter are the same transaction. If false, they are different transactions of
+    /// one client, which may or may not run on the same thread.
     pub fn is_same_transaction(&self) -> bool {
         self.holder.transaction == self.wait.party.transaction
     }
@@ -163,7 +164,7 @@ struct Search {
     /// The hops from the requested lock to the current one.
     path: Vec<Hop>,
     visited: BTreeSet<Vec<u8>>,
-    /// The waits of each owner that has been queried.
+    /// Maps an owner number to that owner's waiting requests, so that each owner is queried once.
     waits: BTreeMap<u64, Vec<Listed>>,
 }
 
@@ -220,7 +221,7 @@ impl Search {
         Ok(())
     }
 
-    /// Continues with the lock that the path's last hop waits for.
+    /// Continues the search at the lock that the last holder on the path is waiting for.
     async fn follow_wait(&mut self) -> Result<(), Error> {
         let next = self.path.last().expect("somebody waits").wait.name.clone();
         let found = if let Some(begins) = self.path.iter().position(|hop| hop.lock == next) {

@@ -53,9 +53,9 @@ impl Locks {
 }
 
 impl Graph {
-    /// Merges each client's transactions into one party. The cluster does not break a cycle of
-    /// clients, because another thread of one of them may still make progress. If none does, the
-    /// cycle lasts until a wait times out.
+    /// Merges each client's transactions into one party. The cluster does not break a cycle between clients, because
+    /// another thread in one of those clients may still make progress. If no thread does, the cycle lasts until a wait
+    /// times out.
     #[must_use]
     pub fn by_client(mut self) -> Graph {
         let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
@@ -91,8 +91,8 @@ impl Graph {
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
-        // Each round moves waiters one column beyond their holders. Edges in a cycle are skipped, because they would
-        // never converge.
+        // Each round makes a waiter's depth exceed that of the holders it waits for. Edges in a cycle are skipped,
+        // because the depths would never converge.
         for _ in 0..depths.len().min(16) {
             let before = depths.clone();
             for (waits, holds, _) in
@@ -137,7 +137,8 @@ impl Graph {
     }
 }
 
-/// Completes a long wait queue: `show` returns only the first waiters, and the listing supplies the rest.
+/// Appends the waiters that `seen` lacks to its wait queue. `seen` comes from `Locks::show`, which returns only the
+/// first waiters. `listed` has the same lock's waiters from `Locks::list`.
 fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     let last = seen.line.last().map_or(0, |last| last.number);
     listed.retain(|party| party.number > last);
@@ -147,8 +148,8 @@ fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     seen
 }
 
-/// Returns whether a wait cannot end before this holder releases. That is false for a semaphore, where any holder may
-/// return enough permits.
+/// Returns whether the waiter `waits` cannot proceed until the holder `holds` releases. This is false for a semaphore,
+/// where any holder may return enough permits.
 fn is_needed(waits: &Party, holds: &Party) -> bool {
     waits.weight == 0 || holds.weight == 0
 }
@@ -177,14 +178,14 @@ fn cycles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
         let still: BTreeSet<PartyId> =
             left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
         if still.len() == left.len() {
-            // Parties on a path between two cycles also survive the pruning.
+            // Check each remaining party, because one on a path between two cycles also survives the pruning.
             return left.iter().copied().filter(|node| is_on_cycle(edges, &left, *node)).collect();
         }
         left = still;
     }
 }
 
-/// Returns whether `start` is reachable from itself.
+/// Returns true if `start` is on a cycle of the wait-for graph.
 fn is_on_cycle(
     edges: &BTreeMap<PartyId, BTreeSet<PartyId>>,
     among: &BTreeSet<PartyId>,
@@ -208,7 +209,7 @@ fn is_on_cycle(
 mod tests {
     use super::*;
 
-    /// A graph with one exclusive lock for each (waiter, holder).
+    /// Builds a wait-for graph with one exclusive lock for each (waiter, holder) pair.
     fn graph(waits: impl IntoIterator<Item = (u64, u64)>) -> Graph {
         let party = |owner| Party {
             owner,

@@ -6,9 +6,8 @@ use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
 use wire::detail::Detail;
-use wire::locks::history::{EndReason, Rows};
+use wire::locks::history::{self, EndReason, Rows};
 use wire::message::{HistoryReport, LockJournal, LockMode};
-use wire::past;
 
 /// A lock's recent history of finished grants and waits. For current ones, see
 /// [`LockInfo`](super::LockInfo).
@@ -30,7 +29,7 @@ impl History {
     pub fn expected_wait(&self, place: u32) -> Option<Duration> {
         let grants = self.stays.iter().filter(|record| !record.end.is_of_wait());
         let spans = grants.filter_map(|record| Some((record.ended, record.ended + record.lasted?)));
-        // The times are ages, so sorting puts the most recent grant first.
+        // Times are measured backwards from now, so ascending order puts the most recent grant first.
         let mut spans: Vec<(Duration, Duration)> = spans.collect();
         spans.sort_unstable();
         let (mut held, mut back_to) = (Duration::ZERO, Duration::ZERO);
@@ -45,21 +44,21 @@ impl History {
 /// A history record: one finished grant or wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryRecord {
-    /// The time since it ended.
+    /// The time since the grant or wait ended.
     pub ended: Duration,
-    /// Its duration, or `None` if the cluster does not know it.
+    /// The duration of the grant or wait, or `None` if the cluster does not know it.
     pub lasted: Option<Duration>,
-    /// The number that identifies its session; see [`owner`](super::owner).
+    /// The number that identifies the holder's or waiter's session; see [`owner`](super::owner).
     pub owner: u64,
-    /// Its transaction's number within the session, or 0 for the session itself.
+    /// The transaction's number within the session, or 0 if the session itself held or waited.
     pub transaction: u64,
-    /// A grant's fencing token, or a wait's number.
+    /// A grant's fencing token, or a waiter's ticket, which increases in arrival order.
     pub number: u64,
     /// The number of semaphore permits held or requested, or 0 for a lock.
     pub weight: u32,
     /// The mode held or requested.
     pub mode: LockMode,
-    /// The way in which it ended.
+    /// The reason why the grant or wait ended.
     pub end: EndReason,
     /// The first 47 bytes of the client's note.
     pub note: Vec<u8>,
@@ -76,16 +75,16 @@ pub struct Activity {
     pub grants: u32,
     /// The number of waits that ended during the period.
     pub waits: u32,
-    /// The total duration of those waits.
+    /// The total duration of the waits that ended during the period.
     pub waited: Duration,
-    /// The length of the period, which ends now.
+    /// The length of the period that these statistics cover. The period ends now.
     pub within: Duration,
 }
 
 /// A record of a deadlock that was broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deadlock {
-    /// The time since it was broken.
+    /// The time since the deadlock was broken.
     pub ended: Duration,
     /// The deadlock cycle, as a [`Detail::Circle`]. Its first member is the one that was refused.
     pub circle: Detail<'static>,
@@ -100,9 +99,10 @@ pub struct Revocation {
     pub name: Vec<u8>,
     /// The fencing token of the revoked grant.
     pub fence: u64,
-    /// The [`owner`](super::owner) number of the former holder, or 0 if a closed lock was reopened.
+    /// The [`owner`](super::owner) number of the former holder. It is 0 if the revocation only ended the minimum hold
+    /// time of a released lock.
     pub owner: u64,
-    /// The owner number of the session that revoked it.
+    /// The owner number of the session that revoked the lock.
     pub by: u64,
     /// The reason given for the revocation.
     pub reason: Vec<u8>,
@@ -133,7 +133,7 @@ impl Locks {
     pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
         self.read_all_histories(HistoryReport::Deadlocks, |rows| {
             let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };
-            let deadlock = |row: past::Broken<'_>| Deadlock {
+            let deadlock = |row: history::Deadlock<'_>| Deadlock {
                 ended: Duration::from_millis(row.ended_ms),
                 circle: row.circle.into_owned(),
             };
@@ -159,7 +159,7 @@ impl Locks {
         shards.map(ask).collect()
     }
 
-    /// Reads the history of a shard, or with `None` that of the lock's shard.
+    /// Reads lock history from the given shard, or from the shard of `lock` if none is given.
     fn read_history<T>(
         &self,
         report: HistoryReport,
@@ -188,7 +188,7 @@ fn rows_of(report: HistoryReport, rows: &Bytes) -> Rows<'_> {
 }
 
 impl HistoryRecord {
-    fn of(row: &past::GrantOrWait<'_>) -> HistoryRecord {
+    fn of(row: &history::GrantOrWait<'_>) -> HistoryRecord {
         HistoryRecord {
             ended: Duration::from_millis(row.ended_ms),
             lasted: (row.lasted_ms > 0).then(|| Duration::from_millis(row.lasted_ms)),
@@ -204,7 +204,7 @@ impl HistoryRecord {
 }
 
 impl Activity {
-    fn of(row: &past::Busy<'_>) -> Activity {
+    fn of(row: &history::Activity<'_>) -> Activity {
         Activity {
             name: row.name.to_vec(),
             is_cut: row.is_cut == 1,
@@ -227,7 +227,7 @@ impl Activity {
 }
 
 impl Revocation {
-    fn of(row: &past::Forced<'_>) -> Revocation {
+    fn of(row: &history::Revocation<'_>) -> Revocation {
         Revocation {
             ended: Duration::from_millis(row.ended_ms),
             name: row.name.to_vec(),
@@ -243,7 +243,7 @@ impl Revocation {
 mod tests {
     use super::*;
 
-    /// Returns a grant that began and ended this many milliseconds ago.
+    /// Returns the record of a grant that began `began` milliseconds ago and ended `ended` milliseconds ago.
     fn held(began: u64, ended: u64) -> HistoryRecord {
         let ms = Duration::from_millis;
         let (ended, lasted) = (ms(ended), Some(ms(began - ended)));

@@ -40,7 +40,7 @@ pub struct LockInfo {
     pub permits: u32,
     /// The number of permits in use.
     pub taken: u32,
-    /// The remaining time for which a minimum hold time keeps the released lock closed.
+    /// The time until a released lock's minimum hold time ends. The lock cannot be granted before then.
     pub closed: Duration,
     /// The value stored with the lock.
     pub value: Vec<u8>,
@@ -53,14 +53,13 @@ pub struct LockInfo {
 /// A holder or waiter of a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Party {
-    /// The number that identifies its session; see [`owner`].
+    /// The number that identifies this party's session; see [`owner`].
     pub owner: u64,
-    /// Its transaction's number within the session, or 0 for the session itself.
+    /// The number of this party's transaction within the session, or 0 for the session itself.
     pub transaction: u64,
     /// A holder's fencing token, or a waiter's number, which increases in arrival order.
     pub number: u64,
-    /// The time for which it has held or waited for the lock, or `None` if the cluster does not
-    /// know it.
+    /// The time for which this party has held or waited for the lock, or `None` if the cluster does not know it.
     pub since: Option<Duration>,
     /// The remaining time of the lease or wait, or `None` for a grant without a lease.
     pub left: Option<Duration>,
@@ -89,8 +88,8 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// Returns the remaining time for which a minimum hold time keeps the released lock closed, if
-    /// it does.
+    /// If a minimum hold time keeps this released lock closed, returns the time until the lock can be granted again.
+    /// Otherwise returns `None`.
     pub fn closed(&self) -> Option<Duration> {
         self.party.left.filter(|_| self.party.owner == 0)
     }
@@ -116,7 +115,7 @@ pub struct List {
     owner: u64,
 }
 
-/// Returns the owner number that identifies a session in lock inspection results.
+/// Returns the owner number under which `session` appears in lock inspection results.
 pub fn owner(session: [u8; 16]) -> u64 {
     wire::detail::owner(session)
 }
@@ -176,7 +175,7 @@ impl Locks {
         reason: impl AsRef<str>,
     ) -> Operation<Option<u64>> {
         let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
-        // Only a list shows the fence of a closed lock.
+        // Use a listing, because `show` does not report the fencing token of a closed lock.
         let mut list = self.list().prefix(&name);
         list.pages.anchor = Some(wire::name::hash(&name));
         let (locks, mut rest) = (self.clone(), Some(list));
@@ -197,7 +196,7 @@ impl Locks {
         })
     }
 
-    /// Begins a listing of the locks that are held, or closed by a minimum hold time.
+    /// Begins a listing of the locks that are held, or that cannot be granted until a minimum hold time ends.
     pub fn list(&self) -> List {
         let pages = Pages::new(Arc::clone(&self.handle));
         List { pages, listed: message::Listed::Held, owner: 0 }
@@ -223,8 +222,8 @@ impl List {
         self
     }
 
-    /// Lists only the locks whose oldest holder is this [`owner`] or, in a listing of waits, that
-    /// owner's waits.
+    /// Lists only the locks whose oldest holder is this [`owner`]. In a listing of waits, lists only that owner's
+    /// waits.
     pub fn owner(mut self, owner: u64) -> List {
         self.owner = owner;
         self
@@ -299,11 +298,11 @@ impl List {
     }
 }
 
-/// The reason why decoding a reply's rows cannot fail.
+/// The `expect` message for decoding a reply's rows, which the core has already validated.
 const VALIDATED: &str = "the core has validated the reply's rows";
 
 impl LockInfo {
-    /// Returns whether the lock has no holder and is not closed, so that any request is granted
+    /// Returns whether the lock has no holder and no minimum hold time in effect, so that any request is granted
     /// immediately.
     pub fn is_free(&self) -> bool {
         self.holders == 0 && self.closed.is_zero()
@@ -330,7 +329,7 @@ impl LockInfo {
 }
 
 impl Party {
-    /// Returns its owner and transaction numbers.
+    /// Returns this party's owner number and transaction number.
     pub fn id(&self) -> PartyId {
         (self.owner, self.transaction)
     }

@@ -25,10 +25,10 @@ pub struct Topics {
 pub struct Stats {
     /// The name of the topic or queue.
     pub name: Vec<u8>,
-    /// The totals over all partitions, with the first partition's policy, the greatest age, and the
-    /// reason why delivery is halted in any partition.
+    /// The statistics of all partitions combined. Counts are summed, `oldest_ms` is the maximum, `policy` is the first
+    /// partition's, and `halt` is that of the first partition whose delivery is halted.
     pub total: QueueState<'static>,
-    /// The statistics of each partition, without its name.
+    /// The statistics of each partition. Their name fields are empty.
     pub partitions: Vec<QueueState<'static>>,
 }
 
@@ -43,7 +43,7 @@ pub struct Breakdown {
     pub dwell: Duration,
 }
 
-/// A reader of the state transitions of a topic's messages, as far as the leaders retain them.
+/// A reader of the state transitions of a topic's messages. It sees only the transitions that the leaders still retain.
 /// Created by [`Topic::tail`].
 pub struct Tail {
     topic: Topic,
@@ -171,9 +171,9 @@ impl Topic {
         self.shares(QueueReport::Groups, |tally| tally.name.to_vec())
     }
 
-    /// Reads a message's state transitions, including those under its later ids, as far as its
-    /// shard's leader retains them. The policy's `trace_one_in` determines which messages are
-    /// traced.
+    /// Reads a message's state transitions, as far as its shard's leader retains them. A message gets a new id when it
+    /// is dead-lettered, redriven or retained, and the trace follows it under those ids. The policy's `trace_one_in`
+    /// determines which messages are traced.
     pub fn trace(&self, message: MessageId) -> Operation<Vec<Transition>> {
         self.steps(|topic| async move {
             let (mut all, mut ids) =
@@ -218,7 +218,8 @@ impl Topic {
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
-                    // A group that emptied and refilled between two reads is reported twice.
+                    // For a group, replace the count instead of adding to it. A group that emptied and refilled between
+                    // two page reads is reported twice.
                     let before = if shown == QueueReport::Groups { 0 } else { share.messages };
                     share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
@@ -229,7 +230,9 @@ impl Topic {
         })
     }
 
-    /// Reads the remaining pages of a partition's tallies. Pages from before a leader change are discarded.
+    /// Reads the pages that follow `first` in a partition's report by priority, consumer or group, and returns all
+    /// pages. After a leader change the report starts over, marked by a `Tally::NONE` row, and the earlier pages are
+    /// discarded.
     async fn tallies(
         &self,
         partition: u32,

@@ -1,17 +1,24 @@
 //! A consumer's receive state, with one *lane* per partition.
 //!
 //! # How it works
-//! Each lane keeps one receive open in its shard, with its share of the prefetch as credit. It
-//! sends the next one once all its messages are handed out. A reply without messages only signals
-//! that a message is ready: either the credit was 0, or the first message is a *suspect*, which
-//! must be delivered alone. Signalled lanes *take* their messages in round-robin order. Nothing
-//! advances while the application is not waiting.
+//! Each lane keeps one receive request open in its partition. The request asks for the lane's share of
+//! `ConsumerOptions::prefetch`. The lane sends the next request once it has handed all of its messages to the
+//! application.
+//!
+//! A successful reply without messages *signals* that a message is ready but was not prefetched. Either the lane's
+//! share is 0, or the first message is a *suspect*. A suspect may have crashed an earlier consumer, and so must be
+//! delivered alone. A signalled lane fetches its messages with a separate request, a *take*. Lanes do this in
+//! round-robin order.
+//!
+//! Lanes advance only while the application waits for a message.
 //!
 //! # Invariants
-//! - A taken message is handed out alone or given back, so a suspect never shares a batch.
+//! - The messages of a take are never mixed with others. They form their own batch or are given back, so a suspect
+//!   never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
-//! - An empty result needs each partition's reply that it is empty. That reply either came after
-//!   the end of the wait, or was followed by a long poll that has not been interrupted.
+//! - The application gets an empty result only after each partition has replied that it is empty. That reply must still
+//!   be current: either it arrived after the application's wait ended, or the lane has had an uninterrupted long poll
+//!   open since.
 
 use super::receive::{Deliveries, Demand};
 use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
@@ -34,12 +41,14 @@ pub(super) struct Lanes {
     lanes: Vec<Lane>,
     /// The round-robin position, modulo the number of lanes.
     rotation: usize,
-    /// The policy reconciliation in progress. The next one is due at `reconcile_at`.
+    /// The `Topic::reconcile` call in progress, which refreshes the topic's policy. The next one is due at
+    /// `reconcile_at`.
     reconciling: Option<Operation<u64>>,
     reconcile_at: Moment,
     /// The last policy version that needed no reconciliation.
     reconciled: u64,
-    /// The end of the wait that polled last. A reply that the next wait finds may be old.
+    /// The deadline of the application's most recent receive. `poll` compares it with the current deadline to detect
+    /// the start of a new receive. A reply that is found at that point arrived at an unknown time, and may be outdated.
     polled_until: Moment,
     alarm: Option<(Moment, Sleep)>,
     pub last_error: Option<Error>,
@@ -48,7 +57,7 @@ pub(super) struct Lanes {
 enum Lane {
     /// Backing off until this time, after which the lane probes its partition.
     Backoff(Moment),
-    /// Like `Backoff`, after the partition did not answer.
+    /// Like `Backoff`, but entered because the partition did not answer.
     Unreachable(Moment),
     Receiving(ReceiveKind, Pending<Deliveries>),
     Signalled,
@@ -57,14 +66,17 @@ enum Lane {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReceiveKind {
-    /// A receive of the lane's prefetch share, without a wait. No empty result is returned before its reply.
+    /// A receive request that returns at once, with up to the lane's share of the prefetch limit. The application is
+    /// not told that the topic is empty while a probe is unanswered.
     Probe,
-    /// A receive of the lane's prefetch share, with a wait. `empty_at` is the time of the preceding reply, if that was
-    /// "empty" and its time is known.
+    /// A receive request that waits for messages, up to the lane's share of the prefetch limit. `empty_at` is the time
+    /// at which the previous reply reported the partition empty. It is `None` if there was no such report, or if the
+    /// report's arrival time is unknown.
     LongPoll { empty_at: Option<Moment> },
-    /// A `LongPoll` whose wait was cancelled at that time. It may still return messages.
+    /// A `LongPoll` that was cancelled at the given time. It may still return messages.
     Cancelled(Moment),
-    /// A receive on behalf of the waiting application. Other lanes are held back until `until` at most.
+    /// A receive of up to `most` messages for the waiting application. Other lanes wait for its reply, but not beyond
+    /// `until`.
     Take { most: usize, until: Moment },
 }
 
@@ -116,7 +128,7 @@ impl Lanes {
         }
     }
 
-    /// Like [`Lanes::poll`], but returns a transient error instead of waiting on.
+    /// Like [`Lanes::poll`], but returns a transient error instead of continuing to wait.
     pub fn poll_or_error(
         &mut self,
         context: &mut Context<'_>,
@@ -132,8 +144,10 @@ impl Lanes {
         }
     }
 
-    /// Returns an error if the wait is over and a cancelled long poll has had no reply for the
-    /// client's deadline. That call's own limit is longer by [`RECEIVE_WAIT`].
+    /// Returns `Error::Deadline` if a cancelled long poll has gone unanswered for the client's call timeout. This
+    /// applies only after `until`, the end of the application's wait.
+    ///
+    /// An outage is thus reported without waiting for the long poll's own timeout, which is longer by [`RECEIVE_WAIT`].
     fn overdue(&self, until: Moment) -> Option<Error> {
         self.lanes.iter().enumerate().find_map(|(partition, lane)| {
             let Lane::Receiving(ReceiveKind::Cancelled(at), _) = lane else { return None };
@@ -162,13 +176,13 @@ impl Lanes {
                     Lane::Holding(_, deliveries) => Ok(deliveries),
                     Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Signalled => continue,
                 };
-                // A cancelled wait ends with an error.
+                // Ignore errors, because a cancelled wait normally ends with one.
                 if let Ok(mut deliveries) = deliveries {
                     left.extend(deliveries.messages.drain(..));
                 }
             }
             let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
-            // After any other error, this consumer no longer holds the message.
+            // Report only unknown outcomes. Any other error means that this consumer no longer holds the message.
             results
                 .into_iter()
                 .filter_map(Result::err)
@@ -177,7 +191,7 @@ impl Lanes {
         })
     }
 
-    /// Reconciles the policy periodically, and maintains one lane per partition.
+    /// Refreshes the topic's policy periodically, and maintains one lane per partition.
     fn reconcile(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
         let (is_first, done) = (self.lanes.is_empty(), self.reconciled);
         if self.reconciling.is_none() && now >= self.reconcile_at {
@@ -205,7 +219,7 @@ impl Lanes {
         Ok(())
     }
 
-    /// Records a transient error, and returns any other error.
+    /// Saves a transient error in `last_error` and returns `Ok`. Any other error is returned.
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
         if !self.topic.is_transient(&error) {
             return Err(error);
@@ -222,8 +236,9 @@ impl Lanes {
         was_waiting: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        // Once the application's wait is over, a backoff ends only during an outage. Otherwise refused lanes could
-        // retry alternately and keep the call from returning.
+        // A receive can return empty only while no probe is in flight, so overlapping retries could block it forever.
+        // Therefore stay in backoff if it ends after the receive's deadline. Exception: keep probing while any
+        // partition is unreachable.
         if matches!(self.lanes[at], Lane::Backoff(until) if until > self.polled_until)
             && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
         {
@@ -264,7 +279,7 @@ impl Lanes {
         Ok(true)
     }
 
-    /// Each lane's share of the prefetch.
+    /// Returns the number of messages that each lane may prefetch.
     fn share(&self) -> usize {
         if self.how.fill == Fill::Group || self.how.overflow {
             0
@@ -274,7 +289,7 @@ impl Lanes {
     }
 
     fn ask(&mut self, at: usize, kind: ReceiveKind) {
-        // Dropping the old state gives back the lane's messages before the new request is sent.
+        // Dropping the lane's old state returns its messages to the queue before the new request is sent.
         self.lanes[at] = Lane::Signalled;
         let (most, ahead) = match kind {
             ReceiveKind::Take { most, .. } => (most, false),
@@ -289,7 +304,8 @@ impl Lanes {
         self.lanes[at] = Lane::Receiving(kind, call);
     }
 
-    /// Returns the lane that should now hand out or take messages.
+    /// Returns the index of the lane that should next deliver its messages to the application, or fetch messages from
+    /// its partition.
     fn next_lane(&self, now: Moment) -> Option<usize> {
         let has_taken = |lane: &Lane| matches!(lane, Lane::Holding(ReceiveKind::Take { .. }, _));
         let takes = |lane: &Lane| matches!(lane, Lane::Receiving(ReceiveKind::Take { until, .. }, _) if now < *until);
@@ -307,7 +323,7 @@ impl Lanes {
         for at in (first..first + count).map(|at| at % count) {
             let (kind, deliveries) = match &mut self.lanes[at] {
                 Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
-                // This lane is next in the rotation, and has to take its messages first.
+                // This lane is next in round-robin order but has not fetched its messages yet, so end the batch here.
                 Lane::Signalled => break,
                 Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
@@ -328,7 +344,8 @@ impl Lanes {
         batch
     }
 
-    /// Gives back the messages that were taken for a receive that has now returned.
+    /// Abandons the remaining `Take` requests once the application has its batch. Their messages are given back, and
+    /// their lanes return to long polling.
     fn end_takes(&mut self) {
         for at in 0..self.lanes.len() {
             if let Lane::Receiving(ReceiveKind::Take { .. }, _)
@@ -339,8 +356,8 @@ impl Lanes {
         }
     }
 
-    /// Returns whether no partition has a message for this consumer after a wait that ended at
-    /// `until`. It cancels the long polls that leave this in doubt, so that their lanes ask again.
+    /// Returns whether all partitions are known to be empty after a wait that ended at `until`. Cancels each long poll
+    /// that does not prove its partition empty, so that its lane probes again.
     fn confirm_empty(&mut self, now: Moment, until: Moment) -> bool {
         let mut is_empty = !self.lanes.is_empty();
         for lane in &mut self.lanes {
@@ -358,7 +375,8 @@ impl Lanes {
         is_empty
     }
 
-    /// Completes at the next time when something may be due. One timer is reused across receives.
+    /// Sleeps until the earliest of: the end of a lane's backoff, the timeout of a `Take`, the end of the application's
+    /// wait, and the next policy refresh. One timer is reused across receives.
     fn sleep(&mut self, now: Moment, demand: Demand, context: &mut Context<'_>) -> Poll<()> {
         let lanes = self.lanes.iter().filter_map(|lane| match lane {
             Lane::Backoff(until)

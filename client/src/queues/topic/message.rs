@@ -28,7 +28,7 @@ const ACK_OR_NACK: &str = "ack or nack in queue";
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct MessageId {
-    /// The partition.
+    /// The number of the partition that stores the message.
     pub partition: u32,
     /// The id within the partition.
     pub id: u64,
@@ -37,11 +37,11 @@ pub struct MessageId {
 /// A message of a topic, with its state at the time when it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewMessage {
-    /// The id in its current sub-queue: live, dead-letter or retained.
+    /// The message's id in its current sub-queue: live, dead-letter or retained.
     pub id: MessageId,
-    /// The original id, assigned when it was sent.
+    /// The id that the message was assigned when it was sent.
     pub first: MessageId,
-    /// The number of deliveries from its current sub-queue.
+    /// The number of times that the message was delivered from its current sub-queue.
     pub delivery: u32,
     /// The number of failed deliveries.
     pub failures: u32,
@@ -49,7 +49,7 @@ pub struct NewMessage {
     pub priority: u8,
     /// The delivery state.
     pub stage: MessageState,
-    /// The time spent in its current sub-queue, or zero if that is unknown.
+    /// The time that the message has spent in its current sub-queue, or zero if that is unknown.
     pub age: Duration,
     /// The remaining delay or visibility timeout.
     pub due: Duration,
@@ -92,7 +92,8 @@ pub enum AckKind {
     GiveBack,
     /// Restarts the visibility timeout with this duration.
     Extend(Duration),
-    /// Dead-letters the message immediately. A plain queue has no dead letters.
+    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter queue; plain queues do
+    /// not.
     Reject,
 }
 
@@ -199,13 +200,14 @@ impl Received {
         self.ack_with(AckKind::Extend(visibility))
     }
 
-    /// Dead-letters the message immediately. A plain queue has no dead letters.
+    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter queue; plain queues do
+    /// not.
     pub fn reject(&self) -> Pending<()> {
         self.ack_with(AckKind::Reject)
     }
 
-    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout the code
-    /// is `StaleDelivery`, or `MessageUnknown` if the message has been removed or dead-lettered.
+    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout, the call fails with
+    /// `StaleDelivery`, or with `MessageUnknown` if the message has been removed or dead-lettered.
     pub fn ack_with(&self, verdict: AckKind) -> Pending<()> {
         self.topic.ack_with(self.id, self.delivery, verdict)
     }
@@ -244,8 +246,8 @@ impl Received {
 }
 
 impl Topic {
-    /// Like [`Received::ack_with`], but identifies a delivery to this session by its message id and
-    /// delivery number.
+    /// Like [`Received::ack_with`], but takes the message id and delivery number. The message must have been delivered
+    /// to this session.
     pub fn ack_with(&self, id: MessageId, delivery: u32, verdict: AckKind) -> Pending<()> {
         self.ack_in_partition(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }

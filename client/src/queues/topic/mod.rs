@@ -46,7 +46,7 @@ pub use wire::queues::{
     SendStatus, SubQueue, Totals, Transition, Unique, WhenFull,
 };
 
-// Names of released versions.
+// Aliases for the names that earlier releases exported.
 #[doc(hidden)]
 pub use self::{
     AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, MessageState as Stage,
@@ -72,12 +72,12 @@ use wire::{Code, Request};
 pub struct Topic {
     handle: Arc<Handle>,
     name: Arc<[u8]>,
-    /// True if the first use creates the topic.
+    /// True if this handle creates a missing topic on first use.
     creates: bool,
     cache: Arc<Mutex<policy::TopicCache>>,
 }
 
-/// An answer with rows.
+/// One page of encoded rows from a queue reply, with the reply's cursor.
 struct Page {
     cursor: u64,
     bytes: Bytes,

@@ -117,7 +117,8 @@ impl Outgoing {
         self
     }
 
-    /// Sets what happens if the message's group already has a queued message. It requires a group.
+    /// Sets what happens if the message's group already has a queued message. The message must have a group to use this
+    /// option.
     pub fn unique(mut self, unique: Unique) -> Self {
         self.unique = unique;
         self
@@ -147,7 +148,7 @@ impl Outgoing {
         }
     }
 
-    /// Describes why the message is invalid, if it is.
+    /// Returns the reason why the message is invalid, or `None` if it is valid.
     pub(super) fn validation_error(&self) -> Option<String> {
         let draft = self.draft();
         match draft.validate() {

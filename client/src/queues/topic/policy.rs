@@ -1,8 +1,8 @@
 //! Reading, caching and changing a topic's policy, and propagating it to the partitions.
 //!
-//! The requests are the same at every feature level. Below level 14 they carry the policy to each
-//! partition, or delete it there. From level 14 on the servers do that, and the same requests wait
-//! until it is done.
+//! Partition 0 has the authoritative policy. After changing or deleting it, the client sends a `QueueConfigure` request
+//! to each other partition. Below feature level 14, that request copies or deletes the partition's policy. From level
+//! 14 on the servers do that themselves, and the same request only waits until they have finished.
 
 use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partly};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX, POLICY_READ_EVERY};
@@ -35,14 +35,16 @@ pub(super) struct KnownPolicy {
 pub(super) struct TopicCache {
     pub known: Option<KnownPolicy>,
     read_at: Moment,
-    /// The policy refresh in flight. No call waits for it, so a leaderless partition 0 does not block the others.
+    /// The policy refresh in flight, which reads partition 0. No call waits for the refresh, so the other partitions
+    /// stay usable while partition 0 has no leader.
     reading: Option<Pending<Page>>,
-    /// The lookup that calls share while the policy is unknown, by whether it may create the topic.
+    /// The policy lookups in flight, which concurrent calls share. The lookup at index 1 may create the topic, and the
+    /// one at index 0 may not.
     lookups: [Weak<Joint<KnownPolicy>>; 2],
-    /// Counts the sends, to distribute messages without a key round-robin.
+    /// The number of sends so far. It is used to spread keyless messages over the partitions round-robin.
     pub rotation: u64,
-    /// Counts the pops, whose partitions take turns. A counter shared with sends would make a
-    /// caller that alternates between them skip every other partition.
+    /// The number of pops so far, used to rotate among partitions. If sends shared this counter, a caller that
+    /// alternates sends and pops would skip every other partition.
     pub pops: u64,
 }
 
@@ -51,7 +53,7 @@ impl KnownPolicy {
 
     fn of(page: &Page) -> Result<KnownPolicy, Error> {
         let QueueState { version, partition, policy, .. } = page.only()?;
-        // A partition other than 0 that is addressed by its own name acts as a plain queue.
+        // If a partition other than 0 is addressed by its own name, it acts as a plain queue.
         Ok(if partition == 0 { KnownPolicy { version, policy } } else { KnownPolicy::PLAIN })
     }
 }
@@ -141,8 +143,8 @@ impl Topic {
         })
     }
 
-    /// Increases the number of partitions to `partitions`. The code is `PolicyUnfit` if that is
-    /// fewer than before, or if another queue has the name of a new partition.
+    /// Increases the number of partitions to `partitions`. Fails with the code `PolicyUnfit` if the topic already has
+    /// more partitions, or if another queue has the name of a new partition.
     pub fn grow(&self, partitions: u32) -> Operation<Policy> {
         self.configure(move |policy| policy.partitions = partitions)
     }
@@ -172,7 +174,7 @@ impl Topic {
             let known = topic.read().await?;
             let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
             let partition_states = topic.partition_states(known.policy.partitions).await?;
-            // Another topic may have the name of a partition.
+            // Skip any partition name that belongs to another topic.
             let own = (0..)
                 .zip(&partition_states)
                 .filter(|(at, it)| it.version == 0 || it.partition == *at);
@@ -180,8 +182,8 @@ impl Topic {
             all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
             topic.cache().known = None;
-            // Below level 14, a producer may have recreated a partition meanwhile. If that cannot be deleted, recreate
-            // the topic so that its messages stay reachable.
+            // Delete the other partitions a second time: below feature level 14, a producer may have recreated one
+            // meanwhile. If that fails, recreate the topic so that the partition's messages stay reachable.
             let swept = all(later.iter().copied().map(delete)).await;
             if swept.is_err() {
                 topic.recreate(known.policy).await?;
@@ -190,8 +192,8 @@ impl Topic {
         })
     }
 
-    /// Refuses new partitions whose names are too long or belong to other queues. From level 14 on the servers check that too,
-    /// atomically, but do not say which name it is.
+    /// Fails if a partition in `added` would have a name that is too long or belongs to another queue. From feature
+    /// level 14 on the servers also check this, atomically, but their error does not identify the name.
     async fn validate_names(&self, added: Range<u32>) -> Result<(), Error> {
         if added.is_empty() || added.end > wire::limits::PARTITIONS_MAX {
             return Ok(());
@@ -221,7 +223,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Refuses to delete a partition of another topic by its own name.
+    /// Fails if this name is a partition of another topic, because a partition must not be deleted on its own.
     async fn check_not_partition(&self) -> Result<(), Error> {
         let at = self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
@@ -235,14 +237,14 @@ impl Topic {
         Ok(())
     }
 
-    /// Whether a plain queue has neither messages nor consumers that wait.
+    /// Returns true if a plain queue has no messages and no waiting consumers.
     async fn is_unused(&self) -> Result<bool, Error> {
         let page = self.show(0, QueueReport::Standing, 0).await?;
         let QueueState { bytes, waiters, .. } = page.only()?;
         Ok(bytes == 0 && waiters == 0)
     }
 
-    /// Recreates a topic that was just deleted, unless another client already has.
+    /// Recreates a topic that was just deleted, unless another client has already recreated it.
     async fn recreate(&self, policy: Policy) -> Result<(), Error> {
         let set = self.set(KnownPolicy { version: 0, policy }).await;
         if !is_outdated(&set) {
@@ -267,7 +269,7 @@ impl Topic {
         }
     }
 
-    /// Joins the lookup that is in progress, or begins one.
+    /// Returns the policy lookup that is in progress, or starts one.
     fn lookup(&self) -> Arc<Joint<KnownPolicy>> {
         let mut cache = self.cache();
         let current = &mut cache.lookups[usize::from(self.creates)];
@@ -288,7 +290,8 @@ impl Topic {
                 let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
                 cache.known = match read {
                     Some(read) if read.version > known.version => Some(read),
-                    // The topic was deleted, or the reply is stale.
+                    // Either the topic was deleted or this reply is stale. Clear the cache, so that a new lookup finds
+                    // out which.
                     Some(read) if read.version == 0 && known.version > 0 => None,
                     _ => Some(known),
                 };
@@ -325,16 +328,17 @@ impl Topic {
         self.propagate().await
     }
 
-    /// Refreshes the policy, and copies it to the `partitions` that reported being behind.
+    /// Refreshes the policy, and copies it to `partitions`, which have reported an outdated policy version.
     pub(super) async fn repair(&self, partitions: &[u32]) -> Result<KnownPolicy, Error> {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
-        // Open again: if the topic was deleted before they adopted the policy, no consumer would read them.
+        // Open the topic again, which recreates it if it was deleted before the partitions adopted the policy.
+        // Otherwise no consumer would read those partitions.
         self.open().await
     }
 
-    /// Propagates a policy that was just set in partition 0.
+    /// Copies the policy that was just set in partition 0 to the topic's other partitions.
     async fn publish(&self) -> Result<Policy, Error> {
         let half = |error: Error| {
             partly(self.subject("configure topic"), "partition 0 has its policy", &error)
@@ -349,8 +353,14 @@ impl Topic {
         Ok(known)
     }
 
-    /// Finishes an interrupted propagation of the policy, and completes a topic's growth once no unmigrated keys
-    /// remain. `done` and the result are the last version that needed neither.
+    /// Reads the policy, and finishes any work that a policy change has left:
+    ///
+    /// - If a partition has a different policy version, copies the policy to all partitions again.
+    /// - If partitions were added, and no partition still holds a key that belongs in a new one, marks the growth as
+    ///   complete by setting `settled`.
+    ///
+    /// Returns the latest policy version that is known to need no such work. Pass it as `done` to the next call, which
+    /// skips the checks if the version is unchanged.
     pub(super) async fn reconcile(&self, done: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
         if version == done || version == 0 {
@@ -364,7 +374,8 @@ impl Topic {
         } else if partition_states.iter().all(|it| !it.has_strays) {
             let policy = Policy { settled: policy.partitions, ..policy };
             let set = self.set(KnownPolicy { version, policy }).await;
-            // A topic works correctly while its growth is incomplete, so leave this to a consumer that may manage it.
+            // This principal may not change the policy. The topic works correctly while its growth is incomplete, so
+            // leave the change to a consumer that has permission.
             if is_denied(&set) {
                 return Ok(version);
             }
@@ -376,8 +387,9 @@ impl Topic {
         Ok(done)
     }
 
-    /// Has a partition adopt a policy. A principal that may only send or receive waits briefly for
-    /// the servers to do that. Its callers retry if the partition is still behind.
+    /// Copies the policy `known` to a partition. If the client lacks the permission for that, this waits briefly for
+    /// the servers to copy it instead. It then succeeds even if the partition's policy is still outdated, in which case
+    /// callers retry.
     fn adopt(&self, partition: u32, known: KnownPolicy) -> Operation<()> {
         let adopted = self.order(partition, PolicyAction::Adopt, known);
         self.steps(move |topic| async move {

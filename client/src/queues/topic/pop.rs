@@ -1,16 +1,17 @@
 //! A pop: one batch of the most urgent messages of all partitions, without a consumer's state.
 //!
 //! # How it works
-//! A pop reads the policy and each partition's deliverable messages by priority, and then takes what
-//! [`plan`] selects. A queue with one partition needs no such reads. If there is nothing, the pop
-//! waits in every partition, and takes from the first one that reports a message.
+//! A pop first reads the topic's policy, and each partition's number of deliverable messages per priority. [`plan`]
+//! then decides how many messages to take from each partition. A queue with one partition needs no such reads. If no
+//! message is ready, the pop waits in every partition, and takes from the first one that reports a message.
 //!
 //! # Invariants
-//! - A receive that waits takes nothing.
-//! - An empty result is based on a policy that was read during the pop, and on a reply from each of
-//!   its partitions.
-//! - A receive that can deliver a suspect is the only one of its batch.
-//! - Messages that are taken but not returned are given back, also if the pop is dropped.
+//! - A receive request that waits takes no message. It only reports that one is ready.
+//! - An empty result is based on a policy that was read during the pop, and on a reply from each partition of that
+//!   policy.
+//! - A *suspect*, a message that may have crashed an earlier consumer, is delivered alone. So a receive request that
+//!   can return one supplies the whole batch.
+//! - Messages that are taken but not returned to the caller are given back, also if the pop is dropped.
 
 use super::pop_plan::{Backlog, Take, plan};
 use super::receive::{Deliveries, Demand};
@@ -35,15 +36,15 @@ struct Pop {
     how: ConsumerOptions,
     demand: Demand,
     batch: Deliveries,
-    /// The size of the messages that were taken, including any that did not fit in the batch.
+    /// The total size in bytes of the messages received so far, including any that did not fit in the batch.
     bytes: usize,
     /// The last transient error.
     last_error: Option<Error>,
 }
 
-/// The end of one of the calls that a pop waits for.
+/// The result of one of the concurrent calls that a waiting pop has open.
 enum Wake {
-    /// A partition has a message, or the wait for one has ended without it.
+    /// A partition's long poll has ended, either because a message is ready or with an error.
     Partition(u32, Result<(), Error>),
     /// The result of [`Topic::reconcile`].
     Policy(Result<u64, Error>),
@@ -78,7 +79,8 @@ impl Pop {
             self.wait().await?;
             self.last_error = None;
         }
-        // A slow partition delays only a pop that would otherwise be empty.
+        // First try with a time limit, which skips slow partitions. Wait for them without a limit only if the batch is
+        // still empty.
         if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
             self.take_ready(None).await?;
         }
@@ -97,7 +99,8 @@ impl Pop {
         Timeout::At(self.topic.handle.sleep(at))
     }
 
-    /// Returns `None` for an empty partition or a transient error, which it records.
+    /// Returns `Some` on success, and `None` if the partition is empty or the error is transient. A transient error is
+    /// saved in `last_error`. Any other error is returned.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Ok(it) => return Ok(Some(it)),
@@ -151,14 +154,16 @@ impl Pop {
         Ok(backlogs)
     }
 
-    /// Fills the batch. Each round takes a message or drops a partition, so it ends.
+    /// Fills the batch with the most urgent messages. The loop terminates, because each iteration receives a message or
+    /// rules out a partition.
     async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
         let rotation = {
             let mut cache = self.topic.cache();
             cache.pops = cache.pops.wrapping_add(1);
             cache.pops
         };
-        // The first take is made alone. It may find a suspect, and it shows the size of messages.
+        // Send the first receive on its own. It may return a message that must be delivered alone, and it gives an
+        // estimate of the message size.
         while self.is_empty() {
             let Some(&Take { partition, most }) =
                 plan(&backlogs, self.demand.most, rotation).first()
@@ -183,7 +188,8 @@ impl Pop {
         self.take_more(backlogs, rotation).await
     }
 
-    /// Adds to a batch, for as long as most of its visibility timeout remains.
+    /// Adds more messages to a non-empty batch. The visibility timeout of the batch's messages is already running, so
+    /// this takes at most a quarter of that timeout or `TAKE_TIMEOUT`, whichever is longer.
     async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
         let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
         loop {
@@ -205,7 +211,7 @@ impl Pop {
         }
     }
 
-    /// The number of further messages that fit in the batch, if they have its average size.
+    /// Estimates how many more messages fit in the batch, from the average size of the messages already in it.
     fn room(&self) -> usize {
         let count = self.batch.messages.len();
         let fitting = VALUE_BYTES_MAX.saturating_sub(self.bytes) * count / self.bytes.max(1);
@@ -222,7 +228,7 @@ impl Pop {
         self.add_to_batch(reply, &mut Backlog::default())
     }
 
-    /// Adds the messages of a reply to the batch, and gives back those that exceed its size.
+    /// Adds a reply's messages to the batch, and gives back those that exceed the batch's size limit.
     fn add_to_batch(
         &mut self,
         reply: Result<Deliveries, Error>,
@@ -278,7 +284,7 @@ impl Pop {
         Ok(())
     }
 
-    /// Waits for a partition to have a message. Nothing is sent until the result is polled.
+    /// Waits for a partition to have a message. No request is sent until the returned operation is polled.
     fn watch(&self, partition: u32, backs_off: bool) -> Operation<Wake> {
         let how = self.how;
         self.topic.steps(|topic| async move {
@@ -290,7 +296,7 @@ impl Pop {
         })
     }
 
-    /// Reads the policy again after a while.
+    /// Sleeps for `POLICY_READ_EVERY`, then reads the topic's policy again.
     fn reconcile(&self, done: u64) -> Operation<Wake> {
         self.topic.steps(|topic| async move {
             topic.handle.sleep(Moment::now() + POLICY_READ_EVERY).await?;
@@ -328,7 +334,7 @@ fn poll_any<F: Future + Unpin>(calls: &mut Vec<F>, context: &mut Context<'_>) ->
     Poll::Pending
 }
 
-/// Sorts a batch by priority, but keeps each partition's order, because it is also that of its groups.
+/// Sorts a batch by priority, but keeps the order within each partition, so that message groups stay in order.
 fn by_priority(batch: VecDeque<Received>) -> Vec<Received> {
     let mut least_urgent = BTreeMap::<u32, u8>::new();
     let rank = |message: Received| {

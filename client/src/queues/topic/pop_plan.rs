@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use wire::queues::Tally;
 
-/// The number of a partition's deliverable messages at each rank. The lowest rank is the most urgent.
+/// Maps a rank (a priority adjusted for ageing) to a partition's number of deliverable messages with that rank. The
+/// lowest rank is the most urgent.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Backlog(BTreeMap<i64, usize>);
 
@@ -15,7 +16,8 @@ pub(super) struct Take {
 }
 
 impl Backlog {
-    /// Ranks a partition's tallies by priority. With ageing, each `ageing_ms` of waiting gains one level, as within a partition.
+    /// Builds a backlog from a partition's message counts by priority. With ageing, messages gain one priority level
+    /// per `ageing_ms` of waiting, as they do within a partition.
     pub fn of(tallies: &[Tally<'_>], ageing_ms: u32) -> Backlog {
         let mut ranks = BTreeMap::new();
         for tally in tallies.iter().filter(|it| it.messages > 0) {
@@ -40,10 +42,12 @@ impl Backlog {
     }
 }
 
-/// Selects the `most` most urgent messages. The first take has the most urgent one.
+/// Plans the receives that fetch the most urgent messages, up to `most` in total. The first `Take` includes the most
+/// urgent message.
 ///
-/// Among partitions of equal rank, `rotation` selects the one that goes first. It gives all that it has before the next one gives any,
-/// because each take is a log write. Successive turns serve the partitions equally.
+/// Among partitions of equal rank, `rotation` selects the first. All of its messages of that rank are taken before the
+/// next partition's, because each receive costs a log write. Successive values of `rotation` serve the partitions
+/// equally.
 pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {
@@ -90,7 +94,8 @@ mod tests {
         backlog.0.iter().flat_map(|(rank, messages)| std::iter::repeat_n(*rank, *messages))
     }
 
-    /// Compares a planner with sorting all messages, on random backlogs. Returns the first rule that it breaks.
+    /// Checks a planner on random backlogs against a reference model that sorts all messages. Returns the first rule
+    /// that the planner breaks.
     fn check(planner: Planner) -> Result<(), &'static str> {
         let mut random = Random::new(36);
         for _ in 0..500 {

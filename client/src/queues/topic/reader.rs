@@ -29,7 +29,7 @@ struct Source {
 
 #[derive(Default)]
 struct Place {
-    /// For each partition, the id after which reading continues.
+    /// Maps each partition to the message id after which reading continues.
     passed: BTreeMap<u32, u64>,
     /// The partition that is read next.
     rotation: u32,
@@ -52,7 +52,7 @@ impl Topic {
 }
 
 impl Reader {
-    /// Names a replay, which then starts after the position last committed under this name.
+    /// Sets the reader's name. The replay then starts after the position last committed under that name.
     pub fn named(mut self, name: impl Into<Vec<u8>>) -> Self {
         self.source.name = name.into();
         self
@@ -64,7 +64,7 @@ impl Reader {
         self
     }
 
-    /// Starts reading the partition of `first` at that id.
+    /// Makes reading start at the message `first` in that message's partition. Other partitions are not affected.
     pub fn from(self, first: MessageId) -> Self {
         self.source.place().passed.insert(first.partition, first.id.saturating_sub(1));
         self
@@ -88,7 +88,8 @@ impl Reader {
         })
     }
 
-    /// Durably stores a named replay's position, after all messages returned so far.
+    /// Durably stores a named replay's position, so that a later replay with this name starts after the messages
+    /// returned so far.
     pub fn commit(&self) -> Operation<()> {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();

@@ -1,4 +1,4 @@
-//! One receive from one partition, which consumers and pops are built from.
+//! A single receive request to one partition. Consumers and pops are both built on it.
 
 use super::{AckKind, ConsumerOptions, NewMessage, Page, Received, SubQueue, Topic};
 use crate::limits::TAKE_TIMEOUT;
@@ -13,17 +13,18 @@ use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
 use wire::message::QueueReceive;
 use wire::{Call, Code};
 
-/// The number of messages that the application waits for, and its deadline.
+/// The application's request for messages: how many it wants at most, and until when it waits.
 #[derive(Clone, Copy)]
 pub(super) struct Demand {
     pub most: usize,
     pub until: Moment,
 }
 
-/// The messages of one reply. Dropping it gives back those that remain.
+/// The messages of one receive reply. When it is dropped, the messages not yet handed to the application are given back
+/// to the queue.
 pub(super) struct Deliveries {
     pub messages: VecDeque<Received>,
-    /// The time at which half of their visibility timeout has passed.
+    /// The time at which half of the messages' visibility timeout has passed.
     pub fresh_until: Moment,
 }
 
@@ -49,8 +50,10 @@ impl Topic {
         }
     }
 
-    /// Receives up to `most` messages. With `ahead`, it gets no suspect: a message that must be
-    /// delivered alone. A reply without messages means that one is ready.
+    /// Receives up to `most` messages from a partition.
+    ///
+    /// `ahead` marks a prefetch, whose reply excludes any message that must be delivered alone. A successful reply
+    /// without messages signals that a message is ready.
     pub(super) fn receive(
         &self,
         partition: u32,
@@ -79,9 +82,11 @@ impl Topic {
                 answer.session_lease.clone().expect("a grant has a session lease"),
             );
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
-            // A retried call's reply has less of the visibility timeout left than was requested.
+            // Use the remaining visibility timeout that the reply reports. If the call was retried, it is shorter than
+            // the requested timeout.
             let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
-            // With a very short visibility timeout, every message would be stale before it could be handed out.
+            // Unless this is a prefetch, treat a very short visibility timeout as `TAKE_TIMEOUT`. Otherwise every
+            // message would be stale before the application could take it.
             let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),

@@ -1,5 +1,7 @@
-//! Request and reply, built from three headers, a plain queue per reply, and a TTL in both
-//! directions.
+//! The request-reply pattern on top of topics.
+//!
+//! A request is a message whose headers give its reply queue, correlation id and timeout. Each request has its own
+//! plain queue for the reply. Requests and replies both have a TTL, so unread ones expire.
 
 use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partly};
 use crate::runtime::background::Promise;
@@ -14,9 +16,9 @@ use wire::auth::Verb;
 
 /// The header that names a request's reply queue.
 pub const REPLY_TO: &str = "reply-to";
-/// The header whose value matches a reply to its request.
+/// The name of the message header that links a reply to its request.
 pub const CORRELATION: &str = "correlation-id";
-/// The header with a request's timeout, in milliseconds from when it was sent.
+/// The name of the message header that carries a request's timeout, in milliseconds from the time the request was sent.
 pub const DEADLINE: &str = "deadline-ms";
 
 /// The namespace of reply queues.
@@ -34,7 +36,8 @@ impl Topic {
         let correlation = format!("{:016x}{:016x}", self.handle.random(), self.handle.random());
         let request: Outgoing = request.into();
         let (topic, trace_id) = (self.clone(), trace::current());
-        // The send begins even if the caller does not poll while the permissions are looked up.
+        // Run in the background, so that the request is sent after the permission lookup even if the caller is not
+        // polling.
         let begun = Promise::of(async move {
             let name = topic.reply_queue(&correlation).await?;
             let exchange =
@@ -48,8 +51,12 @@ impl Topic {
         })
     }
 
-    /// Returns a reply queue from which this client may pop. One under the topic's name is within
-    /// the prefix of every responder, so it is preferred to one under the requester's prefix.
+    /// Chooses the name of a reply queue from which this client may pop. It uses the first namespace that the client's
+    /// permissions allow:
+    ///
+    /// - The shared `replies/`.
+    /// - `TOPIC/.tercet/replies/`, which every responder's permissions cover.
+    /// - `PREFIX.tercet/replies/`, under this client's own prefix.
     async fn reply_queue(&self, correlation: &str) -> Result<Vec<u8>, Error> {
         let shared = format!("{REPLIES}{correlation}").into_bytes();
         let grants = Grants::of(&self.handle, &shared).await?;
@@ -81,7 +88,7 @@ impl Topic {
             sent.await?;
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
             let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
-            // Should the acknowledgement fail, the reply's time to live removes it.
+            // Do not wait for the acknowledgement. If it fails, the reply is removed when its TTL expires.
             Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.message))
         })
     }

@@ -1,4 +1,4 @@
-//! Schedules, by which the cluster sends a message at each tick. They are stored in partition 0.
+//! Schedules, which make the cluster send a recurring message to a topic. They are stored in the topic's partition 0.
 
 use super::{Missed, Topic};
 use crate::queues::PRIORITY;
@@ -18,17 +18,17 @@ const NEXT_TICK_WITHIN: Duration = Duration::from_secs(2);
 /// The interval at which [`Topic::wait_for_next_tick`] polls.
 const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 
-/// A schedule, by which the cluster sends a message at each tick.
+/// A schedule on which the cluster sends a recurring message. Each scheduled time is called a tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
     /// Five cron fields, a nickname such as `@daily`, or `@every` with an interval such as `5m`. A
     /// bare number is in milliseconds.
     pub when: String,
-    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes
-    /// know all transitions of a named zone. Below feature level 14, a name is replaced by the
-    /// latest rule that this host has for it.
+    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes know every offset
+    /// change of a named zone. If the cluster's feature level is below 14, the client replaces a name with the zone's
+    /// latest rule from this host's time zone database.
     pub zone: String,
-    /// The handling of missed ticks.
+    /// The policy for scheduled sends whose time was missed.
     pub missed: Missed,
     /// The priority of the messages.
     pub priority: u8,
@@ -45,14 +45,15 @@ pub struct Scheduled {
     pub schedule: Schedule,
     /// The time of the next tick, once the leader has computed it.
     pub next: Option<SystemTime>,
-    /// The number of messages sent.
+    /// The number of messages that this schedule has sent.
     pub pushed: u64,
-    /// The number of times that it was due and sent nothing.
+    /// The number of times that the schedule was due but sent no message.
     pub skipped: u64,
 }
 
 impl Schedule {
-    /// Creates a schedule from five cron fields, in UTC. It sends one message for all missed ticks.
+    /// Creates a schedule from five cron fields, in UTC. If ticks are missed, the schedule sends a single message in
+    /// place of all of them.
     pub fn cron(expression: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
         let (when, payload) = (expression.into(), payload.into());
         Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
@@ -70,7 +71,7 @@ impl Schedule {
     }
 }
 
-/// Warns of `@every 60`.
+/// Returns a warning for an interval without a unit, such as `@every 60`, which means milliseconds.
 fn bare_interval(when: &str) -> Option<String> {
     let ms: u64 = when.trim().strip_prefix("@every")?.trim().parse().ok()?;
     Some(format!(
@@ -78,7 +79,8 @@ fn bare_interval(when: &str) -> Option<String> {
     ))
 }
 
-/// Warns of `UTC+2`, `GMT-5` and `Etc/GMT+2`, whose sign is that of POSIX.
+/// Returns a warning for zones such as `UTC+2`, `GMT-5` and `Etc/GMT+2`, whose POSIX sign is the opposite of the usual
+/// one.
 fn inverted_offset(zone: &str) -> Option<String> {
     let upper = zone.to_ascii_uppercase();
     let offset = ["UTC", "GMT", "ETC/GMT"].iter().find_map(|name| upper.strip_prefix(name))?;
@@ -94,8 +96,7 @@ fn inverted_offset(zone: &str) -> Option<String> {
 }
 
 impl Topic {
-    /// Stores a schedule, replacing any with the same label. The code is `BadSchedule` if it cannot
-    /// be parsed.
+    /// Stores a schedule, replacing any with the same label. Fails with `BadSchedule` if the schedule cannot be parsed.
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Operation<()> {
         let label = label.into();
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
@@ -109,7 +110,8 @@ impl Topic {
             }
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
-                // The cluster is below the feature level of zone names, or only this host knows the name.
+                // Retry with this host's POSIX rule in place of the zone's name. The cluster's feature level may be too
+                // low for zone names, or the nodes may not know this name.
                 (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
                     topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
                 }
@@ -136,7 +138,7 @@ impl Topic {
         }
     }
 
-    /// Removes a schedule. The code is `ScheduleUnknown` if it does not exist.
+    /// Removes a schedule. Fails with `ScheduleUnknown` if the schedule does not exist.
     pub fn unschedule(&self, label: impl AsRef<[u8]>) -> Pending<()> {
         self.set_schedule(label.as_ref(), &Schedule::cron("", ""))
     }
@@ -171,7 +173,8 @@ fn scheduled(row: queues::Schedule<'_>) -> Scheduled {
     Scheduled { label: row.label.to_vec(), schedule, next, pushed, skipped }
 }
 
-/// The rule of a zone that the system knows by this name: the last line of its file (RFC 8536, section 3.3).
+/// Returns the POSIX `TZ` rule of a named time zone, from the last line of this host's zone file (RFC 8536, section
+/// 3.3).
 fn rule_of(zone: &str) -> Option<String> {
     if zone.is_empty() || zone.starts_with('/') || zone.contains('.') {
         return None;

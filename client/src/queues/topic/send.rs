@@ -38,16 +38,17 @@ struct Sending {
 
 /// The routing key that the ungrouped messages of [`Topic::send_all_once`] share.
 struct BatchKey {
-    /// The prefix of their deduplication ids.
+    /// The common prefix of the messages' deduplication ids.
     prefix: Vec<u8>,
-    /// The first message's deduplication id, so that this message goes to the same partition as it would by itself.
+    /// The routing key, which is the first message's deduplication id. That message therefore goes to the same
+    /// partition as if it were sent alone.
     key: Vec<u8>,
 }
 
 /// The indexes of the messages to send to each partition.
 type Round = BTreeMap<u32, Vec<usize>>;
 
-/// A message of a [`Batch`](crate::Batch), and the partition that it is tried at.
+/// A topic message in a [`Batch`](crate::Batch), with the partition to which the next attempt sends it.
 pub(crate) struct Routed {
     topic: Topic,
     message: Outgoing,
@@ -56,7 +57,7 @@ pub(crate) struct Routed {
 }
 
 impl Topic {
-    /// Sends a message. The code is `NotUnique` if it violates its uniqueness option.
+    /// Sends a message. Fails with the code `NotUnique` if the message violates its uniqueness option.
     ///
     /// Concurrent sends may be reordered. To preserve order, wait for each send or use
     /// [`Topic::send_all`].
@@ -77,11 +78,11 @@ impl Topic {
         self.send_batch(messages.into_iter().map(Into::into).collect(), None)
     }
 
-    /// Like `send_all`, but a repetition with the same `key` and messages queues nothing within the
-    /// policy's `dedup_ms`, and returns the same ids. The key has at most 124 bytes.
+    /// Like `send_all`, but idempotent: repeating the call with the same `key` and messages within the policy's
+    /// `dedup_ms` queues nothing, and returns the same ids. The key has at most 124 bytes.
     ///
-    /// Each message without a deduplication id gets one from the key and its position. From feature
-    /// level 15 on, those that also have no group go to one partition and keep their order.
+    /// Each message without a deduplication id gets one derived from the key and the message's position. From feature
+    /// level 15 on, such messages that also have no group go to one partition and keep their order.
     pub fn send_all_once<M: Into<Outgoing>>(
         &self,
         key: impl Into<Vec<u8>>,
@@ -98,7 +99,7 @@ impl Topic {
         let messages: Vec<_> = (0..).zip(messages).map(identify).collect();
         let mut together =
             messages.iter().map(Outgoing::draft).filter(|it| it.follows_batch_key(&prefix));
-        // A single message needs no shared key.
+        // A shared routing key is needed only if at least two messages must stay together.
         let key = together.next().zip(together.next()).map(|(first, _)| first.dedup.to_vec());
         self.send_batch(messages, key.map(|key| BatchKey { prefix, key }))
     }
@@ -161,7 +162,7 @@ impl Sending {
                 return Ok(());
             }
             if tried > 1 {
-                // After a restore the servers may still be creating a partition.
+                // Back off, because after a restore the servers may still be creating a partition.
                 self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
             known = self.topic.repair(&behind).await?;
@@ -169,7 +170,7 @@ impl Sending {
         Err(self.topic.refused(SEND, 0, Code::TopicChanged))
     }
 
-    /// The batch's key, if the message at this position is routed by it.
+    /// Returns the batch's shared routing key, or `None` if the message at index `at` is routed by its own key.
     fn batch_of(&self, at: usize) -> Option<&BatchKey> {
         self.batch.as_ref().filter(|it| self.messages[at].draft().follows_batch_key(&it.prefix))
     }
@@ -182,8 +183,12 @@ impl Sending {
         }
     }
 
-    /// Whether a reply means that the batch's messages must be routed by their own ids: the shard is below feature level 15, or
-    /// it has the first of them from an earlier attempt, which may have been made below that level.
+    /// Returns whether a reply requires routing each message by its own deduplication id instead of the batch key.
+    /// There are two cases:
+    ///
+    /// - The shard is below feature level 15, so it does not support batch keys.
+    /// - The batch's first message is a duplicate. The earlier attempt may have been made below level 15, and so have
+    ///   routed each message by its own id.
     fn must_spread(&self, places: &[usize], receipts: &Result<Vec<Receipt>, Error>) -> bool {
         let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
             return false;
@@ -198,8 +203,8 @@ impl Sending {
         }
     }
 
-    /// Sends to several partitions at once. Returns the next round, for the redirected messages, and adds partitions
-    /// with an outdated policy to `behind`.
+    /// Sends to several partitions at once. Returns the redirected messages, grouped by the partition to try next. Adds
+    /// partitions with an outdated policy to `behind`.
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
         let calls: Vec<_> =
             round.iter().map(|(to, places)| self.call(*to, places, known)).collect();
@@ -266,7 +271,7 @@ impl Routed {
         Routed { topic: topic.clone(), message, known: KnownPolicy::PLAIN, partition: 0 }
     }
 
-    /// Validates the message and chooses its first partition.
+    /// Validates the message and chooses the first partition to try.
     pub async fn begin(&mut self) -> Result<(), Error> {
         self.topic.validate(std::slice::from_ref(&self.message))?;
         self.known = self.topic.known().await?;
@@ -283,7 +288,8 @@ impl Routed {
         Ok(())
     }
 
-    /// Reconciles the policy after a reply that the partition has a different version.
+    /// Reconciles the topic's policy after the partition has reported a different policy version. Routes the message
+    /// again if the policy has changed.
     pub async fn repair(&mut self) -> Result<(), Error> {
         if self.topic.repair(&[self.partition]).await? != self.known {
             self.begin().await?;

@@ -1,4 +1,4 @@
-//! A call's reply in owned form.
+//! A call's reply, in a form that owns its data.
 
 use super::op::Op;
 use super::session::SharedLease;
@@ -58,7 +58,7 @@ pub(crate) enum OwnedReply {
         keys: Bytes,
     },
     KeyState(Box<CacheState>),
-    /// The first topology has arrived, or a timer has fired.
+    /// The result of a wait that has no reply data: the client has received its first topology, or a timer has fired.
     Ready,
 }
 
@@ -102,22 +102,23 @@ impl OwnedReply {
     }
 }
 
-/// A call's reply, with the data that the caller needs to hold a lock or message that it grants.
+/// A call's reply. If the reply grants a lock or a message, this also has the data needed to keep that grant.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub reply: OwnedReply,
     /// The session's lease in the shard, if the call had a sequence number.
     pub session_lease: Option<Arc<SharedLease>>,
-    /// A lower bound on the time of any grant in the reply.
+    /// The earliest time at which the server can have granted a lock or message in this reply.
     pub granted_at: Moment,
     /// The time at which the reply arrived.
     pub received_at: Moment,
-    /// The request that releases the grant if no caller takes it, and the lease of the session that holds it.
+    /// A request that releases the grant, paired with the lease of the holding session. The request is sent if no
+    /// caller collects this answer.
     pub undo: Option<(Op, SessionLease)>,
 }
 
 impl Answer {
-    /// Creates an answer that grants nothing, for a timer or a notification.
+    /// Creates an answer that carries no lock or message grant, for a timer or a notification.
     pub fn without_grant(now: Moment, reply: OwnedReply) -> Answer {
         Answer { reply, session_lease: None, granted_at: now, received_at: now, undo: None }
     }

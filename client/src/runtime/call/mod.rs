@@ -1,4 +1,4 @@
-//! A call as data. Nothing here does I/O or locks the client's state.
+//! The data types that represent a call. Nothing here does I/O or locks the client's state.
 //!
 //! Each module imports only those listed before it.
 //!

@@ -15,7 +15,7 @@ const BODY_BYTES: usize = 256;
 pub(crate) struct Op {
     facts: &'static Facts,
     pub(super) body: Vec<u8>,
-    /// The position of the name in the body. It is cached, like `wait_ms`, to avoid decoding the body.
+    /// The byte range of the request's name in the body. It is stored, like `wait_ms`, to avoid decoding the body.
     name: Option<Range<u32>>,
     pub(super) wait_ms: u32,
     pub(super) awaits_level: bool,
@@ -37,7 +37,7 @@ pub(crate) enum Expect {
 }
 
 impl Expect {
-    /// Returns the request's fields `expect` and `version`.
+    /// Converts the precondition to the values of a request's `expect` and `version` fields.
     pub fn wire(self) -> (message::Expect, u64) {
         match self {
             Expect::Anything => (message::Expect::Any, 0),
@@ -57,7 +57,7 @@ impl Op {
         Op { facts: request.facts(), body, name, wait_ms: request.wait_ms(), awaits_level: true }
     }
 
-    /// Makes the request fail without retries if the cluster is below its feature level.
+    /// Makes the request fail without retries if it needs a higher feature level than the cluster has.
     pub fn at_present_level(self) -> Op {
         Op { awaits_level: false, ..self }
     }
@@ -69,7 +69,8 @@ impl Op {
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
     }
 
-    /// Rewrites the request into the form that a gateway sends.
+    /// Rewrites the request so that it carries the owner or idempotency key of a gateway's caller. A request that has
+    /// no such form is returned unchanged.
     pub fn on_behalf(self, behalf: Behalf) -> Op {
         let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
         rewritten.unwrap_or(self)
@@ -85,7 +86,8 @@ impl Op {
         self.facts
     }
 
-    /// Returns the properties and the body of the request, unwrapped from any `LockGuarded`.
+    /// Returns the request's static properties and body. For a `LockGuarded` request, returns those of the enclosed
+    /// write.
     fn write(&self) -> (&'static Facts, &[u8]) {
         if self.facts.kind() != LockGuarded::KIND {
             return (self.facts, &self.body);
@@ -96,7 +98,8 @@ impl Op {
         (Request::facts_of(Kind(guarded.kind)).expect("it was encoded here"), guarded.request)
     }
 
-    /// Returns whether the request, guarded or not, releases a lock or a message.
+    /// Returns whether the request releases a lock or a message. For a `LockGuarded` request, checks the enclosed
+    /// write.
     pub fn gives_back(&self) -> bool {
         self.write().0.gives_back
     }
@@ -138,7 +141,7 @@ impl Op {
     }
 }
 
-/// Returns the place of a request's name in its body. Most requests begin with their name.
+/// Returns the byte range of a request's name within its body. Most requests begin with their name.
 fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
     let start = if body.starts_with(name) {
         0
@@ -146,7 +149,7 @@ fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
         let decoded = Request::read(kind, body).ok().and_then(|it| it.name());
         decoded.expect("it was encoded here").as_ptr().addr() - body.as_ptr().addr()
     };
-    // A body this long is refused before it is sent.
+    // Saturating is harmless: a body whose offsets exceed `u32` is refused before it is sent.
     let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
     narrow(start)..narrow(start + name.len())
 }

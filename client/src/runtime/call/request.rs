@@ -39,7 +39,7 @@ pub(crate) enum Recipient {
     /// The outcome is discarded.
     Nobody,
     Caller(Arc<Slot>),
-    /// A background task, by its index, with the token that it chose for the call.
+    /// The outcome goes to the background task at index `task`, which chose `token` to identify the call.
     Task {
         task: u32,
         token: u64,
@@ -102,7 +102,8 @@ impl ShardRequest for CallRequest {
             return None;
         }
         let call = Call::NONE;
-        // A conversion that keeps the fencing token grants nothing new. The existing guard releases the lock.
+        // A lock conversion that keeps the fencing token grants nothing new, so there is nothing to undo. The existing
+        // guard releases the lock.
         if let (
             Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
             Reply::Done { token, .. },

@@ -1,5 +1,5 @@
-//! The part of a session's state that guards and received messages read without the client's mutex:
-//! whether the session has ended, and how long it certainly lasts in each shard.
+//! The session state that lock guards and received messages read without taking the client's mutex: whether the session
+//! has ended, and until when it is guaranteed to be alive in each shard.
 
 use crate::core::SessionId;
 use crate::runtime::clock::Moment;
@@ -42,7 +42,8 @@ impl SharedLease {
         self.until.store(until.0, Ordering::Release);
     }
 
-    /// Returns the reason why the session's grants are lost, if they are.
+    /// Returns the reason why the session's locks and messages in this shard are lost: the session has ended, or its
+    /// lease has expired. Otherwise returns `None`.
     pub fn lost(&self, now: Moment) -> Option<String> {
         if let Some(why) = self.session_state.ended.get() {
             return Some(why.clone());

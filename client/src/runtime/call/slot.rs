@@ -1,4 +1,4 @@
-//! The place through which a call's outcome passes from the thread that reads it to its caller.
+//! The one-shot channel that passes a call's outcome from the thread that reads the reply to the caller.
 
 use super::answer::Outcome;
 use std::sync::{Mutex, PoisonError};

@@ -11,9 +11,9 @@ use std::time::Duration;
 /// The interval at which the progress of a shutdown is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
-/// A holder of writes that have not reached the cluster yet.
+/// A buffer of writes that have not reached the cluster yet.
 pub(crate) trait WriteBuffer: Send + Sync {
-    /// Starts flushing all writes, and buffers no new ones.
+    /// Starts flushing all buffered writes, and stops buffering new writes.
     fn begin_close(self: Arc<Self>);
     /// Returns whether the flush is complete.
     fn is_flushed(&self) -> bool;
@@ -27,7 +27,8 @@ pub(crate) fn close_blocking(
     buffers: &[Arc<dyn WriteBuffer>],
     limit: Duration,
 ) {
-    // Half of the time is kept for the session, so a silent shard does not keep locks held in others.
+    // Reserve half of the time for closing the session. Otherwise a flush to one unresponsive shard could use up the
+    // time, and the session's locks would stay held even in healthy shards.
     let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
     buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
     if !does_io() {
@@ -36,7 +37,7 @@ pub(crate) fn close_blocking(
     shared.end(until.since(Moment::now()));
 }
 
-/// Takes the steps of [`close_blocking`] in a background future, for callers that must not block.
+/// Performs the same shutdown as [`close_blocking`], but in a background future, for callers that must not block.
 pub(crate) fn close(
     shared: &Arc<Shared>,
     buffers: Vec<Arc<dyn WriteBuffer>>,
@@ -45,7 +46,7 @@ pub(crate) fn close(
     let (shared, begun) = (Arc::clone(shared), Moment::now());
     Promise::of(async move {
         buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
-        // Half of the time is kept for the session, which holds the locks.
+        // Reserve half of the time for closing the session, which releases its locks.
         until(&shared, begun + limit / 2, || buffers.iter().all(|it| it.is_flushed())).await;
         shared.with(|inner, now| inner.core.begin_shutdown(now, (begun + limit).since(now)));
         until(&shared, begun + limit, || shared.with(|inner, _| inner.core.calls() == 0)).await;
@@ -53,7 +54,7 @@ pub(crate) fn close(
     })
 }
 
-/// Waits until `is_done`, the deadline or the client's end.
+/// Waits until `is_done` returns true, the deadline passes or the client stops.
 async fn until(shared: &Arc<Shared>, deadline: Moment, is_done: impl Fn() -> bool) {
     while !is_done() && Moment::now() < deadline {
         let next = Moment::now() + CHECK_EVERY;

@@ -17,27 +17,29 @@ use std::thread::Thread;
 use std::time::Duration;
 
 thread_local! {
-    /// This thread's parker, unless it is in use.
+    /// This thread's reusable `Parker`. It is taken out of the cell while it is in use.
     static PARKER: Cell<Option<Box<Parker>>> = const { Cell::new(None) };
     static AWAITED: Cell<Awaited> = const { Cell::new(Awaited::NotAsked) };
 }
 
-/// The client that the future being polled on this thread waits for.
+/// A thread-local record of which client the currently polled future waits for, so that a blocking caller can read that
+/// client's sockets.
 enum Awaited {
-    /// An executor polls the future, so nothing is recorded.
+    /// The future is polled by an async executor instead of a blocking call, so no client is recorded.
     NotAsked,
     Unknown,
     Client(Arc<Shared>),
 }
 
-/// Polls a slot that this client completes. A thread that blocks on it may read the client's sockets.
+/// Polls the slot for the outcome of one of this client's calls. A thread that blocks on the slot may read the client's
+/// sockets itself.
 pub(crate) fn poll_slot(slot: &Slot, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
     slot.poll(context, || note_awaited(shared))
 }
 
 /// Records that the future being polled waits for a call of this client.
 fn note_awaited(shared: &Arc<Shared>) {
-    // Thread-local values are gone only while the thread exits. It is then parked instead.
+    // `try_with` fails only while the thread is exiting. The thread then parks instead of reading the sockets.
     let _exiting = AWAITED.try_with(|awaited| match awaited.replace(Awaited::NotAsked) {
         Awaited::NotAsked => {}
         Awaited::Unknown => awaited.set(Awaited::Client(Arc::clone(shared))),
@@ -115,7 +117,7 @@ fn time_until(deadline: Moment) -> Option<Duration> {
 struct Signal {
     thread: Thread,
     is_set: AtomicBool,
-    /// The client on whose sockets the thread sleeps, if it is not parked.
+    /// The client whose sockets the thread is blocked on. `None` if the thread is parked instead.
     sleeps_on: Mutex<Option<Arc<Shared>>>,
 }
 
@@ -198,8 +200,8 @@ impl Parker {
     }
 }
 
-/// The decision whether a thread polls the sockets before it sleeps. Polling saves a wake-up, which
-/// costs as much as a read over loopback, but only if the reply comes within [`SPIN_MAX`].
+/// The state that decides whether a blocked thread busy-polls the sockets before it sleeps. Busy-polling saves a
+/// wake-up, which costs as much as a read over loopback, but only if the reply comes within [`SPIN_MAX`].
 #[derive(Default)]
 struct Spin {
     /// Whether each of the last two waits was short.
@@ -208,19 +210,22 @@ struct Spin {
 }
 
 impl Spin {
-    /// Returns the time until which a wait that begins now polls.
+    /// Returns the time until which a wait that begins now should busy-poll.
     fn until(&self, now: Moment) -> Moment {
         let pays = self.were_short.contains(&true) && Some(now) >= self.paused_until;
         if pays { now + SPIN_MAX } else { now }
     }
 
-    /// Records a wait. One in which the thread slept includes the time to wake it.
+    /// Records the duration of a wait. The threshold is twice `SPIN_MAX`, because the duration includes the wake-up
+    /// latency if the thread slept.
     fn on_wait(&mut self, length: Duration) {
         self.were_short = [length < 2 * SPIN_MAX, self.were_short[0]];
     }
 
-    /// Records a yield. A busy thread on the same CPU takes a whole time slice from a thread that
-    /// yields, whereas a thread that sleeps preempts it when the reply comes.
+    /// Pauses busy-polling if a yield took long, which means that another busy thread shares this CPU.
+    ///
+    /// Sleeping is faster in that case. A thread that yields loses a whole time slice, whereas a sleeping thread
+    /// preempts the busy one when the reply arrives.
     fn on_yield(&mut self, before: Moment, after: Moment) {
         if after.since(before) > 20 * SPIN_MAX {
             self.paused_until = Some(after + SPIN_PAUSE);

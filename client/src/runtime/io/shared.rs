@@ -27,22 +27,23 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// The longest sleep of the I/O thread. Its timeout does not advance while the host is suspended.
+/// The maximum duration of one sleep of the I/O thread. Sleeps are capped because the poll timeout does not advance
+/// while the host is suspended.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 thread_local! {
-    /// Whether this thread is doing some client's I/O.
+    /// Whether this thread is currently running I/O for any client.
     static DOES_IO: Cell<bool> = const { Cell::new(false) };
-    /// Empty lists that keep their capacity from one read to the next.
+    /// Empty lists that `Shared::read` reuses, so that it does not allocate them for each read.
     static SPARE: Cell<(Vec<Read>, Completed)> = const { Cell::new((Vec::new(), Vec::new())) };
 }
 
-/// Returns whether this thread is doing some client's I/O, and so must not wait for any.
+/// Returns whether this thread is doing I/O for any client. Such a thread must not block on a client.
 pub(crate) fn does_io() -> bool {
     DOES_IO.get()
 }
 
-/// Marks this thread as doing I/O until it is dropped.
+/// A guard that marks this thread as doing I/O, until the guard is dropped.
 pub(in crate::runtime) struct DoingIo(bool);
 
 impl DoingIo {
@@ -60,12 +61,13 @@ impl Drop for DoingIo {
 /// The state that all threads of a client share.
 pub(crate) struct Shared {
     pub config: Config,
-    /// The host name and process id, with which the notes of acquires begin.
+    /// The host name and process id, which prefix the note of each lock request.
     pub whoami: String,
     pub(in crate::runtime) poller: Poller,
     /// The number of threads that are blocked on a call.
     pub(super) blocked: AtomicUsize,
-    /// The core's layout, for reading without the mutex: its base in the upper half, and its split in the lower.
+    /// A copy of the core's shard layout that can be read without the mutex: `Layout::base` in the upper 32 bits, and
+    /// `Layout::split` in the lower.
     layout: AtomicU64,
     inner: Mutex<Inner>,
     progress: Mutex<Progress>,
@@ -84,7 +86,7 @@ struct Progress {
 pub(in crate::runtime) enum Step {
     /// More work is waiting.
     Continue,
-    /// Nothing is due for this long. The poller is woken if that changes.
+    /// No work is due for this duration, so the I/O thread may sleep. It is woken if work arrives earlier.
     Sleep(Duration),
     /// The client has stopped.
     Exit,
@@ -92,7 +94,7 @@ pub(in crate::runtime) enum Step {
 
 type Counter = fn(&mut Progress) -> &mut usize;
 
-/// Counts a thread for as long as it lives.
+/// A guard that decrements a thread count in `Progress` when its thread ends.
 struct Counted(Arc<Shared>, Counter);
 
 impl Drop for Counted {
@@ -113,7 +115,7 @@ impl Shared {
         Arc::new(Shared { config, whoami, poller, blocked, layout, inner, progress, progressed })
     }
 
-    /// The layout of the shards. It is at least as new as that of any reply that a caller has received.
+    /// Returns the shard layout. The result reflects every reply that a caller has already received.
     pub fn layout(&self) -> Layout {
         let packed = self.layout.load(Ordering::Acquire);
         let (base, split) = ((packed >> 32) as u32, packed as u32);
@@ -124,7 +126,8 @@ impl Shared {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `f` on the client's state, and then does the work that it caused.
+    /// Runs `f` on the client's state under the mutex, then releases the mutex and performs the deferred work in
+    /// `Todo`.
     pub fn with<R>(self: &Arc<Shared>, f: impl FnOnce(&mut Inner, Moment) -> R) -> R {
         let (result, mut todo) = self.change(f);
         if !todo.is_empty() {
@@ -161,7 +164,8 @@ impl Shared {
         }
     }
 
-    /// Abandons a call for its caller. `unseen` is its outcome, if that had already arrived.
+    /// Abandons a call that its caller no longer waits for. `unseen` is an outcome that arrived but was never taken by
+    /// the caller. If it is a success, it is passed to `undo`.
     pub fn abandon(self: &Arc<Shared>, call: Option<CallId>, unseen: Option<Outcome>) {
         self.with(|inner, now| {
             if let Some(Ok(answer)) = unseen {
@@ -187,14 +191,16 @@ impl Shared {
         }
     }
 
-    /// Handles the events that a blocked caller has waited for.
+    /// Reads the ready sockets on the thread of a caller that is blocked on a call.
     pub(super) fn read_for_caller(self: &Arc<Shared>, reader: &Reader) {
         let _io = DoingIo::begin();
         self.read(reader);
     }
 
-    /// Handles the reader's events. The reader is dropped before callers are woken, because a woken
-    /// caller may preempt this thread, and should find the reader free.
+    /// Reads the sockets that `reader` found ready, and completes the calls whose replies have arrived.
+    ///
+    /// `reader` is released before the callers are woken, because a woken caller may preempt this thread and want to
+    /// read the sockets itself.
     fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
         let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
         let (mut inner, now) = (self.lock(), Moment::now());
@@ -210,7 +216,9 @@ impl Shared {
         let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
     }
 
-    /// Publishes the core's layout, which only received frames change. An unchanged one costs its readers no cache miss.
+    /// Copies the core's shard layout to `self.layout`. It is called after each read, because only received frames
+    /// change the layout. An unchanged layout is not stored, because the store would cause CPU cache misses in other
+    /// threads.
     fn publish(&self, layout: Layout) {
         let packed = u64::from(layout.base()) << 32 | u64::from(layout.split());
         if self.layout.load(Ordering::Relaxed) != packed {
@@ -261,12 +269,12 @@ impl Shared {
         Step::Continue
     }
 
-    /// Notes that the sleep of [`Step::Sleep`] is over, so new work needs no wake-up.
+    /// Records that the I/O thread has woken from [`Step::Sleep`], so new work does not need to wake it.
     pub(in crate::runtime) fn on_awake(&self) {
         self.lock().io_sleeps_until = None;
     }
 
-    /// Reads the sockets that are ready, unless a caller does. Returns whether more may be ready.
+    /// Reads the sockets that are ready, unless a blocked caller is reading them. Returns whether more may be ready.
     pub(in crate::runtime) fn read_ready(self: &Arc<Shared>) -> bool {
         let Some(mut reader) = self.poller.reader() else { return false };
         if !reader.wait(Some(Duration::ZERO)) {
@@ -285,7 +293,7 @@ impl Shared {
         }
     }
 
-    /// Looks up host names until no connection waits for one.
+    /// Resolves host names until no connection is waiting for a DNS lookup.
     fn resolve(self: &Arc<Shared>, look_up: impl Fn(&str) -> Result<Vec<SocketAddr>, String>) {
         while let Some(address) = self.with(|inner, _| inner.connections.next_lookup()) {
             let found = look_up(&address);
@@ -301,7 +309,7 @@ impl Shared {
         run: impl FnOnce(&Arc<Shared>) + Send + 'static,
     ) -> Result<(), String> {
         self.advance(|progress| *counter(progress) += 1);
-        // If the thread cannot be started, the closure is dropped, which corrects the count.
+        // If the thread cannot be started, this guard is dropped with the closure, which undoes the increment.
         let counted = Counted(Arc::clone(self), counter);
         let thread = std::thread::Builder::new().name(String::from(name)).spawn(move || {
             let (counted, _io) = (counted, DoingIo::begin());
@@ -315,7 +323,8 @@ impl Shared {
         self.progressed.notify_all();
     }
 
-    /// Waits for a condition, for at most `limit`. A thread that does I/O does not wait.
+    /// Waits until `holds` returns true, for at most `limit`. Does not wait if the calling thread is running a client's
+    /// I/O.
     fn wait_for(&self, limit: Duration, holds: impl Fn(&Progress) -> bool) {
         let limit = if does_io() { Duration::ZERO } else { limit };
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
@@ -323,7 +332,7 @@ impl Shared {
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Closes the session within `limit`, then ends every call, connection and thread.
+    /// Waits up to `limit` for the session to close, then ends every call, connection and thread.
     pub(super) fn end(self: &Arc<Shared>, limit: Duration) {
         self.with(|inner, now| inner.core.begin_shutdown(now, limit));
         self.flush();
@@ -335,7 +344,7 @@ impl Shared {
     pub(in crate::runtime) fn abort(self: &Arc<Shared>) {
         self.with(|inner, now| inner.abort(now));
         self.wait_for(THREADS_END_MAX, |it| it.io_threads == 0);
-        // A lookup cannot be interrupted. If it takes longer, its thread ends by itself.
+        // A DNS lookup cannot be interrupted. If it outlasts this wait, its thread exits when the lookup returns.
         self.wait_for(DIALS_END_MAX, |it| it.lookup_threads == 0);
     }
 }

@@ -30,15 +30,17 @@ use wire::Header;
 
 /// The main session, which makes the application's calls and holds its locks and messages.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
-/// The session of write buffers. It holds nothing. In the main session's window, a write-back could
-/// queue behind a call that is waiting for that write-back.
+/// The separate session for near caches' writes, which holds no locks or messages.
+///
+/// A session can have only a limited number of calls in flight. If write-backs used the main session, one could queue
+/// behind a call that is itself waiting for that write-back.
 const BUFFER_SESSION: SessionKey = SessionKey(1);
-/// The number of sessions. Each is opened only in the shards where it is used.
+/// The number of sessions per client. Each is opened only in the shards where it is used.
 pub(crate) const SESSIONS: u32 = 2;
 
 /// An event for a subscriber.
 pub(crate) enum FeedEvent {
-    /// This node serves the subscription from now on.
+    /// The subscription is now served by `node`.
     Subscribed {
         node: u32,
         address: Arc<str>,
@@ -54,14 +56,14 @@ pub(crate) enum FeedEvent {
 /// The shard that a call goes to.
 #[derive(Clone, Copy)]
 pub(crate) enum Target {
-    /// The shard of the request's name.
+    /// The shard that the name in the request maps to.
     Named,
     Shard(u32),
-    /// The shard of the names with this hash, wherever a split moves them.
+    /// The shard that currently owns the names with this hash, even after a split.
     Hash(u64),
 }
 
-/// Outcomes, with the slots in which they are to be left.
+/// A list of finished calls' outcomes, each with the slot that passes it to its caller.
 pub(crate) type Completed = Vec<(Arc<Slot>, Outcome)>;
 
 /// Work deferred until the client's mutex is released.
@@ -81,25 +83,25 @@ impl Todo {
     }
 }
 
-/// The state under the client's mutex.
+/// The client state that its mutex protects.
 pub(crate) struct Inner {
     pub core: Core<CallRequest>,
     pub connections: Connections,
-    /// The end of the I/O thread's sleep. `None` if it is awake, or is being woken.
+    /// The time at which the I/O thread's sleep ends, or `None` if the thread is awake or being woken.
     pub io_sleeps_until: Option<Moment>,
-    /// The name that the client gives in each hello.
+    /// The client name that is sent in each `Hello`.
     name: String,
     session_state: Arc<SessionState>,
     /// The main session's lease in each shard.
     leases: BTreeMap<u32, Arc<SharedLease>>,
-    /// The slot that the first topology completes.
+    /// The slot that is completed when the first topology arrives, which ends the wait to connect.
     ready: Option<Arc<Slot>>,
     /// The channel to each subscriber. The subscription's credit bounds the queued notifications.
     readers: Vec<(SubscriptionId, Sender<FeedEvent>)>,
     tasks: Tasks,
-    /// The slots of running timers, by expiry time.
+    /// The completion slots of pending sleeps, by wake-up time.
     sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
-    /// Releases that are sent once another call is over.
+    /// Deferred release requests, each with the id of the call that must finish before it is sent.
     deferred: Vec<(CallId, (SessionKey, Op, SessionId))>,
     todo: Todo,
 }
@@ -133,12 +135,12 @@ impl Inner {
         }
     }
 
-    /// The session's id.
+    /// Returns the current id of the main session.
     pub fn session(&self) -> SessionId {
         self.core.session_id(SESSION)
     }
 
-    /// Makes a call, which is finished through its slot.
+    /// Submits a call to the core. Its outcome goes to the request's `Recipient`.
     pub fn submit(
         &mut self,
         now: Moment,
@@ -160,7 +162,7 @@ impl Inner {
         }
     }
 
-    /// Cancels a call's wait, and sends the release `op` once that call has ended.
+    /// Ends the wait of `call`, and defers the release request `op` until `call` has finished.
     pub fn give_back_after(
         &mut self,
         now: Moment,
@@ -173,7 +175,7 @@ impl Inner {
         self.deferred.push((call, (session, op, bound)));
     }
 
-    /// Makes a call in the session of write buffers.
+    /// Submits a call in `BUFFER_SESSION`.
     pub fn submit_for_buffer(&mut self, now: Moment, ask: CallRequest, limit: Duration) {
         let (session, caller) = (BUFFER_SESSION, Caller::Waits);
         self.core.submit(now, Submission { ask, session, shard: None, limit, bound: None, caller });
@@ -250,7 +252,7 @@ impl Inner {
         let _gone = sender.send(event);
     }
 
-    /// Releases the lock or messages in an answer that no caller took.
+    /// Releases the lock or the messages that a reply granted, because no caller received that reply.
     pub fn undo(&mut self, now: Moment, answer: Answer) {
         let Some((op, standing)) = answer.undo else { return };
         let session = match self.core.is_gateway() {
@@ -261,13 +263,14 @@ impl Inner {
         self.core.detach_session(now, session);
     }
 
-    /// Passes the wall-clock time to the core, and marks it as the gateway of `node`.
+    /// Passes the wall-clock time to the core, together with the id of the node for which this client is the gateway.
     pub fn read_wall_clock(&mut self, now: Moment, node: u32) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
-    /// Handles the frames of completed reads. `spare` is an empty list for their outcomes.
+    /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused for the outcomes of
+    /// the calls that those frames complete.
     pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Completed) {
         debug_assert!(self.todo.done.is_empty() && spare.is_empty());
         self.todo.done = spare;
@@ -340,7 +343,7 @@ impl Inner {
                 self.core.on_closed(now, link, why);
                 continue;
             }
-            // An outcome may start another call, which may cause further events.
+            // Complete one call per iteration, because its outcome may start another call and so cause further events.
             let Some(finished) = self.core.next_finished() else { return };
             self.complete(now, finished, Bytes::copy_from_slice);
         }
@@ -379,7 +382,7 @@ impl Inner {
                 }
             }
             Event::Ended { why, .. } => {
-                // Only the first reason is kept.
+                // If the session has already ended, keep the reason that was recorded first.
                 let _already = self.session_state.ended.set(why.to_string());
                 self.leases.clear();
                 if self.session() != self.session_state.id {
@@ -429,10 +432,12 @@ impl Inner {
         self.todo.done.push((Arc::clone(slot), outcome));
     }
 
-    /// Returns the lease that the guards in a shard share.
+    /// Returns a handle to the session's lease in a shard. All lock guards and received messages from that shard share
+    /// the handle.
     fn shared_lease(&mut self, standing: &SessionLease) -> Arc<SharedLease> {
         if standing.session != self.session_state.id {
-            // This is a proxied session, whose owner tracks its lifetime, or a wait session, which holds nothing.
+            // Only the main session's lease is tracked here, so return one that never expires. A proxied session's
+            // owner tracks its lifetime, and a session used only for waiting holds no locks or messages.
             return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
         let shared_lease = self.leases.entry(standing.shard);

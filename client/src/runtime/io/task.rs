@@ -29,7 +29,7 @@ pub(crate) trait Task: Any + Send {
     fn wake_at(&self) -> Moment;
 }
 
-/// A task's access to the client.
+/// The parts of the client that a background task can use while it runs.
 pub(crate) struct Context<'a> {
     pub now: Moment,
     core: &'a mut Core<CallRequest>,
@@ -57,7 +57,8 @@ impl<'a> Context<'a> {
             .submit(self.now, Submission { ask, session, shard: None, limit, bound: None, caller });
     }
 
-    /// Completes a caller's slot once the client's mutex is released.
+    /// Queues `outcome` for the caller that waits on `slot`. The outcome is delivered after the client's mutex is
+    /// released.
     pub fn complete(&mut self, slot: Arc<Slot>, outcome: Outcome) {
         self.done.push((slot, outcome));
     }

@@ -15,14 +15,15 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error as Refusal, Hello, Welcome};
 use wire::{Header, Kind};
 
-/// The name in a hello that only authenticates the peer frame behind it, and gets no welcome.
+/// A special client name for a hello. It tells the node that the hello only supplies credentials for the peer-protocol
+/// frame that follows. The node sends no welcome for such a hello.
 const PEER_QUESTION: &str = "reach";
 
 /// A blocking connection to a node.
 pub(crate) struct Channel {
     socket: TcpStream,
     tls: Option<(Encryptor, Box<Decryptor>)>,
-    /// Received bytes that are not used yet.
+    /// Bytes that have been received but not consumed yet.
     input: Vec<u8>,
     /// The id of the last request.
     request: u64,
@@ -31,7 +32,7 @@ pub(crate) struct Channel {
 type Frame = (Header, Vec<u8>);
 
 impl Channel {
-    /// Connects to an engine without a session, under a display name.
+    /// Connects to an engine without opening a session. `name` is the client's display name.
     pub fn visit(
         transport: &Transport,
         address: &str,
@@ -47,8 +48,7 @@ impl Channel {
         Ok((channel, welcome(&header, &body).map_err(explain)?))
     }
 
-    /// Sends one frame of the protocol between nodes on a connection of its own, and returns the
-    /// answer, which may be an error frame.
+    /// Opens a new connection, sends one peer protocol frame, and returns the answer. The answer may be an error frame.
     pub fn ask_as_peer(
         transport: &Transport,
         address: &str,
@@ -145,7 +145,7 @@ impl Channel {
                 self.input.drain(..used);
                 return Ok((header, body));
             }
-            // A read that fails may still have completed a frame.
+            // Check the last read's error only now, because a failed read may still have delivered a complete frame.
             match read {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(ConnectionError::NoAnswer(within));

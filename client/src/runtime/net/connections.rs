@@ -39,21 +39,21 @@ pub(crate) struct Connections {
     registry: Registry,
     transport: Transport,
     table: Vec<Option<Connection>>,
-    /// Connections whose bytes wait for [`Connections::next_write`].
+    /// The connections with output to send, queued for [`Connections::next_write`].
     unsent: VecDeque<LinkId>,
-    /// Connections that have failed, until the core is told.
+    /// The failed connections that have not been reported to the core yet, each with its error.
     failed: Vec<(LinkId, ConnectionError)>,
-    /// The socket addresses whose last attempt ended without a welcome, oldest first. Of a name's
-    /// addresses, these are tried last, so that a node that hangs does not hide the others.
+    /// The socket addresses whose last connection attempt got no welcome, oldest first. If a host name has several
+    /// addresses, these are tried last, so that one hung node does not block access to the others.
     unwelcomed: VecDeque<SocketAddr>,
-    /// The addresses that are being looked up.
+    /// The addresses whose DNS lookups are in progress.
     lookups: Vec<Arc<str>>,
-    /// The number of lookup threads, including one that is wanted.
+    /// The number of DNS lookup threads, including one that has been requested but not started yet.
     resolvers: usize,
     wants_resolver: bool,
     /// A lower bound on the deadlines of all connections.
     wake_at: Moment,
-    /// Whether a caller may write its own request. See [`Connections::collect`].
+    /// True if a calling thread may write its request to the socket itself. See [`Connections::collect`].
     pub allows_direct_writes: bool,
 }
 
@@ -64,19 +64,19 @@ struct Connection {
     /// The deadline of the current stage.
     deadline: Moment,
     socket: Option<Arc<TcpStream>>,
-    /// The socket's remote address, until its attempt has succeeded or failed.
+    /// The socket's remote address. It is set only while the connection attempt is in progress.
     target: Option<SocketAddr>,
-    /// `None` while a thread reads.
+    /// The receive buffer, or `None` while a thread has taken it for a `Read`.
     inbox: Option<Inbox>,
-    /// `None` for plain text, and while a thread reads.
+    /// The receiving half of the TLS session. `None` without TLS, and while a thread has taken it for a `Read`.
     decryptor: Option<Box<Decryptor>>,
-    /// Whether the TLS session has bytes of its own to send.
+    /// True if the TLS session has protocol messages to send, as opposed to application data.
     has_tls_output: bool,
-    /// `None` while a thread writes.
+    /// The send buffer, or `None` while a thread has taken it for a `Write`.
     outbox: Option<Outbox>,
     /// Whether the socket's send buffer is full.
     is_blocked: bool,
-    /// True while the connection is in `unsent`.
+    /// True while the connection is listed in `Connections::unsent`.
     is_listed: bool,
 }
 
@@ -88,16 +88,16 @@ enum Stage {
     Open,
 }
 
-/// Bytes to send, and how many of them are sent.
+/// A buffer of outgoing bytes, and the number already sent.
 struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
     encryptor: Option<Encryptor>,
-    /// Whether `bytes` is what an unfinished write has left. With TLS, it is encrypted already.
+    /// True if `bytes` is left over from an unfinished write. With TLS, those bytes are already encrypted.
     is_begun: bool,
 }
 
-/// A write to be done outside the mutex, and then passed to [`Connections::on_written`].
+/// A socket write to run without holding the client's mutex. Afterwards, pass it to [`Connections::on_written`].
 pub(crate) struct Write {
     link: LinkId,
     socket: Arc<TcpStream>,
@@ -106,7 +106,7 @@ pub(crate) struct Write {
 }
 
 impl Write {
-    /// Writes as much as the socket takes.
+    /// Writes as many bytes as the socket accepts.
     pub fn run(&mut self) {
         let Outbox { bytes, sent, encryptor, is_begun } = &mut self.outbox;
         if let Some(encryptor) = encryptor
@@ -127,22 +127,24 @@ impl Write {
     }
 }
 
-/// A read to be done outside the mutex, and then passed to [`Connections::on_read`].
+/// A socket read to run without holding the client's mutex. Afterwards, pass it to [`Connections::on_read`].
 pub(crate) struct Read {
     pub link: LinkId,
     pub inbox: Inbox,
-    /// Whether the first frame is the answer to the hello.
+    /// True if the first frame to be read is the server's handshake reply.
     pub is_greeting: bool,
     decryptor: Option<Box<Decryptor>>,
     socket: Arc<TcpStream>,
-    /// Whether the peer has closed the connection, which takes a further read to notice.
+    /// True if the socket's event reported a close or an error. The socket is then read again, because buffered data
+    /// comes before the end of the stream.
     is_closing: bool,
-    /// Whether the socket may hold more, or why nothing more will come.
+    /// The result of the read: `Ok(true)` if the socket may have more data, or an error that says why the connection
+    /// has ended.
     result: Result<bool, String>,
 }
 
 impl Read {
-    /// Reads once.
+    /// Reads from the socket once, and decrypts the bytes if the connection uses TLS.
     pub fn run(&mut self) {
         let read = match &mut self.decryptor {
             None => self.inbox.read(&*self.socket),
@@ -241,7 +243,8 @@ impl Connections {
         let place = self.table.get_mut(link.0.index());
         let closed = place.and_then(|place| place.take_if(|it| it.link == link));
         if let Some(socket) = closed.and_then(|it| it.socket) {
-            // Another thread or a forked child may still have the socket. It may be shut already.
+            // Shut the socket down explicitly, because another thread or a forked child may keep it open. Ignore the
+            // error if it is already shut down.
             let _shut = socket.shutdown(Shutdown::Both);
         }
     }
@@ -256,7 +259,7 @@ impl Connections {
         self.failed.push((link, self.transport.explain(why)));
     }
 
-    /// Returns a connection that has failed, and the reason.
+    /// Removes and returns the next failed connection's link id and error.
     pub fn next_failed(&mut self) -> Option<(LinkId, ConnectionError)> {
         self.failed.pop()
     }
@@ -266,7 +269,7 @@ impl Connections {
         self.wake_at
     }
 
-    /// Handles connections whose stage has taken too long.
+    /// Handles connections that have passed the deadline of their current setup stage.
     pub fn tick(&mut self, now: Moment) {
         if now < self.wake_at {
             return;
@@ -283,7 +286,8 @@ impl Connections {
                 Stage::Open => unreachable!("an open connection has no deadline"),
             }
         }
-        // A lookup cannot be interrupted, and one slow name must not keep the client from the others.
+        // Start another lookup thread. A DNS lookup cannot be interrupted, and one slow host name must not delay the
+        // others.
         if is_lookup_stuck && self.resolvers == self.lookups.len() && self.queued_name().is_some() {
             self.add_resolver();
         }
@@ -303,12 +307,13 @@ impl Connections {
         waiting.map(|it| &it.address).find(|address| !self.lookups.contains(address))
     }
 
-    /// Returns whether a lookup thread must be started. It calls [`Connections::next_lookup`].
+    /// Returns whether a DNS lookup thread must be started, and clears that request. The new thread must call
+    /// [`Connections::next_lookup`].
     pub fn take_wants_resolver(&mut self) -> bool {
         std::mem::take(&mut self.wants_resolver)
     }
 
-    /// Returns an address to look up. After `None` the lookup thread must end.
+    /// Returns the next address to resolve. If it returns `None`, the calling lookup thread must exit.
     pub fn next_lookup(&mut self) -> Option<Arc<str>> {
         let address = self.queued_name().cloned();
         match &address {
@@ -318,7 +323,7 @@ impl Connections {
         address
     }
 
-    /// Handles the result of a lookup, for all connections that wait for it.
+    /// Passes the result of a host name lookup to all connections that wait for it.
     pub fn on_lookup(
         &mut self,
         now: Moment,
@@ -343,7 +348,7 @@ impl Connections {
 
     // Connecting
 
-    /// Starts connecting to the last of `targets`. With none left, the connection fails.
+    /// Starts connecting to the last address in `targets`. If `targets` is empty, the connection fails.
     fn connect(
         &mut self,
         now: Moment,
@@ -388,7 +393,7 @@ impl Connections {
         }
     }
 
-    /// Handles the answer to the hello.
+    /// Handles the server's reply to the handshake's hello message.
     pub fn on_greeted<A: ShardRequest>(
         &mut self,
         now: Moment,
@@ -412,7 +417,8 @@ impl Connections {
 
     // Reading
 
-    /// Handles a socket's event, and returns the read that it calls for.
+    /// Handles a socket's readiness event. Returns a `Read` if the socket is readable or closed, and no other thread is
+    /// reading it.
     pub fn on_event(&mut self, now: Moment, event: &Event) -> Option<Read> {
         let connection = self.table.get_mut(event.token().0)?.as_mut()?;
         let (link, socket) = (connection.link, Arc::clone(connection.socket.as_ref()?));
@@ -436,7 +442,7 @@ impl Connections {
         Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
-    /// Returns a read's buffers to its connection, after the frames were handled.
+    /// Gives the buffers of a finished read back to the connection, after the received frames were handled.
     pub fn on_read(&mut self, read: Read) {
         let Some(connection) = self.get(read.link) else { return };
         connection.inbox = Some(read.inbox);
@@ -464,9 +470,11 @@ impl Connections {
 
     // Writing
 
-    /// Notes the connections for which the core has new bytes, and returns a write for the calling
-    /// thread if one of them has few requests in flight. The others are left to
-    /// [`Connections::next_write`], so that many requests share a system call.
+    /// Schedules a write for each connection on which the core has new output.
+    ///
+    /// If direct writes are allowed, it returns the write of one connection with few requests in flight, for the
+    /// calling thread to run. All other connections are queued for [`Connections::next_write`], so that many requests
+    /// share a system call.
     pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         let mut direct = None;
         while let Some(link) = core.next_to_send() {
@@ -488,12 +496,12 @@ impl Connections {
         }
     }
 
-    /// Returns the number of connections that wait for [`Connections::next_write`].
+    /// Returns the number of connections with output that [`Connections::next_write`] has not collected yet.
     pub fn unsent(&self) -> usize {
         self.unsent.len()
     }
 
-    /// Returns the write of the connection that has waited longest.
+    /// Returns a `Write` for the connection that has waited longest to send its output.
     pub fn next_write<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         while let Some(link) = self.unsent.pop_front() {
             let Some(connection) = self.get(link) else { continue };
@@ -505,7 +513,8 @@ impl Connections {
         None
     }
 
-    /// Returns `None` if there is nothing to write, or if another thread or event will see to it.
+    /// Takes a connection's pending output as a `Write`. Returns `None` if there is no output, another thread is
+    /// writing, or the socket is not writable yet.
     fn take_write<A: ShardRequest>(&mut self, link: LinkId, core: &mut Core<A>) -> Option<Write> {
         let connection = self.get(link).filter(|it| !it.is_blocked)?;
         let outbox = connection.outbox.as_mut()?;
@@ -518,7 +527,7 @@ impl Connections {
         Some(Write { link, socket, outbox, error: None })
     }
 
-    /// Returns a write's buffer to its connection, and handles the write's result.
+    /// Gives the buffer of a finished write back to the connection, and handles the write's result.
     pub fn on_written<A: ShardRequest>(&mut self, write: Write, core: &mut Core<A>) {
         let Write { link, socket, outbox, error } = write;
         let Some(connection) = self.get(link) else { return };
@@ -541,7 +550,7 @@ mod tests {
     use super::*;
     use crate::core::{Key, hello};
 
-    /// Returns a table with a new connection to each address.
+    /// Returns a `Connections` that has started connecting to each address.
     fn opening(addresses: &[&str]) -> Connections {
         let registry = mio::Poll::new().unwrap().registry().try_clone().unwrap();
         let mut connections = Connections::new(registry, Transport::plain());

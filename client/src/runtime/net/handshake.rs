@@ -1,4 +1,4 @@
-//! Name lookup, the hello and the welcome.
+//! Connection setup: host name lookup, the client's `Hello` and the node's `Welcome`.
 
 use crate::core::{ConnectionError, NodeError};
 use std::fmt::Display;
@@ -16,7 +16,7 @@ pub(crate) fn look_up(address: &str) -> Result<Vec<SocketAddr>, String> {
     address.to_socket_addrs().map(Iterator::collect).map_err(|e| e.to_string())
 }
 
-/// Returns the frame of a hello.
+/// Encodes a `Hello` as a frame.
 pub(crate) fn frame_of(hello: &Hello<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     wire::frame(&mut bytes, &Header::new(Hello::KIND, 0), |out| hello.encode(out));
@@ -28,7 +28,8 @@ pub(crate) fn failed(why: impl Display) -> ConnectionError {
     ConnectionError::io(&wire::text::without_errno(&why.to_string()))
 }
 
-/// Decodes an error frame. Only a denial keeps its code, which reaches the caller.
+/// Decodes an error frame. An access denial keeps its error code for the caller, and any other error becomes plain
+/// text.
 pub(crate) fn refusal(body: &[u8]) -> ConnectionError {
     match Refusal::decode(body).map(|refusal| NodeError::of(&refusal.into())) {
         Ok(said) if said.denial().is_some() => ConnectionError::Said(said.into_owned()),

@@ -10,16 +10,17 @@ use std::io::{ErrorKind, Read};
 use wire::limits::FRAME_BYTES_MAX;
 use wire::{HEADER_BYTES, Header};
 
-/// The initial size of the buffer, which grows up to the largest frame.
+/// The initial size of the read buffer, in bytes. The buffer grows as needed to hold the largest frame.
 const READ_BYTES: usize = 64 << 10;
-/// A frame that fills at least `1 / PARTS_MAX` of the allocation shares it instead of being copied.
+/// A frame that fills at least `1 / PARTS_MAX` of the receive buffer's allocation shares that allocation instead of
+/// being copied.
 const PARTS_MAX: usize = 4;
 
 /// The bytes that were read from a connection and not used yet.
 pub(crate) struct Inbox {
     buffer: BytesMut,
     filled: usize,
-    /// The size of the allocation that `buffer` is a part of.
+    /// The size of the whole allocation behind `buffer`, in bytes. `buffer` may cover only part of it.
     whole: usize,
 }
 
@@ -53,8 +54,8 @@ impl Inbox {
         Inbox { buffer: BytesMut::new(), filled: 0, whole: 0 }
     }
 
-    /// Reads once, and returns whether that filled the buffer. An error says why nothing more will
-    /// come.
+    /// Reads from `from` once, and returns whether that filled the buffer. An error means that the connection has
+    /// ended, and says why.
     pub fn read(&mut self, mut from: impl Read) -> Result<bool, String> {
         self.make_room(1);
         loop {

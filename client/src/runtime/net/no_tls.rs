@@ -1,9 +1,9 @@
-//! The replacement for `secure` in a build without the feature `tls`. No session can exist.
+//! A stub that replaces the `secure` module in a build without the feature `tls`. No TLS session can be created.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 
-/// The PEM files of a connection string.
+/// The PEM files that a connection string names.
 #[expect(dead_code, reason = "only a build with TLS reads the files")]
 pub(crate) struct Files {
     pub ca: Option<PathBuf>,

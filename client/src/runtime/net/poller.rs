@@ -19,7 +19,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::task;
 use std::time::Duration;
 
-/// The token of the two wakers, and of the watch. A socket's token is its connection's index.
+/// The mio token for events that come from no socket: those of the two wakers and of the nested epoll instance. A
+/// socket's token is its connection's index.
 const NO_SOCKET: Token = Token(usize::MAX);
 /// The maximum number of events from one system call.
 const EVENTS_MAX: usize = 128;
@@ -31,13 +32,14 @@ pub(crate) struct Poller {
     runner: Runner,
 }
 
-/// The party that does the client's I/O, and the means to wake it.
+/// The component that runs the client's I/O (the I/O thread or a `Driver`), with its wakers.
 enum Runner {
     Thread { interrupt: Waker, watch: Registry, alarm: Waker },
     Driver(Mutex<task::Waker>),
 }
 
-/// The right to wait for the sockets and to read them.
+/// The epoll instance that contains all sockets. Only the thread that has locked it may wait for the sockets and read
+/// them.
 pub(crate) struct Reader {
     poll: Poll,
     events: Events,
@@ -49,10 +51,10 @@ pub(crate) struct Sleeper {
     events: Events,
 }
 
-/// A caller's hold on the [`Reader`]. The I/O thread ignores the sockets until it is dropped.
+/// A guard that gives a blocked caller the [`Reader`]. The I/O thread ignores the sockets until the guard is dropped.
 pub(crate) struct Takeover<'a> {
     pub reader: MutexGuard<'a, Reader>,
-    // Fields are dropped in order: the watch is turned on after the reader is released.
+    // Fields are dropped in order, so the I/O thread resumes watching the sockets only after `reader` is released.
     _watch: WatchOff<'a>,
 }
 
@@ -109,7 +111,7 @@ impl Poller {
         }
     }
 
-    /// Returns the reader for the I/O thread, unless a caller has it.
+    /// Locks the socket reader for the I/O thread. Returns `None` if a caller has taken over reading.
     pub fn reader(&self) -> Option<MutexGuard<'_, Reader>> {
         match self.reader.try_lock() {
             Ok(reader) => Some(reader),
@@ -118,12 +120,14 @@ impl Poller {
         }
     }
 
-    /// Returns the reader for a caller, unless another thread or a driver has it.
+    /// Lets a blocked caller take over reading the sockets. Returns `None` if another thread is reading them, or if the
+    /// client has a driver.
     pub fn take_over(&self) -> Option<Takeover<'_>> {
         let Runner::Thread { watch, .. } = &self.runner else { return None };
         let reader = self.reader()?;
         let watch = WatchOff { watch, sockets: self.sockets };
-        // mio has no empty interest, but an epoll instance is never writable.
+        // Stop the I/O thread from watching the sockets. mio has no empty interest, so use `WRITABLE`, which never
+        // fires for an epoll instance.
         watch.watch_for(Interest::WRITABLE);
         Some(Takeover { reader, _watch: watch })
     }
@@ -160,7 +164,7 @@ impl Reader {
         &self.events
     }
 
-    /// Returns whether the last wait may have left events for the next one.
+    /// Returns true if the last wait filled the event buffer, so more events may be ready.
     pub fn has_more(&self) -> bool {
         self.events.iter().count() == EVENTS_MAX
     }

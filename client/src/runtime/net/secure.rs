@@ -1,11 +1,11 @@
-//! The client's use of the crate `tls`: certificate files, and the sessions made from them.
+//! TLS for the client: reads certificate files, and creates TLS sessions from them with the `tls` crate.
 
 use super::files::{check_no_pipe, is_pipe, read_text};
 use std::path::PathBuf;
 use tls::{Connector, ErrorKind, Fingerprint, Trust};
 use wire::text::Address;
 
-/// The PEM files of a connection string.
+/// The PEM files that a connection string names.
 pub(crate) struct Files {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
@@ -15,10 +15,10 @@ pub(crate) struct Files {
 /// The contents of [`Files`], in the order of its fields.
 type Contents = [Option<String>; 3];
 
-/// A source of TLS sessions that follows changes of its files.
+/// A factory of TLS sessions that reloads its certificate files when they change.
 pub(crate) struct Dialer {
     fingerprints: Vec<[u8; 32]>,
-    /// `None` if they cannot be read again.
+    /// The PEM files to reload, or `None` if they cannot be read again.
     files: Option<Files>,
     contents: Contents,
     connector: Connector,
@@ -46,7 +46,7 @@ impl Files {
         format!("cannot use {}: {why}", paths.collect::<Vec<_>>().join(", "))
     }
 
-    /// Returns paths that stay valid when the process changes its directory.
+    /// Makes the paths absolute, so that they stay valid if the working directory changes.
     fn absolute(self) -> Files {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         let [ca, cert, key] = [self.ca, self.cert, self.key].map(|path| path.map(absolute));
@@ -67,7 +67,7 @@ impl Dialer {
         Ok(Dialer { fingerprints: fingerprints.to_vec(), files, contents, connector })
     }
 
-    /// Begins a session with "host:port".
+    /// Starts a TLS session with the node at `address`, given as "host:port".
     pub fn connect(&self, address: &str) -> Result<Session, String> {
         let tls =
             self.connector.connect(Address::parse(address)?.host()).map_err(|e| e.to_string())?;
@@ -78,7 +78,8 @@ impl Dialer {
         self.connector.clone()
     }
 
-    /// Reads the files again. Nothing changes if they are unreadable or do not match each other.
+    /// Reloads the certificate and key files. Keeps the current TLS configuration if they are unreadable or do not
+    /// match each other.
     pub fn refresh(&mut self) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };
         files.paths().into_iter().flatten().try_for_each(|path| check_no_pipe(path))?;
@@ -105,14 +106,14 @@ fn connector(fingerprints: &[[u8; 32]], contents: &Contents) -> Result<Connector
 }
 
 impl Session {
-    /// Replaces plain text with all bytes that the session has to send.
+    /// Encrypts `bytes` in place. The result includes any other output that the TLS session has pending.
     pub fn seal(&mut self, bytes: &mut Vec<u8>) {
         self.tls.send(bytes);
         bytes.clear();
         self.tls.take_output(bytes);
     }
 
-    /// Takes received bytes, and appends the plain text that they complete.
+    /// Decrypts received bytes, and appends the plain text of all complete records to `plaintext`.
     pub fn open(&mut self, ciphertext: &[u8], plaintext: &mut Vec<u8>) -> Result<(), String> {
         let received = self.tls.receive(ciphertext, plaintext);
         self.has_answered |= !received.as_ref().is_err_and(|it| it.kind() == ErrorKind::PlainText);

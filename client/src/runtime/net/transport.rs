@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
 
-/// The means to reach any node of a cluster: plain text, or TLS and a credential. It has no
+/// The security settings for connecting to any node of a cluster: plain text, or TLS and a credential. It has no
 /// addresses, so it also serves for nodes that are discovered later.
 ///
 /// Get one from [`ConnectionString::transport`](crate::ConnectionString::transport) or
@@ -46,13 +46,13 @@ pub(crate) struct Access {
     token: Token,
 }
 
-/// Reads `@FILE` again, and returns its content if that has changed.
+/// A function that rereads the file named by `@FILE`, and returns its content if the content has changed.
 pub(crate) type Reload = Box<dyn FnMut() -> Result<Option<Access>, String> + Send>;
 
-/// Reads the token in a file.
+/// A function that reads a token from a file.
 type ReadToken = fn(&Path) -> Result<String, String>;
 
-/// The credential in a hello. It is empty for a client certificate or an anonymous client.
+/// The credential sent in a `Hello`. It is empty if the client uses a certificate or is anonymous.
 pub(crate) struct Token {
     file: Option<(PathBuf, ReadToken)>,
     last: Vec<u8>,
@@ -89,8 +89,10 @@ impl Transport {
         self.refreshed().map(|it| (it.access.dialer.connector(), it.access.token.last.clone()))
     }
 
-    /// Reads the connection string's files now, and returns the reason why one is unusable. Its last
-    /// good content stays in use, so check this after a rotation, before the old credential ends.
+    /// Reads the connection string's files now. Returns the reason why one is unusable, or `None` if all are usable.
+    ///
+    /// The client keeps using the last good content of an unusable file, so a failed rotation is easy to miss. Call
+    /// this after rotating a credential, while the old one is still valid.
     pub fn file_error(&self) -> Option<String> {
         self.refreshed()?.file_error.clone()
     }
@@ -106,7 +108,8 @@ impl Transport {
         Ok(Some(Secured { session: dialer.connect(address)?, credentials: token.last.clone() }))
     }
 
-    /// Adds an unusable file to the error of a connection, because it may be the cause.
+    /// If a certificate or credential file could not be reloaded, adds that to a connection's error, because it may be
+    /// the cause.
     pub(crate) fn explain(&self, error: ConnectionError) -> ConnectionError {
         let Some(why) = self.lock().and_then(|it| it.file_error.clone()) else { return error };
         let note = format!("(the client still uses a file's earlier content: {why})");
@@ -132,7 +135,7 @@ impl Transport {
 }
 
 impl Secure {
-    /// Adopts each file that is usable, and returns the error of the first that is not.
+    /// Reloads each usable file, and returns the error of the first unusable one.
     fn refresh(&mut self) -> Result<(), String> {
         let reloaded = self.reload.as_mut().map_or(Ok(None), |reload| reload());
         if let Ok(Some(access)) = reloaded {
@@ -145,7 +148,8 @@ impl Secure {
 }
 
 impl Access {
-    /// Trusts the CAs in `files`, or else those with `fingerprints`.
+    /// Loads the TLS settings and the token. It trusts the CAs in `files` if there are any, and otherwise the CAs with
+    /// `fingerprints`.
     pub fn load(fingerprints: &[[u8; 32]], files: Files, token: Token) -> Result<Access, String> {
         check_size(&token.last)?;
         Dialer::load(fingerprints, files).map(|dialer| Access { dialer, token })

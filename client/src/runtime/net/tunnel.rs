@@ -10,20 +10,20 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The number of bytes that one read takes from the socket.
+/// The maximum number of bytes that one read takes from the socket.
 const READ_BYTES: usize = 64 << 10;
 const NO_TLS: &str = "the node did not answer the TLS handshake, so it probably runs without TLS. Start it with --node-secret, or connect to HOST:PORT without tercets://";
 
-/// The sending half.
+/// The sending half of a TLS session.
 pub(crate) struct Encryptor(Arc<Mutex<Session>>);
 
-/// The receiving half.
+/// The receiving half of a TLS session.
 pub(crate) struct Decryptor {
     session: Arc<Mutex<Session>>,
     ciphertext: Box<[u8]>,
-    /// Decrypted bytes, for the owner to take. A failed read may also leave some.
+    /// Decrypted bytes that the caller has yet to take. Even a read that fails may add bytes here.
     pub plaintext: Vec<u8>,
-    /// Whether the last read gave the session something to send, such as the end of the handshake.
+    /// True if the last read left the TLS session with output to send, such as the final handshake message.
     pub wants_write: bool,
 }
 
@@ -43,14 +43,14 @@ fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
 }
 
 impl Encryptor {
-    /// Replaces plain text with the bytes to send. All of it goes into as few records as possible.
+    /// Encrypts `bytes` in place, into as few TLS records as possible.
     pub fn seal(&self, bytes: &mut Vec<u8>) {
         lock(&self.0).seal(bytes);
     }
 }
 
 impl Decryptor {
-    /// Reads once, and returns whether the socket may hold more.
+    /// Reads from the socket once. Returns true if more data may be available.
     pub fn read(&mut self, mut socket: &TcpStream) -> io::Result<bool> {
         self.wants_write = false;
         let count = loop {
@@ -72,12 +72,14 @@ impl Decryptor {
         let mut alert = Vec::new();
         session.seal(&mut alert);
         drop(session);
-        // The alert lets the node log the cause. The connection fails whether or not it arrives.
+        // Send the TLS alert, so that the node can log the cause. Ignore a write error, because the connection fails
+        // anyway.
         let _sent = socket.write(&alert);
         Err(self.lost(io::Error::other(why)))
     }
 
-    /// Explains the end of the connection.
+    /// Returns the error to report for a lost connection. If the node never answered the handshake, `error` is replaced
+    /// by a hint that the node runs without TLS.
     fn lost(&self, error: io::Error) -> io::Error {
         if lock(&self.session).has_answered { error } else { io::Error::other(NO_TLS) }
     }

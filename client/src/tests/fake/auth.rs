@@ -9,15 +9,15 @@ use wire::{Code, Kind};
 
 #[derive(Default)]
 pub struct Access {
-    /// The credentials that a hello is refused for.
+    /// Maps each refused credential to the error code that its hello gets.
     pub refused: BTreeMap<Vec<u8>, Code>,
-    /// The credential of each hello so far.
+    /// The credential that was presented in each `Hello` received so far.
     pub presented: Vec<Vec<u8>>,
     pub policy: Policy,
 }
 
 impl Fake {
-    /// Refuses a credential from now on, and ends all connections with that code.
+    /// Refuses a credential from now on, and closes all connections with the error `code`.
     #[allow(dead_code)] // Only tests with TLS present a credential.
     pub fn refuse_credential(&self, credential: &str, code: Code) {
         let mut memory = self.memory.lock().unwrap();
@@ -31,7 +31,7 @@ impl Fake {
 }
 
 impl Memory {
-    /// Returns the answer to a refused hello, or to a request about the policy.
+    /// Returns the reply to a hello that must be refused, or to a request about the access policy.
     pub(super) fn on_auth(&mut self, kind: Kind, body: &[u8]) -> Option<(Kind, Vec<u8>)> {
         let (access, mut out) = (&mut self.access, Vec::new());
         match kind {

@@ -20,11 +20,11 @@ pub type Parties = (Vec<Party<'static>>, Vec<Party<'static>>);
 #[derive(Default)]
 pub struct LockTable {
     pub locks: BTreeMap<Vec<u8>, Parties>,
-    /// A number that changes with the leader, which invalidates earlier cursors.
+    /// Identifies the current leader's tenure. Changing this number invalidates earlier cursors.
     pub tenure: u64,
 }
 
-/// Returns a holder or a waiter. `number` is its fencing token or its wait number.
+/// Creates a lock holder or waiter. `number` is a holder's fencing token or a waiter's ticket.
 pub fn party(owner: u64, transaction: u64, number: u64, acquires: u32) -> Party<'static> {
     Party {
         owner,
@@ -114,7 +114,7 @@ impl LockTable {
 }
 
 impl Fake {
-    /// Notifies the holders that watch for contention that their locks have this many waiters.
+    /// Sends a contention notice with this waiter count to each lock holder that watches for contention.
     pub fn tell_waiters(&self, waiters: u32) {
         let (since_ms, mode) = (1_500, LockMode::Exclusive);
         self.tell(LockNotice::KIND, waiters, |b| LockNotice { waiters, since_ms, mode }.encode(b));

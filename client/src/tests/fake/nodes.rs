@@ -8,14 +8,14 @@ use wire::message::*;
 use wire::peer::{PeerHello, Reach};
 use wire::{Code, Kind};
 
-/// How long replicas take to move.
+/// The simulated time that replicas take to move after a membership change.
 const MOVE_TIME: Duration = Duration::from_millis(400);
 
 #[derive(Default)]
 pub struct Nodes {
     /// The leader of the meta shard; 0 = node 1.
     pub meta_leader: u32,
-    /// Nodes that run but are not members.
+    /// The nodes that are running, but are not members of the cluster.
     pub outside: BTreeSet<u32>,
     /// Nodes that report that they have not joined a cluster.
     pub unborn: BTreeSet<u32>,
@@ -24,7 +24,7 @@ pub struct Nodes {
     pub lives: BTreeMap<u32, u8>,
     /// The incarnations that the cluster has recorded, if they differ from the initial ones.
     known: BTreeMap<u32, u8>,
-    /// Groups whose leader can't serve.
+    /// The Raft groups whose leader cannot serve requests.
     pub mute: BTreeSet<u32>,
     joining: Option<u32>,
     moves_until: Option<Instant>,
@@ -73,7 +73,8 @@ impl Nodes {
     fn drain(&mut self, node: u32, count: usize) -> (Kind, Vec<u8>) {
         match (self.outside.contains(&node), self.drained.contains(&node)) {
             (true, _) => refusal(Code::NodeUnknown, 0, 0),
-            // A repeated command finds the replicas still moving, however slowly its process started.
+            // Restart the move timer, so that a repeated drain finds the replicas still moving even if its process
+            // started slowly.
             (_, true) => {
                 self.moves_until = Some(Instant::now() + MOVE_TIME);
                 done(self.epoch)

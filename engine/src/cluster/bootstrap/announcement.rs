@@ -1,5 +1,5 @@
-//! The announcement that tells a member of its cluster: a [`Birth`] frame, after a [`Nodes`] frame if the member list has
-//! changed since founding.
+//! The announcement that tells a node which cluster it belongs to. It is a [`Birth`] frame, preceded by a [`Nodes`]
+//! frame if the member list has changed since the cluster was created.
 
 use super::{Bootstrap, BootstrapAction, BootstrapError};
 use crate::cluster::NodeRecord;
@@ -18,8 +18,8 @@ use wire::bytes::{Put, array_at, u32_at};
 use wire::peer::{Birth, Nodes};
 
 impl Bootstrap {
-    /// Takes an announcement. `nodes` is the content of the [`Nodes`] frame before it, or empty. `engines` is the engine
-    /// count in the sender's greeting.
+    /// Handles an announcement, and joins the cluster if it lists this node's incarnation. `nodes` is the content of
+    /// the preceding [`Nodes`] frame, or empty. `engines` is the engine count in the sender's greeting.
     pub fn on_announcement(&mut self, announcement: &Birth<'_>, nodes: &[u8], engines: u32) {
         if self.is_finished {
             return;
@@ -56,7 +56,8 @@ impl Bootstrap {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
             None if engines == self.record.engines => engines,
-            // This node restarted with its own count since it was listed. The next round adopts the cluster's again.
+            // Ignore the announcement until the next discovery round has adopted the cluster's engine count. The counts
+            // differ because this node restarted after it was added, and so reverted to its own count.
             None => return,
         };
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
@@ -71,15 +72,15 @@ impl Bootstrap {
         let own = self.record.clone();
         let mut record =
             NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
-        // An initial member that gets the announcement late has not served yet, but a saved member list would imply
-        // that it has.
+        // Do not save the member list on an initial member. There a saved list means that the node has served before,
+        // and it would then refuse to start without a WAL (`repair::may_start_empty`).
         if !record.is_initial_member() {
             record.nodes = nodes.to_vec();
         }
         self.join(record);
     }
 
-    /// Adds addresses to the initial members. The error is a member whose address is unknown.
+    /// Pairs each initial member with its address. If a member's address is unknown, returns its node id as the error.
     fn with_addresses(
         &self,
         rows: Vec<(NodeId, Incarnation)>,
@@ -95,7 +96,8 @@ impl Bootstrap {
         rows.into_iter().map(initial_member).collect()
     }
 
-    /// A refusal saves nothing, so the node can join once its configuration is corrected.
+    /// Joins the cluster of `record`. On failure nothing is saved, so the node can join once its configuration is
+    /// corrected.
     fn join(&mut self, record: NodeRecord) {
         let (cluster, shards) = (record.cluster, record.members().layout().count());
         if record.engines > shards {

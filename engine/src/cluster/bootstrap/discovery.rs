@@ -13,25 +13,27 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
-/// The pause between the rounds of the node that is to found the cluster.
+/// The pause between discovery rounds on the node with the lowest id, which founds the cluster.
 const LOWEST_ID_ASKS_EVERY: Duration = Duration::from_millis(50);
-/// The pause between the rounds of any other node.
+/// The pause between discovery rounds on a node that does not have the lowest id.
 const OTHERS_ASK_EVERY: Duration = Duration::from_secs(1);
-/// The time after a roll call during which the called node founds nothing.
+/// How long a node must refrain from founding a cluster after it receives a `RollCall` that names its id.
 const CALL_HOLDS_FOR: Duration = Duration::from_secs(2);
-/// The time for which a problem must last before it is reported. A normal start resolves it sooner.
+/// The time for which a problem must last before it is reported. During a normal start, problems clear up sooner than
+/// this.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
 /// The state of a node without a cluster.
 #[derive(Default, Debug)]
 pub(super) struct Discovery {
-    /// The start of the next round, unless one is under way.
+    /// The time at which the next round starts, or `None` while a round is in progress.
     next_round: Option<Time>,
-    /// The last time that a cluster called this node by its id.
+    /// The time of the last roll call that named this node's id.
     called_at: Option<Time>,
-    /// The first time that an existing cluster was seen.
+    /// The time at which this node first discovered an existing cluster.
     cluster_seen_at: Option<Time>,
-    /// The start of a disagreement about the engine count that nobody resolves.
+    /// The time since which some peer's engine count has differed from this node's, or `None` if there is no such
+    /// mismatch.
     mismatch_since: Option<Time>,
     /// A description of the peers that the node waits for.
     waiting_for: String,
@@ -39,12 +41,12 @@ pub(super) struct Discovery {
     has_asked_for_admission: bool,
 }
 
-/// The findings of one round.
+/// A summary of the peers' answers in one discovery round.
 #[derive(Default)]
 struct Findings {
-    /// The peers that are empty and have this node's engine count.
+    /// The peers that belong to no cluster yet and have this node's engine count.
     empty: Vec<(NodeId, Incarnation)>,
-    /// Descriptions of the peers that prevent founding.
+    /// Descriptions of the peers that prevent this node from creating a new cluster.
     obstacles: Vec<String>,
     /// A description of a cluster that some peer belongs to.
     cluster: Option<String>,
@@ -64,7 +66,7 @@ impl Bootstrap {
         }
     }
 
-    /// Starts the next round if it is due. The driver calls this every few milliseconds.
+    /// Starts the next discovery round if it is due. The driver calls this every few milliseconds.
     pub fn tick(&mut self, now: Time) {
         if !self.is_finished && self.discovery.next_round.take_if(|at| *at <= now).is_some() {
             self.start_round(now);
@@ -147,7 +149,8 @@ impl Bootstrap {
                     findings.cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
                 match engines.filter(|engines| *engines != self.record.engines) {
-                    // A running member refuses a node that it does not list, but its engine count is the cluster's.
+                    // The refusal comes from a running member and gives the cluster's engine count, so try to adopt
+                    // that count.
                     Some(engines) => self.reconcile_engines(node, engines, true, findings),
                     None => format!("node {node} at {address} (refused: {text})"),
                 }
@@ -157,7 +160,10 @@ impl Bootstrap {
         findings.obstacles.push(obstacle);
     }
 
-    /// Adopts a peer's engine count if that peer `decides` and `--engines` allows it. Returns the difference in words.
+    /// Handles a peer with a different engine count, and returns a description of the mismatch for the operator.
+    ///
+    /// `decides` is true if the peer has the lowest id or already belongs to a cluster. This node then adopts the
+    /// peer's count, unless `--engines` is set.
     fn reconcile_engines(
         &mut self,
         peer: NodeId,
@@ -193,14 +199,15 @@ impl Bootstrap {
         self.discovery.waiting_for = text;
     }
 
-    /// A cluster exists. Either its announcement is on the way, or it does not list this node.
+    /// Records that a peer already belongs to a cluster. If no announcement follows within `REPORT_AFTER`, that cluster
+    /// presumably does not list this node, so the operator is asked to add it.
     fn see_cluster(&mut self, now: Time, cluster: &str) {
         if now.since(*self.discovery.cluster_seen_at.get_or_insert(now)) >= REPORT_AFTER {
             self.ask_for_admission(cluster);
         }
     }
 
-    /// Tells the operator, once, how this node becomes a member.
+    /// Tells the operator how to add this node to the cluster. Only the first call has an effect.
     pub(super) fn ask_for_admission(&mut self, cluster: &str) {
         if core::mem::replace(&mut self.discovery.has_asked_for_admission, true) {
             return;
@@ -213,7 +220,7 @@ impl Bootstrap {
         self.act(BootstrapAction::Status(text));
     }
 
-    /// Founds a cluster of this node and `members`, which are all present and empty.
+    /// Creates a new cluster from this node and `members`. All of the members have answered, and none has data.
     fn found(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
         members.push((self.record.node, self.record.incarnation));
         members.sort_unstable();
@@ -224,7 +231,8 @@ impl Bootstrap {
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
         let cluster = self.config.new_cluster;
         let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
-        // The origin comes first: a crash must not leave an implicit cluster that looks explicit.
+        // Save the origin before the record. Otherwise a crash in between would leave a cluster founded without
+        // `--peers` with the default origin, `Origin::Explicit`.
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));

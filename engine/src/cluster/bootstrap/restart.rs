@@ -1,4 +1,5 @@
-//! Restart of a member: it asks its peers once whether its data directory still belongs at this place.
+//! Restart of a member: it queries its peers once, to check that they still belong to the cluster in its data
+//! directory.
 
 use super::{Bootstrap, BootstrapError, PeerAnswer};
 use crate::cluster::Halt;
@@ -16,7 +17,8 @@ impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
         let (cluster, own) = (self.record.cluster.0, self.record.node);
         let members = self.record.members();
-        // A removed node must not halt the nodes that have taken over its former peers' addresses.
+        // A removed node sends no roll calls, because they could halt unrelated nodes that now use its former peers'
+        // addresses.
         let is_member = members.node(own).is_some();
         for peer in members.nodes().filter(|peer| peer.node != own) {
             let address =
@@ -39,11 +41,12 @@ impl Bootstrap {
         }
     }
 
-    /// Finds a cluster that was restored from this one and answers at a member's address. The operator has given this
-    /// cluster up, and its old nodes must not revive it.
+    /// Returns a reason to halt if a cluster that was restored from this cluster's backup answers at a member's
+    /// address. The operator has then given this cluster up, and its old nodes must not revive it.
     ///
-    /// If a member has had a link since its start, this cluster is alive, and the restore may be the mistake. Halting would
-    /// then leave only the older data to answer.
+    /// Returns `None` if a member of this cluster reports that it has linked to a peer since it started. This cluster
+    /// is then alive, and the restore may be a mistake. Halting would leave only the restored cluster, which has older
+    /// data.
     fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
         let own = self.record.cluster.0;
         let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));
@@ -54,8 +57,9 @@ impl Bootstrap {
         Some(Halt::Superseded { cluster: ClusterId(reply.cluster), member })
     }
 
-    /// Fails if more of the peers that answer belong to another cluster than to this node's, counting the node itself.
-    /// A single foreign peer, which may itself be misconfigured, therefore stops no member.
+    /// Fails if more responding peers belong to another cluster than to this node's cluster. This node counts towards
+    /// its own cluster, so a single foreign peer, which may itself be misconfigured, cannot stop a member from
+    /// starting.
     fn check_foreign_peers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
         let is_member = self.record.members().node(self.record.node).is_some();
         let mut same = usize::from(is_member);

@@ -24,13 +24,14 @@ use alloc::vec::Vec;
 /// The engine count that a node's configuration asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
-    /// `--engines` is set.
+    /// `--engines` is set to this number.
     Exactly(u32),
-    /// The node has this many cores. Fewer cores than engines change nothing, because engines can share a thread.
+    /// `--engines` is not set, and the node has this many cores. The engine count grows to match. It never shrinks,
+    /// because engines can share a thread.
     Cores(u32),
 }
 
-/// The reason why a node does not get the engine count that it asks for.
+/// The reason why a node cannot run its configured number of engines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Limit {
     /// The node has not learned its cluster's feature level yet.
@@ -38,29 +39,29 @@ pub enum Limit {
         "the initial members start with the same number of engines. Restart this node once the cluster serves"
     )]
     Bootstrap,
-    /// Older builds link only to nodes with their own count.
+    /// The cluster's feature level still allows older builds, which link only to nodes with the same engine count.
     #[error(
         "the cluster is at feature level {0}, and all nodes have the same number of engines below level {growth}. Upgrade every node, then restart this one",
         growth = Level::SCALING
     )]
     Level(Level),
-    /// An engine without a shard would be idle.
+    /// The cluster has only this many shards, and an engine without a shard would be idle.
     #[error(
         "the cluster has {0} shards, and each engine needs at least one. Run `tercet cluster split`, then restart this node"
     )]
     Shards(u32),
 }
 
-/// The result of [`decide`].
+/// The engine count decision that [`decide`] makes when a node starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Decision {
-    /// The record after regrouping, or `None` if the count stays.
+    /// The node's record after regrouping, or `None` if the engine count does not change.
     pub record: Option<NodeRecord>,
-    /// The reason why the count is not the wanted one.
+    /// The reason why the chosen engine count differs from the requested one, if it does.
     pub limit: Option<Limit>,
 }
 
-/// Chooses the engine count of a member that starts.
+/// Chooses the number of engines that a member runs. Called at startup.
 pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
     let wanted = match wanted {
         Wanted::Exactly(engines) => engines,
@@ -78,7 +79,8 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }
-    // No new WAL is empty, so none needs the protection of a rebuilt engine.
+    // Clear `renewed`. It only keeps an engine with an empty WAL from founding its groups again, and no WAL is empty
+    // after regrouping.
     let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };
     Decision { record: Some(record), limit }
 }

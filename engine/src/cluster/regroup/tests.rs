@@ -11,7 +11,7 @@ use wire::topology::engine_of_group;
 
 const SHAPE: WalShape = WalShape { segment_bytes: 64 << 10, segments_max: 12, seed: 5 };
 
-/// The only member of a cluster of 4 shards.
+/// Builds the record of a node that is the only member of a cluster with 4 shards.
 fn record(engines: u32, level: Level) -> NodeRecord {
     let (node, incarnation) = (NodeId(1), Incarnation([1; 16]));
     let mut record = NodeRecord {
@@ -38,7 +38,8 @@ struct Files {
 }
 
 impl Files {
-    /// A WAL whose groups have up to `entries` entries each, behind a snapshot or not, and partly uncommitted.
+    /// Generates a WAL with up to `entries` entries per group. Some groups' logs start after a snapshot, and each log's
+    /// last two entries are uncommitted.
     fn random(rng: &mut Random, groups: impl Iterator<Item = u32>, entries: u64) -> Files {
         let mut files = Files::default();
         let (mut wal, _) = files.recover().unwrap();
@@ -132,7 +133,7 @@ fn every_record_arrives_at_the_engine_of_its_group() {
     for seed in 0..40 {
         let mut rng = Random::new(seed);
         let (from, to) = (rng.u32(1..=4), rng.u32(1..=6));
-        // Splits have added 4 groups to those of the record.
+        // The WALs have 4 more groups than the node's record lists, as they would after splits.
         let old = node(&mut rng, from, 9, 10);
         let new = rewrite(&record(from, Level::SCALING), &old, to).unwrap();
         assert_eq!(contents(&new), contents(&old), "seed {seed}");

@@ -10,19 +10,19 @@ use crate::wal::{Record, Replay, Wal, WalConfig, WalError, Write};
 use alloc::vec::Vec;
 use wire::topology::engine_of_group;
 
-/// The upper limit of a batch's entries, in bytes. It bounds the memory of each new WAL.
+/// The maximum total size of the entries in one batch, in bytes. It bounds the memory of each new WAL.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
-/// A segment holds at least this many batches, so that little of its end stays unused.
+/// The minimum number of batches that must fit in a segment, so that little space is wasted at its end.
 const BATCHES_MIN: u64 = 8;
 
-/// The parameters of all WALs of a node.
+/// The parameters that all of a node's WALs share.
 #[derive(Clone, Copy, Debug)]
 pub struct WalShape {
     /// The size of a segment, in bytes.
     pub segment_bytes: u64,
-    /// The most segments of one WAL.
+    /// The maximum number of segments in one WAL.
     pub segments_max: u32,
-    /// A random number, another one at each start.
+    /// A random seed, which must differ at each start.
     pub seed: u64,
 }
 
@@ -31,16 +31,16 @@ pub struct WalShape {
 pub struct OldWal<'a> {
     /// Every segment, with its slot.
     pub segments: &'a [(u32, &'a [u8])],
-    /// The copies of the high-water mark.
+    /// The stored copies of the WAL's high-water mark.
     pub high_water_mark: Copies<'a>,
 }
 
-/// A new engine's WAL, once all its batches are written.
+/// The description of a new engine's WAL after all its batches have been written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewWal {
-    /// The number of segments. They are in the slots from 0 on.
+    /// The number of segments, which occupy consecutive slots starting at 0.
     pub segments: u32,
-    /// The high-water mark, to be saved in both copies.
+    /// The high-water mark. The caller must save it in both high-water mark files.
     pub high_water_mark: HighWaterMark,
 }
 
@@ -50,18 +50,18 @@ pub enum RegroupError {
     /// An old WAL is damaged, or of a newer format.
     #[error("the WAL of engine {engine} cannot be read ({error})")]
     Unreadable {
-        /// The old engine.
+        /// The number of the old engine whose WAL is unreadable.
         engine: u32,
         /// The cause.
         error: WalError,
     },
-    /// An initial member's WAL is empty: it is lost, or its groups are yet to be founded.
+    /// An initial member's WAL is empty: either its data is lost, or its Raft groups have not been bootstrapped yet.
     #[error("the WAL of engine {engine} is empty")]
     Empty {
         /// The old engine.
         engine: u32,
     },
-    /// The logs of a new engine's groups exceed one WAL.
+    /// The logs of the Raft groups assigned to a new engine do not fit in that engine's WAL.
     #[error(
         "the logs of the shards of new engine {engine} do not fit one WAL. Raise --segments-max"
     )]
@@ -71,11 +71,11 @@ pub enum RegroupError {
     },
 }
 
-/// Turns the WALs of the node with `record`, in the order of its engines, into those of `engines` engines. `write` gets each new
-/// batch with its engine. Every segment starts as zeros.
+/// Rewrites the node's `old` WALs, given in engine order, as WALs for `engines` engines. `write` is called with each
+/// new batch and its engine's number. Every new segment must start as zeros.
 ///
 /// # Errors
-/// [`RegroupError`]. Whatever was written is void then.
+/// [`RegroupError`]. The caller must then discard everything that was written.
 pub fn rewrite_wals(
     record: &NodeRecord,
     old: &[OldWal<'_>],
@@ -129,18 +129,19 @@ fn group_of(replay: &Replay<'_>) -> GroupId {
 
 type Sink<'a> = dyn FnMut(u32, Write, &[u8]) + 'a;
 
-/// A new engine's WAL while it is written. Groups arrive one after the other.
+/// Writes a new engine's WAL. It receives the records of one Raft group at a time.
 struct Writer {
     engine: u32,
     wal: Wal,
     batch_bytes_max: usize,
-    /// The number of slots that were written to.
+    /// The number of WAL segments that have been written to so far.
     segments: u32,
-    /// The remaining allowance for uncommitted entries, in bytes. No snapshot can free them (`wal/room.rs`).
+    /// The number of bytes of uncommitted entries that this WAL can still take. They are limited because no snapshot
+    /// can free their space (`wal/room.rs`).
     tail_bytes_left: usize,
     /// The commit index of the group that is being copied.
     commit: Index,
-    /// Consecutive entries of that group that are not appended yet, and their range.
+    /// The current group's consecutive entries that are not appended yet. `run` has their index range.
     entries: Vec<u8>,
     run: Option<Run>,
 }
@@ -158,13 +159,15 @@ impl Writer {
         let seed = shape.seed ^ u64::from(engine);
         let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
         let mut wal = wal.expect("a WAL without segments is new");
-        // This record changes nothing, except that the WAL is not empty even without replicas.
+        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An initial member with an
+        // empty WAL would found its groups again.
         wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
         Writer {
             engine,
             batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
             segments: 0,
-            // A running engine keeps to half of this, apart from a leader's own entries.
+            // A running engine limits uncommitted entries to `tail_bytes_max`, but a leader's internal entries may
+            // exceed that, so allow twice as much.
             tail_bytes_left: wal.tail_bytes_max().saturating_mul(2),
             wal,
             commit: Index::ZERO,
@@ -198,7 +201,8 @@ impl Writer {
 
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let (group, index) = (entry.header.group, entry.header.index);
-        // An entry that is not known to be committed is copied too, because it may have been acknowledged.
+        // Charge an entry above the commit index to `tail_bytes_left`. It cannot be dropped, because this replica may
+        // have acknowledged it.
         if index > self.commit {
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
             self.tail_bytes_left = left.ok_or(self.too_long())?;
@@ -215,7 +219,7 @@ impl Writer {
     /// Writes the collected entries as one record.
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
-        // A leader's own entry may be larger than a client's.
+        // Check against the limit for a leader's internal entries, which may be larger than a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }
@@ -225,7 +229,7 @@ impl Writer {
         self.seal(write)
     }
 
-    /// Hands out the pending batch, if there is one.
+    /// Seals the pending WAL batch, if any, and passes it to `write`.
     fn seal(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let mut slots = Vec::new();
         self.wal.take_wanted_segments(&mut |slot| slots.push(slot));
@@ -242,7 +246,7 @@ impl Writer {
     fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
         self.append_run(write)?;
         self.seal(write)?;
-        // The engine must be able to open a term, or nothing commits and nothing is freed.
+        // The WAL needs room for the first entry of a new term. Without it, nothing commits and no segment is freed.
         if !self.wal.has_room(0) {
             return Err(self.too_long());
         }

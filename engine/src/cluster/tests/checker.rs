@@ -1,4 +1,4 @@
-//! The checker. It knows what happened to each host, and none of the decisions under test.
+//! Checks the bootstrap simulation against each host's history, independently of the decision logic under test.
 
 use super::world::{Flags, HOSTS};
 use crate::cluster::{Halt, NodeDisk, NodeRecord};
@@ -8,10 +8,10 @@ use crate::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::peer::{RollCall, RollCallReply};
 
-/// The time within which a member's roll call must reach a node that the member expects.
+/// The time within which a member's roll call must arrive at each reachable node that the member lists as a peer.
 const HEARD_WITHIN: Duration = Duration::from_millis(480);
 
-/// The cases that the seeds must reach, or the checks would pass without checking anything.
+/// The situations that the seeds must cover. Without them, the checks would pass vacuously.
 pub const ALL_CASES: [&str; 7] = [
     "founded by several",
     "founded implicitly",
@@ -24,7 +24,7 @@ pub const ALL_CASES: [&str; 7] = [
 
 pub type Coverage = BTreeSet<&'static str>;
 
-/// The facts about a data directory.
+/// The checker's record of the history of one data directory.
 #[derive(Default)]
 struct DiskFacts {
     cluster: Option<ClusterId>,
@@ -33,15 +33,15 @@ struct DiskFacts {
     restored_from: Option<ClusterId>,
 }
 
-/// The facts about a process.
+/// The checker's record of one process since its start.
 #[derive(Default)]
 struct RunFacts {
     node: Option<NodeId>,
     /// The number of nodes in `--peers`.
     peers: usize,
-    /// The last call by its id from another cluster.
+    /// The time of the last roll call from another cluster that named this node's id.
     called_at: Option<Time>,
-    /// The first step in which it served.
+    /// The time at which the checker first saw this process serving.
     serving_since: Option<Time>,
     met_successor: bool,
     met_live_member: bool,
@@ -51,7 +51,8 @@ struct RunFacts {
 pub struct Checker {
     disks: [DiskFacts; HOSTS],
     runs: [RunFacts; HOSTS],
-    /// By host: the members of other clusters that expect it, and since when without a break.
+    /// `expected[a][b]` is the time since which host `b`, a running member of another cluster, has continuously listed
+    /// host `a` as a peer and been able to reach it.
     expected: [BTreeMap<usize, Time>; HOSTS],
     /// The initial members and the engine count of each cluster.
     shapes: BTreeMap<ClusterId, (Vec<Incarnation>, u32)>,
@@ -82,7 +83,8 @@ impl Checker {
     pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
         let (node, peers) = (Some(flags.node), flags.peers.len());
         self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
-        // The error message advises giving an empty node `--peers`, which lifts the halt.
+        // A halted node that has no cluster may run again if it restarts with other nodes in `--peers`. The halt's
+        // error message advises this.
         self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
     }
 
@@ -111,7 +113,7 @@ impl Checker {
         let shape = (incarnations(&record.initial_members), record.engines);
         match self.shapes.get(&record.cluster) {
             Some(known) => {
-                assert_eq!(*known, shape, "members disagree about founders or engines");
+                assert_eq!(*known, shape, "members disagree about initial members or engines");
                 let is_admitted = self.admitted.contains(&(record.cluster, record.incarnation));
                 let is_initial_member = shape.0.contains(&record.incarnation);
                 assert!(is_admitted || is_initial_member, "a node joins that was never admitted");
@@ -172,8 +174,11 @@ impl Checker {
         }
     }
 
-    /// Checks one step. For each host, `hosts` has the foreign members that expect it, and the size of its cluster if
-    /// it serves.
+    /// Checks that a lone node that founded a cluster without `--peers` stops serving within `HEARD_WITHIN` once its
+    /// old cluster can reach it.
+    ///
+    /// `hosts` has a pair for each host: the members of other clusters that list it as a peer and can reach it, and the
+    /// size of its own cluster if it is serving.
     pub fn on_step(&mut self, now: Time, hosts: &[(BTreeSet<usize>, Option<usize>)]) {
         for (host, (expected_by, members)) in hosts.iter().enumerate() {
             let since = |by: &usize| (*by, self.expected[host].get(by).copied().unwrap_or(now));
@@ -185,7 +190,7 @@ impl Checker {
             let is_overdue = |since: &Time| now.since(serving_since.max(*since)) > HEARD_WITHIN;
             assert!(
                 !self.expected[host].values().any(is_overdue),
-                "an implicit founder serves on although its old cluster reaches it"
+                "an implicit initial member serves on although its old cluster reaches it"
             );
         }
     }

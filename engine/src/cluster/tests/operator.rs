@@ -14,7 +14,7 @@ const FAULTS_FOR: Duration = Duration::from_secs(25);
 const STEPS_PER_FAULT: u64 = 50;
 const HEALED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Runs a seed.
+/// Runs the simulation for one random seed, and returns its coverage.
 ///
 /// # Panics
 /// When a check fails.
@@ -71,7 +71,8 @@ fn run_until<T>(
     }
 }
 
-/// Now and then, `add-node` or `replace-node` for a node that waits. Both need a running member, and equal engine counts.
+/// Occasionally simulates `add-node` or `replace-node` for a node that waits to join. Both commands need a running
+/// member, and equal engine counts.
 fn admit(world: &mut World, cluster: ClusterId) {
     let host = world.random.usize(..8 * HOSTS);
     let Some(Process::Starting(bootstrap)) = world.hosts.get(host).map(|it| &it.process) else {
@@ -102,13 +103,13 @@ fn inject_fault(world: &mut World, cluster: ClusterId, founding_host: usize) {
         9..=11 => world.sides[host] = true,
         12..=16 => world.sides = [false; HOSTS],
         17 => {
-            // An unrelated lone node takes the address over.
+            // An unrelated node without peers takes over this host's address.
             world.wipe(host);
             let node = NodeId(100);
             world.hosts[host].flags = Some(Flags { node, peers: [].into(), engines: 1 });
         }
         18 => restore(world, host, cluster),
-        // Announcements that were meant for an earlier process at each address.
+        // Send stale announcements, as if they were meant for an earlier process at each address.
         19 | 20 => (0..HOSTS).for_each(|to| world.send_announcement(host, to)),
         _ => {
             (0..HOSTS).for_each(|host| world.kill(host));
@@ -117,7 +118,7 @@ fn inject_fault(world: &mut World, cluster: ClusterId, founding_host: usize) {
     }
 }
 
-/// `tercetd restore` of a backup of `from`.
+/// Simulates `tercetd restore` on `host`, with a backup of the cluster `from`.
 fn restore(world: &mut World, host: usize, from: ClusterId) {
     world.wipe(host);
     configure(world, host, &[]);
@@ -133,7 +134,7 @@ fn restore(world: &mut World, host: usize, from: ClusterId) {
         Some(NodeDisk { record, origin: Origin::Restored { from }, halt: None });
 }
 
-/// Ends the faults, keeps the cluster of one running node, and brings every other host into it.
+/// Ends the faults, picks one running node, and makes every other host join that node's cluster.
 fn heal(world: &mut World) {
     (world.sides, world.crashes_in_saves) = ([false; HOSTS], false);
     let stable_at = world.now + Duration::from_secs(3);
@@ -144,7 +145,8 @@ fn heal(world: &mut World) {
     let initial_members =
         kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.initial_members.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        // An initial member must keep its original `--peers` until it has served.
+        // Keep a disk only if it has no cluster and the right node id. Also wipe an initial member that has not served
+        // yet, because it needs its original `--peers`, which are replaced below.
         let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
             let is_initial_member =
                 initial_members.iter().any(|it| it.incarnation == record.incarnation);

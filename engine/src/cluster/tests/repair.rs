@@ -1,4 +1,4 @@
-//! One engine's files under damage, with a crash after any step of a repair.
+//! Tests of repairing one engine's damaged files, with a crash injected after any step of the repair.
 
 use crate::cluster::NodeRecord;
 use crate::cluster::repair::{self, DAMAGED_MAX, RepairRefusal, RepairStep};
@@ -18,13 +18,13 @@ enum Directory {
 struct Files {
     record: NodeRecord,
     directory: Directory,
-    /// Whether the high-water mark beside the directory shows that the WAL was written to.
+    /// True if the high-water mark, which is stored outside the engine's directory, shows that the WAL was written to.
     has_high_water_mark: bool,
     set_aside: Vec<u32>,
     has_founded: bool,
 }
 
-/// Runs a seed.
+/// Runs the repair simulation for one seed.
 ///
 /// # Panics
 /// When a check fails.
@@ -42,7 +42,7 @@ pub fn simulate(seed: u64) {
         files.start(random.usize(..5));
         match random.below(6) {
             0..=2 if files.directory == Directory::Intact => files.directory = Directory::Damaged,
-            // A sector that could not be read can be read again.
+            // The damage was transient: an unreadable sector becomes readable again.
             3 if files.directory == Directory::Damaged => files.directory = Directory::Intact,
             4 => _ = files.set_aside.pop(),
             5 if files.directory == Directory::Intact && files.record.nodes.is_empty() => {
@@ -73,7 +73,8 @@ fn record(initial_members: u8) -> NodeRecord {
 }
 
 impl Files {
-    /// Starts the engine. If it needs a repair of more than `steps_max` steps, the node crashes after that many.
+    /// Starts the engine, repairing it first if it is damaged. If the repair has more than `steps_max` steps, simulates
+    /// a crash after `steps_max` of them.
     fn start(&mut self, steps_max: usize) {
         if self.directory == Directory::Damaged {
             let plan = repair::plan(&self.record, ENGINE, &self.set_aside);

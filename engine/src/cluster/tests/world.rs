@@ -26,7 +26,7 @@ const LATENCY_MS_MAX: u64 = 40;
 pub struct Flags {
     pub node: NodeId,
     pub peers: PeerAddresses,
-    /// The engine count that follows from the host's cores.
+    /// The default number of engines, derived from the host's core count.
     pub engines: u32,
 }
 
@@ -39,16 +39,16 @@ pub enum Process {
 pub struct Member {
     pub identity: Identity,
     roll: Attendance,
-    /// The start of the next call to each address.
+    /// Maps each address to the time of the next roll call to it.
     next_call: BTreeMap<String, Time>,
 }
 
 pub struct Host {
-    /// `None` until the operator sets the host up.
+    /// The host's command line, or `None` until the operator sets the host up.
     pub flags: Option<Flags>,
     pub disk: Option<NodeDisk>,
     pub process: Process,
-    /// The number of starts. An answer to an earlier process is dropped.
+    /// The number of times that the host's process has started. It is used to drop answers to an earlier process.
     starts: u64,
     restart_at: Time,
 }
@@ -73,12 +73,12 @@ pub struct World {
     pub hosts: Vec<Host>,
     /// The side of the partition that each host is on.
     pub sides: [bool; HOSTS],
-    /// Whether a process may crash between two saves.
+    /// True if a simulated process may crash between two consecutive saves to its disk.
     pub crashes_in_saves: bool,
     /// The committed member list of each cluster.
     pub clusters: BTreeMap<ClusterId, Meta>,
     pub checker: Checker,
-    /// Packets with their receivers, by arrival and number.
+    /// The packets in flight. Maps (arrival time, sequence number) to the receiving host and the packet.
     packets: BTreeMap<(Time, u64), (usize, Packet)>,
     sent: u64,
 }
@@ -124,7 +124,7 @@ impl World {
         self.sides[from] == self.sides[to]
     }
 
-    /// Ends a process. A supervisor starts it again.
+    /// Kills the host's simulated process, and schedules its restart after a random delay.
     pub fn kill(&mut self, host: usize) {
         self.hosts[host].process = Process::Down;
         self.hosts[host].restart_at = self.now + Duration::from_millis(self.random.u64(..1_500));
@@ -171,7 +171,8 @@ impl World {
         self.checker.on_step(self.now, &sight);
     }
 
-    /// The running members of other clusters that reach a host, and list its node id at its address.
+    /// Returns the running members of other clusters that can reach `host`, and whose member list has that host's node
+    /// id and address.
     fn expected_by(&self, host: usize) -> BTreeSet<usize> {
         let Some(flags) = &self.hosts[host].flags else { return BTreeSet::new() };
         let own = self.hosts[host].disk.as_ref().map(|disk| disk.record.cluster);
@@ -206,7 +207,8 @@ impl World {
         self.feed(host, |_, _| ());
     }
 
-    /// Gives a starting node an input and performs its actions. Returns `None` if it did not live to answer.
+    /// Gives a starting node an input and performs its actions. Returns `None` if the node is not starting, or stops
+    /// before it can answer.
     fn feed<T>(&mut self, host: usize, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
         let Process::Starting(bootstrap) = &mut self.hosts[host].process else { return None };
         let output = input(bootstrap, self.now);
@@ -252,7 +254,7 @@ impl World {
         Some(())
     }
 
-    /// The disk of a host, unless the host crashes before this save.
+    /// Returns the host's disk for a save, or `None` if the host randomly crashes before the save.
     fn disk_to_save(&mut self, host: usize) -> Option<&mut NodeDisk> {
         if self.crashes_in_saves && self.random.below(10) == 0 {
             self.kill(host);
@@ -289,7 +291,7 @@ impl World {
         self.hosts[host].process = Process::Serving(Box::new(member));
     }
 
-    /// A step of a running member: it learns of members, updates its links, dials, and calls the roll.
+    /// Runs one step of a serving member: updates its member list and its links, dials peers, and sends roll calls.
     fn run_member(&mut self, host: usize) {
         let linked = self.update_links(host);
         let Host { process: Process::Serving(member), disk: Some(disk), .. } =
@@ -319,7 +321,8 @@ impl World {
         }
     }
 
-    /// The peers that a member is linked to. It also dials those with lower ids, and tells them of the cluster if it must.
+    /// Returns the peers that a member is linked to. The member also dials peers with lower ids, and announces the
+    /// cluster to those that do not know it yet.
     fn update_links(&mut self, host: usize) -> BTreeSet<NodeId> {
         let dials = self.random.below(10) == 0;
         let own = self.member(host).unwrap();
@@ -349,7 +352,7 @@ impl World {
         linked
     }
 
-    /// Has a host announce its cluster, if it serves one.
+    /// Sends the cluster announcement of host `from` to host `to`. Does nothing if `from` is not serving in a cluster.
     pub fn send_announcement(&mut self, from: usize, to: usize) {
         let Some(member) = self.member(from) else { return };
         let (mut frames, engines) = (Vec::new(), member.engines);
@@ -394,7 +397,8 @@ impl World {
         }
     }
 
-    /// A host's answer to a greeting, and the announcement that follows it.
+    /// Delivers a peer's hello to `host`. Returns the host's answer and any announcement frames that follow it, or
+    /// `None` if the host is down.
     fn greet(&mut self, host: usize, hello: &PeerHello) -> Option<(PeerAnswer, Vec<u8>)> {
         let mut frames = Vec::new();
         let own = match &self.hosts[host].process {

@@ -1,4 +1,4 @@
-//! Keeps moves from waiting for nodes that are down.
+//! Redirects a replica move whose target node is down, so that the move does not wait for that node.
 //!
 //! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta leader, about once a second.
 //! 2. If the meta leader has not reached that node for twice `balance_after` either, it proposes META_REDIRECT.
@@ -23,14 +23,14 @@ use wire::peer::MoveBlocked;
 /// The meta leader's knowledge of the nodes that are down.
 #[derive(Default)]
 pub struct Liveness {
-    /// The voting nodes that are unreachable, and the time at which that was first seen.
+    /// The unreachable voting nodes, each with the time at which it was first found unreachable.
     down_since: BTreeMap<NodeId, Time>,
     /// Whether the current placement is known to need no rebalancing. The check is too expensive to repeat every second.
     pub is_balanced: bool,
 }
 
 impl Engine {
-    /// Sends the reports and proposes the rebalancing that are due.
+    /// Reports blocked moves to the meta leader. On the meta leader, proposes a rebalancing if one is due.
     pub(super) fn check_liveness(&mut self, now: Time, effects: &mut Effects) {
         if self.nodes.level() < Level::ZONE_SHARING {
             return;
@@ -48,7 +48,8 @@ impl Engine {
         self.report_blocked_moves(now, effects);
     }
 
-    /// Redirects a group's move, if this engine leads the meta shard and the target has been down for long enough.
+    /// Handles a leader's report that the target node of its replica move is unreachable. If this engine leads the meta
+    /// shard and that node has been down for twice `balance_after`, it proposes another target.
     pub(super) fn on_move_blocked(
         &mut self,
         now: Time,
@@ -71,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// Whether a node is this one, or is linked and not suspected.
+    /// True if `node` is the local node, or a connected peer that is not suspected of having failed.
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         let peers = &self.shared.peers;
         node == self.config.node || peers.linked.contains(&node) && !peers.suspected.contains(&node)

@@ -1,10 +1,11 @@
 //! The engine's part in cluster settings, node profiles and the progress of splits.
 //!
-//! This file has the entries and messages that the engine generates by itself. Each is repeated until the state shows it, so a loss or a leader change
-//! only delays it.
+//! This file has the log entries and messages that the engine generates without a client's request. Each is repeated
+//! until the replicated state reflects it, so a lost message or a leader change only causes a delay.
 //!
-//! - The meta leader records the settings of the bootstrap, the profiles that nodes announce, and each finished split.
-//! - A shard's leader proposes the shard's range once, and the settings whenever the meta shard has newer ones.
+//! - The meta leader records the cluster's initial settings, the profiles that nodes announce, and each finished split.
+//! - A shard's leader proposes the shard's range of name hashes once. It proposes the settings whenever the meta shard
+//!   has newer ones.
 
 mod liveness;
 mod requests;
@@ -32,13 +33,13 @@ use wire::layout::Layout;
 use wire::peer::NodeProfile;
 use wire::{Kind, WireError};
 
-/// The time after which a leader checks whether its entry has taken effect.
+/// The delay after which a leader checks whether the entry that it proposed has taken effect.
 const PROPOSE_RETRY: Duration = Duration::from_millis(20);
 /// The time after which a node announces its profile again.
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
 impl EngineConfig {
-    /// The settings of the bootstrap.
+    /// The cluster settings with which a new cluster starts.
     pub fn bootstrap_settings(&self) -> Settings {
         let number = |value: usize| u32::try_from(value).expect("a default is small");
         Settings {
@@ -58,12 +59,13 @@ impl EngineConfig {
 }
 
 impl Engine {
-    /// Whether `next`, which is about to replace this engine's copy of the meta state, makes something due.
+    /// True if the new meta state `next` changes the cluster settings, or lacks this node's current profile.
     pub(super) fn has_due_settings(&self, next: &Meta) -> bool {
         next.settings() != self.nodes.settings() || self.owes_profile(next)
     }
 
-    /// Whether this node is new, and the meta shard does not have its profile yet. Only the meta shard's engine says so.
+    /// True if this node is new, and the meta shard does not have its profile yet. Always false except on the engine
+    /// that hosts the meta shard.
     pub(super) fn is_unannounced(&self) -> bool {
         self.owes_profile(&self.nodes) && self.nodes.profile(self.config.node).is_none()
     }
@@ -73,7 +75,8 @@ impl Engine {
             && meta.takes_profile(self.config.node, &self.config.own_profile())
     }
 
-    /// Proposes the entries and sends the announcement that are due.
+    /// Proposes pending settings entries in the groups that are led here, and announces this node's profile if the meta
+    /// shard lacks it.
     pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
@@ -110,7 +113,10 @@ impl Engine {
         })
     }
 
-    /// A paused shard ignores these entries. It gets them when its leader next reports the groups that it leads.
+    /// The entry that a shard's leader must propose next: `SHARD_RANGE` if the shard has no hash range yet, or else
+    /// `SHARD_SETTINGS` if the meta shard has newer settings.
+    ///
+    /// A shard that is paused for a split would ignore the settings, so they are left for a later periodic broadcast.
     fn due_in_shard(&self, machine: &Machine, shard: u32) -> Option<(Kind, Vec<u8>)> {
         if machine.range().is_none() {
             return Some((kind::SHARD_RANGE, range_payload(shard, self.config.shards)));
@@ -131,7 +137,7 @@ impl Engine {
         shard.state().meta().filter(|_| shard.raft().is_leader())
     }
 
-    /// A node announces its profile to the meta leader.
+    /// Handles a node's announcement of its profile, if this engine leads the meta shard.
     fn on_profile(
         &mut self,
         now: Time,
@@ -151,8 +157,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A new shard reports that the split which leads to `layout` is complete. The report is ignored unless this engine leads the meta
-    /// shard, and that split is the one in progress.
+    /// Handles a new shard's report that the split leading to `layout` is complete. The report is ignored unless this
+    /// engine leads the meta shard, and that split is the one in progress.
     pub(super) fn on_split_done(&mut self, now: Time, layout: Layout, effects: &mut Effects) {
         let splitting = self.led_meta().and_then(Meta::splitting);
         if splitting.is_some_and(|range| range.layout_after_split() == layout) {

@@ -1,5 +1,5 @@
-//! The requests that read or change the cluster's shape. The meta leader reviews a change before it proposes it, so that a refusal can
-//! state its reason.
+//! The requests that read or change the cluster's nodes, settings and shard count. The meta leader reviews a change
+//! before it proposes it, so that a refusal can state its reason.
 
 use super::survey::Findings;
 use crate::effects::Effects;
@@ -20,13 +20,13 @@ use wire::bytes::Put;
 use wire::cluster::{Change, Member, Profile, State, Wanted};
 use wire::message::{AdminRequest, ClusterState, ZoneMembers};
 
-/// The delay after which a client repeats a change that is still under review, in milliseconds.
+/// The delay before a client retries a settings change that the leader is still checking, in milliseconds.
 const REVIEW_RETRY_MS: u32 = 20;
 
-/// The reason why a change is not proposed.
+/// The reason why the leader does not propose a settings change.
 enum Objection {
     Refused(Refusal),
-    /// The review needs the findings of a survey.
+    /// The change cannot be reviewed until a survey has collected the nodes' free resources and the shards' sizes.
     Unsurveyed,
 }
 
@@ -37,7 +37,7 @@ impl From<Refusal> for Objection {
 }
 
 impl Engine {
-    /// The cluster's shape, as this engine knows it.
+    /// The cluster's members, settings and shards, as this engine knows them.
     pub fn cluster_state(&self) -> State {
         let meta = &self.nodes;
         let member = |node: &Node| Member {
@@ -88,8 +88,11 @@ impl Engine {
         self.shared.responder(effects).reply(caller, ZoneMembers::KIND, |b| reply.encode(b));
     }
 
-    /// Proposes a change of the nodes, unless it must wait for a split or a new node. A split needs every voter of its shard, so a node
-    /// can still be replaced, and one that is down can be drained.
+    /// Proposes adding, draining or forgetting a node, or refuses the request with a reason.
+    ///
+    /// During a split, adding a new node or draining a running one is refused. Replacing a node or draining one that is
+    /// down stays allowed, because the split cannot finish without every voter of its shard. A drain may also have to
+    /// wait for a new node (`Meta::check_drain`).
     pub(in crate::engine) fn on_node_change(
         &mut self,
         now: Time,
@@ -114,7 +117,7 @@ impl Engine {
         }
     }
 
-    /// Reviews a `ClusterConfigure` or `ClusterSplit`, and proposes it.
+    /// Validates a `ClusterConfigure` or `ClusterSplit` request, and proposes it in the meta group if it is valid.
     pub(in crate::engine) fn on_cluster_change(
         &mut self,
         now: Time,
@@ -127,7 +130,7 @@ impl Engine {
             return self.redirect(frame.caller, GroupId::META, effects);
         };
         let shard = &self.shards[at];
-        // Below the level, the proposal is refused with the usual advice.
+        // Below `Level::SCALING`, skip the review: proposing refuses the request with the standard feature level error.
         if shard.state().level() < Level::SCALING {
             return self.propose_to_meta(now, frame, request, effects);
         }
@@ -176,7 +179,7 @@ fn review(
     Ok(())
 }
 
-/// The target of a change, for the audit log.
+/// Describes the target of a settings change for the audit log.
 fn describe(request: AdminRequest<'_>) -> String {
     match request {
         AdminRequest::ClusterSplit(split) => format!("{} shards", split.shards),

@@ -14,11 +14,11 @@ use alloc::format;
 use wire::peer::{MoveBlocked, NodeHeadroom, NodeProfile, ShardUsage, UsageAsk};
 use wire::{Code, Header, Kind, WireError};
 
-/// The time for which a survey waits for missing replies.
+/// The maximum time that a survey of the nodes' resources waits for their replies.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The age from which a survey is not used any more.
+/// The age at which a survey's findings are too old to use.
 const STALE_AFTER: Duration = Duration::from_secs(5);
-/// The shortest time between two rounds of questions.
+/// The minimum interval before a survey repeats its unanswered requests.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// The estimated memory of a session, lock, grant or waiter, in bytes.
 const ROW_BYTES: u64 = 128;
@@ -33,17 +33,17 @@ pub struct Headroom {
 }
 
 impl Headroom {
-    /// The headroom of a node that cannot measure it. It refuses nothing.
+    /// The headroom of a node that cannot measure its resources. It is unlimited, so it never causes a refusal.
     pub const UNKNOWN: Headroom = Headroom { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
 }
 
-/// This node's headroom, and the survey that this engine conducts, if any.
+/// This node's free memory and disk space, and the running survey of all nodes' free resources, if any.
 pub struct Survey {
     own: Headroom,
     running: Option<Findings>,
 }
 
-/// The replies to one survey.
+/// The replies to one survey of the nodes' free resources and the shards' sizes.
 pub struct Findings {
     began: Time,
     ask_at: Time,
@@ -52,17 +52,18 @@ pub struct Findings {
 }
 
 impl Survey {
-    /// The state of an engine that has just started.
+    /// The initial state: no survey is running, and this node's free resources are unknown.
     pub const NONE: Survey = Survey { own: Headroom::UNKNOWN, running: None };
 
-    /// The findings, once they are complete or no more replies are awaited.
+    /// The survey's findings, once all voting nodes and all shards have replied or `TIMEOUT` has passed. Returns `None`
+    /// before that, if no survey is running, or if it is older than `STALE_AFTER`.
     pub(super) fn findings(&self, now: Time, meta: &Meta) -> Option<&Findings> {
         let it = self.running.as_ref().filter(|it| now.since(it.began) < STALE_AFTER)?;
         let is_complete = it.silent_node(meta).is_none() && it.silent_shard(meta).is_none();
         (is_complete || now.since(it.began) >= TIMEOUT).then_some(it)
     }
 
-    /// Discards the findings. Each decision has a survey of its own.
+    /// Discards the survey's findings, because each settings change needs a fresh survey.
     pub(super) fn end(&mut self) {
         self.running = None;
     }
@@ -73,7 +74,8 @@ impl Survey {
 }
 
 impl Findings {
-    /// A split copies one shard at a time, on each of the shard's nodes.
+    /// Checks that a split can start. A split copies one shard at a time, so each of a shard's nodes needs room for one
+    /// copy of that shard.
     pub(super) fn check_split(&self, meta: &Meta) -> Result<(), Refusal> {
         self.check_complete(meta)?;
         if let Some(moving) = self.shards.values().find(|usage| usage.is_moving != 0) {
@@ -93,7 +95,7 @@ impl Findings {
         Ok(())
     }
 
-    /// Each node needs room for what the placement `after` adds to its replicas.
+    /// Checks that each node has room for the replicas that the placement `after` adds to it.
     pub(super) fn check_copies(&self, meta: &Meta, after: &[Replicas]) -> Result<(), Refusal> {
         self.check_complete(meta)?;
         let growth = |size: fn(&ShardUsage) -> u64| {
@@ -146,7 +148,7 @@ impl Findings {
         })
     }
 
-    /// A voting node that has not replied. Neither change concerns the others.
+    /// A voting node that has not replied, if any. Non-voting nodes are not needed to approve a split or more replicas.
     fn silent_node(&self, meta: &Meta) -> Option<NodeId> {
         let votes = |node: &NodeId| meta.profile(*node).is_some_and(|profile| profile.is_voting);
         meta.members().filter(votes).find(|node| !self.nodes.contains_key(node))
@@ -163,7 +165,7 @@ impl Engine {
         self.survey.own = headroom;
     }
 
-    /// Starts a survey, or asks again those who have not replied.
+    /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
         let Survey { own, running } = &mut self.survey;
         running.take_if(|it| now.since(it.began) >= STALE_AFTER);
@@ -201,7 +203,8 @@ impl Engine {
         )
     }
 
-    /// Handles a profile, a blocked move or a message of a survey, from a peer or from this node.
+    /// Handles a node profile, a report of a blocked replica move, or a resource survey message. The sender is a peer
+    /// or this node.
     ///
     /// # Errors
     /// [`WireError::Malformed`] when the body is no such message.
@@ -253,7 +256,7 @@ impl Engine {
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,
-            // The old snapshot stays until the next one is complete.
+            // The state counts twice, because the old snapshot stays on disk until the next one is complete.
             disk_bytes: 2 * state_bytes + machine.message_bytes.max(status.pages.file_bytes),
             shard,
             is_moving: (!led.has_its_voters()).into(),

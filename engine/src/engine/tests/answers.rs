@@ -1,4 +1,4 @@
-//! Output stays bounded and no reply is lost, despite large replies and clients that do not read.
+//! Tests that output stays bounded and no reply is lost, despite large replies and clients that do not read.
 
 use super::*;
 use crate::limits::{
@@ -17,7 +17,8 @@ fn other(index: u32) -> ConnId {
     ConnId { index, generation: 7 }
 }
 
-/// The replies of one iteration: bytes by connection, and the frames' kinds.
+/// The replies sent in one event loop iteration: the number of bytes for each connection index, and the kind of each
+/// frame.
 #[derive(Default)]
 struct Turn {
     bytes: Vec<(u32, usize)>,
@@ -65,7 +66,7 @@ impl Node {
         self.engine.on(self.now, input, &mut self.effects);
     }
 
-    /// A node with one cache entry of the maximum size.
+    /// Creates a node that has one cache entry of the maximum size.
     fn with_a_large_entry() -> Node {
         let mut node = Node::new();
         node.put(node.now, 1, 0, &[7; VALUE_BYTES_MAX]);

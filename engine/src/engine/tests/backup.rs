@@ -1,4 +1,4 @@
-//! The requests that create and read a group's snapshot for a backup.
+//! Tests the requests that create and read a Raft group's snapshot for a backup.
 
 use super::*;
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
@@ -42,7 +42,7 @@ impl Node {
         &self.engine.shards[self.engine.position_of(GROUP).unwrap()]
     }
 
-    /// The expected snapshot of the group's current state.
+    /// Returns the complete snapshot of the group's current state, which a backup must match.
     fn whole(&self) -> Vec<u8> {
         let (mut whole, shard) = (Vec::new(), self.shard());
         shard.raft().log().configuration_at(shard.applied()).encode(&mut whole);
@@ -51,7 +51,7 @@ impl Node {
     }
 }
 
-/// A node whose cache entries exceed one snapshot piece.
+/// Creates a node whose cache entries do not fit in one snapshot piece.
 fn with_entries() -> Node {
     let mut node = Node::new();
     (1..=600).for_each(|sequence| put_key(&mut node, sequence));
@@ -145,7 +145,8 @@ fn a_backup_that_goes_on_to_another_group_leaves_nothing_of_the_one_before() {
     node.begin(BACKUP, GroupId::META);
     assert!(node.ready().total < total);
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
-    // A pending request for the previous group gets a reply too.
+    // If the backup moves to another group while its previous request is still pending, that request fails with
+    // `Unavailable`.
     node.begin(BACKUP, GROUP);
     node.turn();
     node.begin(BACKUP, GroupId::META);

@@ -1,11 +1,11 @@
-//! State checks between three replicas.
+//! The periodic check that compares the state of a shard's replicas, tested on three nodes.
 
 use super::trio::{G, Trio};
 use super::*;
 use crate::machine::Slice;
 use crate::shard::state::State;
 
-/// Lets two checks pass, and returns each replica's last compared index and the nodes that it names.
+/// Runs two state checks. Returns each replica's last compared index, and the nodes that it reports as differing.
 fn checked(trio: &mut Trio) -> Vec<(Index, Vec<NodeId>)> {
     for _ in 0..40 {
         trio.pass(50);
@@ -25,7 +25,7 @@ fn every_replica_names_the_one_whose_state_differs() {
         assert!(index > Index::ZERO && diverged.is_empty(), "{index} {diverged:?}");
     }
 
-    // A follower applies a write that is in no log.
+    // Make one follower diverge, by applying a write directly to its state machine.
     let [follower, _] = trio.others(trio.leader());
     let (engine, mut body) = (&mut trio.engines[follower], Vec::new());
     put_of(SESSION, 1, b"key", b"stray").encode(&mut body);

@@ -7,11 +7,11 @@ use wire::message::{DetailedError, LockAcquireIn, LockRelease};
 
 const SHARDS: u32 = 4;
 
-/// A node that leads all shards, at the newest level, and clients with a transaction each.
+/// A node that leads all shards at the newest feature level, and its test clients. Each client runs one transaction.
 struct Clients {
     node: Node,
     request: u64,
-    /// The last call of each client in each shard.
+    /// Maps (client, shard) to the sequence number of the client's last call in that shard.
     sequences: BTreeMap<(u8, u32), u64>,
 }
 
@@ -46,7 +46,8 @@ impl Clients {
         self.request
     }
 
-    /// Requests a shard's lock in a client's transaction. A higher client number means a younger transaction.
+    /// Sends an acquire of `lock(shard)` in the client's transaction, and returns the request id. A higher client
+    /// number means a younger transaction.
     fn acquire(&mut self, client: u8, shard: u32, mode: LockMode) -> u64 {
         let sequence = self.sequences.entry((client, shard)).or_default();
         *sequence += 1;
@@ -107,7 +108,7 @@ fn a_cycle_over_several_shards_is_broken_by_its_youngest_and_nobody_else() {
         assert_eq!(Code::from_number(error.code), Some(Code::Deadlock));
         let Ok(Some(Detail::Circle { length, members: named })) = Detail::decode(error.detail)
         else {
-            panic!("it names the circle")
+            panic!("it names the cycle")
         };
         assert_eq!((length, named.len()), (u16::from(members), usize::from(members)));
         let owners = named.iter().map(|member| member.owner);
@@ -149,7 +150,8 @@ fn a_cycle_that_ends_before_its_confirmation_aborts_no_wait() {
     clients.holds(2, 1, LockMode::Exclusive);
     let first = clients.acquire(1, 1, LockMode::Exclusive);
     clients.acquire(2, 0, LockMode::Exclusive);
-    // Each hop takes an iteration of 10 ms here, so the search is still in progress.
+    // Wait only 20 ms, so that the release below arrives during the deadlock search. Each hop of the search between
+    // shards takes 10 ms in this test.
     assert!(clients.pass(20).is_empty());
     let (session, sequence) = ([1; 16], 2);
     let call = Call { session, sequence, answered_below: 1 };

@@ -8,19 +8,20 @@ use wire::peer::Mail;
 const FIRST: GroupId = GroupId(1);
 const SECOND: GroupId = GroupId(2);
 
-/// Two engines of one node, at the newest level. One hosts group 1, and the other group 2.
+/// Starts two engines of one node at the newest feature level. The first hosts group 1, and the second hosts group 2.
 fn engines() -> [Node; 2] {
     let config = |engine| EngineConfig { engine, engines: 2, shards: 2, ..config() };
     let mut engines = [0, 1].map(|engine| Node::without_clients(config(engine)));
     engines[0].pass(Duration::from_secs(3));
-    let nodes = engines[0].effects.nodes.take().expect("the cluster's level is news");
+    let nodes = engines[0].effects.nodes.take().expect("the cluster's level has changed");
     let Node { engine, effects, now, .. } = &mut engines[1];
     engine.on(*now, Input::Nodes { nodes: &nodes }, effects);
     engines[1].pass(Duration::from_secs(3));
     engines
 }
 
-/// Delivers one round of envelopes between the engines, and returns their number.
+/// Delivers the frames that the two engines have queued for each other, and returns their number. Replies to those
+/// frames stay queued.
 fn carry(engines: &mut [Node; 2]) -> usize {
     engines.iter_mut().for_each(Node::turn);
     let all = engines.iter_mut().flat_map(|it| std::mem::take(&mut it.effects.across));
@@ -55,7 +56,7 @@ fn a_message_reaches_another_engine_and_leaves_the_outbox() {
     let mut engines = engines();
     write(&mut engines[0], b"one");
     write(&mut engines[0], b"two");
-    assert_eq!(carry(&mut engines), 1, "all of it is one parcel");
+    assert_eq!(carry(&mut engines), 1, "all of it is one envelope");
     assert_eq!(took(&mut engines[1]), [b"one", b"two"]);
     assert!(has_mail(&engines[0]), "it is kept until it is known to be taken");
     assert_eq!(carry(&mut engines), 1);
@@ -123,7 +124,8 @@ fn a_new_leader_proposes_no_mail_before_it_has_counted_an_outage() {
     let old = trio.leader();
     let [new, absent] = trio.others(old);
     trio.isolate(absent);
-    // Only the next leader measures an outage, so it waits a while for the third voter's measure.
+    // Send the next leader a clock reading that is 60 s ahead, so that it alone measures an outage. Once elected, it
+    // has to wait for the isolated voter's measurement.
     let (mut rows, raft) = (Vec::new(), trio.shard(old).raft());
     let ahead = raft.clock(trio.now) + Duration::from_secs(60);
     crate::outage::put_row(&mut rows, G, raft.term(), ahead);

@@ -1,4 +1,4 @@
-//! A leader's behaviour when writes are faster than eviction.
+//! Tests of a leader's behaviour when cache writes outpace eviction.
 
 use super::*;
 
@@ -20,11 +20,12 @@ fn cache_bytes(node: &Node) -> u64 {
     node.engine.shards()[1].state().status().cache_bytes
 }
 
-/// A node whose cache holds the key "hot", and far more than its budget.
+/// Starts a node, writes and reads the key "hot", and then writes about three times the cache's budget. Returns before
+/// eviction catches up.
 fn outrun() -> Node {
     let mut node = Node::with(EngineConfig { cache_bytes_max: BUDGET, ..config() });
     put(&mut node, "hot", b"first");
-    // A new leader waits for its readers.
+    // A new leader delays eviction until it has seen which keys are read, so let that time pass.
     for _ in 0..4 {
         node.send(Heartbeat::KIND, 0, |b| Heartbeat { session: SESSION }.encode(b));
         node.pass(Duration::from_millis(300));

@@ -1,4 +1,4 @@
-//! Leadership avoids a node that has no room for the shard's clients.
+//! Tests that leadership is not transferred to a node that has reached its limit on client connections.
 
 use super::trio::Trio;
 use super::*;

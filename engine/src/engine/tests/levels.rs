@@ -3,7 +3,7 @@
 use super::*;
 use wire::message::{CacheDelete, Expect};
 
-/// A build in which level 3 introduced cache deletes, in a cluster that goes up to `level_max`.
+/// Starts a node whose simulated build introduces cache deletes at level 3, and which accepts levels up to `level_max`.
 fn node(build: Level, level_max: Level) -> Node {
     let kinds = Kinds::of_build(build, CacheDelete::KIND, Level(3));
     let mut node = Node::with(EngineConfig { level_max, kinds, ..config() });
@@ -42,7 +42,7 @@ fn a_request_is_refused_and_not_logged_below_its_level() {
     assert!(text.contains("needs feature level 3") && text.contains("at level 2"), "{text}");
     assert_eq!(node.engine.shards[1].raft().last_index(), last);
     node.send(CacheGet::KIND, 0, |b| CacheGet { key: b"key" }.encode(b));
-    assert_eq!(node.codes(), [None], "the line is there");
+    assert_eq!(node.codes(), [None], "the key is there");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Lock watches, through which the leader notifies holders.
+//! Tests of lock watches, through which the leader notifies holders.
 
 use super::*;
 use crate::limits::WATCHES_CLIENT_MAX;
@@ -8,7 +8,7 @@ use wire::message::{LockConvert, LockNotice, LockRelease, LockWatch};
 const OTHER: [u8; 16] = [6; 16];
 
 impl Node {
-    /// A node with one lock, held by [`SESSION`], and that lock's fencing token.
+    /// Creates a node with one lock, held by [`SESSION`]. Returns the node and the lock's fencing token.
     fn with_a_lock() -> (Node, u64) {
         let mut node = Node::without_clients(config());
         node.open(CONN);
@@ -37,7 +37,7 @@ impl Node {
         self.send(LockWatch::KIND, 0, |b| watch.encode(b));
     }
 
-    /// The number of waiters in each notice that was sent.
+    /// Returns the waiter count reported by each `LockNotice` that was sent.
     fn notices(&mut self) -> Vec<u32> {
         let notices = self.answers().into_iter().filter(|it| it.kind == LockNotice::KIND);
         notices.map(|it| LockNotice::decode(&it.body).unwrap().waiters).collect()
@@ -108,7 +108,8 @@ fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_
     let watch = LockWatch { session: SESSION, fence, waiters_min: u32::MAX, wait_ms, name };
     node.send(LockWatch::KIND, 0, |b| watch.encode(b));
     assert_eq!(node.codes(), []);
-    // The release grants the upgrade under a new fence. No later entry names the watched one.
+    // The release grants the upgrade with a new fencing token. No later entry mentions the watched token, so the watch
+    // must end now.
     let release = LockRelease { call: call(OTHER, 3), fence: other, name };
     node.send(LockRelease::KIND, 0, |b| release.encode(b));
     assert_eq!(node.codes(), [None, None, Some(Code::NotHolder)]);

@@ -1,4 +1,5 @@
-//! Topology notifications: a subscriber gets each change once, within its credit.
+//! Topology notifications. A subscriber gets each change once. Its credit limits the number of notifications that it
+//! may have unread.
 
 use super::*;
 use crate::engine::notifications::POLL_EVERY;
@@ -7,10 +8,10 @@ use wire::limits::NOTIFICATION_READ_MS_MAX;
 use wire::message::{PushesRead, TopologyPush, Watch, Watching};
 use wire::topology::{Placement, read_nodes, read_placement};
 
-/// Shard 1 belongs to another engine, which reports its leader to this one.
+/// The group of shard 1. Another engine hosts it, and reports the shard's leader to the engine under test.
 const ELSEWHERE: GroupId = GroupId(2);
 
-/// A node with three shards, of which two are this engine's.
+/// Creates a node with three shards, two of which belong to the engine under test.
 fn node() -> Node {
     Node::with(EngineConfig { engines: 2, shards: 3, ..config() })
 }
@@ -33,7 +34,7 @@ fn lead(node: &mut Node, leader: u32) {
 /// A notification: its cursor, whether it has the whole topology, its number of nodes, and the leaders by shard.
 type Notification = (u64, bool, usize, Vec<(u32, u32)>);
 
-/// The notifications since the last call.
+/// Returns the topology notifications that the node has sent since the last call.
 fn pushed(node: &mut Node) -> Vec<Notification> {
     let pushes = node.answers().into_iter().filter(|answer| answer.kind == TopologyPush::KIND);
     let told = pushes.map(|answer| {

@@ -1,4 +1,4 @@
-//! The entries that a full WAL still accepts.
+//! Tests of which entries a full WAL still accepts.
 
 use super::*;
 use crate::entry::{EntryHeader, kind};
@@ -38,7 +38,8 @@ fn a_follower_with_a_full_wal_accepts_internal_entries() {
         let header = Header { shard: trio::G.0, ..Header::new(Append::KIND, 0) };
         let input = Input::Peer { peer: NodeId(2), header, body: &body };
         node.engine.on(node.now, input, &mut node.effects);
-        // Uncommitted entries are carried forward endlessly, so run a fixed number of iterations.
+        // Run a fixed number of iterations, because the engine may never become idle: a full WAL keeps copying its
+        // uncommitted entries to newer segments.
         for _ in 0..4 {
             node.half_turn();
         }
@@ -46,10 +47,7 @@ fn a_follower_with_a_full_wal_accepts_internal_entries() {
     };
     assert!(append(kind::NOOP, 0), "a term is opened");
     let taken = (0..1_000).take_while(|_| append(CachePut::KIND, 1_000)).count();
-    assert!(
-        (50..1_000).contains(&taken),
-        "{taken} entries, none of them committed, fill the journal"
-    );
+    assert!((50..1_000).contains(&taken), "{taken} entries, none of them committed, fill the WAL");
     assert!(append(kind::RENEW, 16));
     assert!(append(kind::NOOP, 0));
     assert!(!append(CachePut::KIND, 1_000), "a client's entry still finds no room");

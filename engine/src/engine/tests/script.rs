@@ -13,7 +13,7 @@ type Lines = Result<String, Box<dyn std::error::Error>>;
 
 struct ScriptRunner {
     trio: Trio,
-    /// The leaders at the end of the last command.
+    /// The indexes of the nodes that were leaders at the end of the last command.
     led: Vec<usize>,
 }
 
@@ -41,9 +41,9 @@ impl Runner for ScriptRunner {
         if command.name == "status" {
             for at in 0..3 {
                 let shard = self.trio.shard(at);
-                let (raft, lines) = (shard.raft(), shard.state().status().cache_entries);
+                let (raft, entries) = (shard.raft(), shard.state().status().cache_entries);
                 let (role, applied) = (raft.role().as_str(), shard.applied());
-                writeln!(out, "{}: {role}, applied {applied}, {lines} lines", at + 1)?;
+                writeln!(out, "{}: {role}, applied {applied}, {entries} lines", at + 1)?;
             }
         }
         Ok(out)

@@ -1,4 +1,5 @@
-//! Settings, profiles and the review of changes, on several engines with links that can be cut.
+//! Cluster settings, node profiles, and the checks that the meta leader makes before it accepts a change. The tests run
+//! several nodes whose links can be cut.
 
 use super::trio::{G, Trio};
 use super::*;
@@ -10,7 +11,7 @@ use wire::message::{
     ZoneNodes,
 };
 
-/// One initial member for each zone. The zone "far" is non-voting.
+/// Starts a cluster with one initial member for each element of `zones`. Nodes in the zone "far" are non-voting.
 fn cluster(zones: &[&str]) -> Trio {
     let mut trio = Trio::started_with(zones.len(), |config| {
         let zone = zones[config.node.0 as usize - 1];
@@ -22,7 +23,8 @@ fn cluster(zones: &[&str]) -> Trio {
     trio
 }
 
-/// Waits until the shard's members and leader are those of the placement.
+/// Waits until both the meta shard and the data shard have the members and the leader that the placement assigns to
+/// them.
 fn await_placement(trio: &mut Trio) {
     trio.until(20_000, |trio| {
         let mut groups = trio.engines.iter().flat_map(|it| it.shards());
@@ -39,7 +41,7 @@ fn meta_leader(trio: &Trio) -> usize {
     trio.engines.iter().position(|it| it.leads_group(GroupId::META)).unwrap()
 }
 
-/// Sends a request to the meta leader, and again after `busy`.
+/// Sends a request to the meta leader, and retries it while the reply is `busy`.
 fn ask(trio: &mut Trio, kind: Kind, body: impl Fn(&mut Vec<u8>)) -> Answer {
     for _ in 0..200 {
         trio.answers.clear();
@@ -146,7 +148,8 @@ fn a_drain_waits_for_the_new_node_that_is_to_take_over() {
     assert_eq!(members(&trio, Suffrage::Voter), [1, 2, 3]);
 }
 
-/// Six nodes in three zones. Returns also the shard's voter in a zone that leads nothing, and the other node of that zone.
+/// Starts six nodes, two in each of three zones, and picks a zone in which no node is a leader. Returns the cluster,
+/// the id of the shard's voter in that zone, and the id of the zone's other node.
 fn three_zones() -> (Trio, u32, u32) {
     let trio = cluster(&["a", "a", "b", "b", "c", "c"]);
     let leading = [meta_leader(&trio) / 2, trio.leader() / 2];
@@ -216,7 +219,7 @@ fn a_non_voting_initial_member_becomes_an_observer_that_neither_delays_nor_makes
     assert_eq!(trio.shard(2).state().status().cache_entries, 1);
     assert_eq!(trio.transfer_leadership(2), Some(Code::NodeUnknown));
 
-    // The shard is idle, and the observer still answers heartbeats.
+    // Cut off the other voter. The leader must step down although the observer still answers its heartbeats.
     let leader = trio.leader();
     trio.isolate(1 - leader);
     trio.pass(1_000);

@@ -1,13 +1,13 @@
-//! The engines of one node share what they learn about leaders.
+//! Tests that the engines of one node share what they learn about leaders.
 
 use super::*;
 use wire::bytes::Put;
 
-/// Shard 1 belongs to another engine, which reports its leader to this one.
+/// The group of shard 1. Another engine owns this shard, and reports the shard's leader to the engine under test.
 const ELSEWHERE: GroupId = GroupId(2);
 const PEER: NodeId = NodeId(2);
 
-/// The first engine of two. Its node is one of five, so some groups have no replica on it.
+/// Opens the first of a node's two engines. The cluster has five nodes, so some groups have no replica on this node.
 fn one_of_five() -> (Engine, Effects) {
     let initial_member = |node: u8| InitialMember {
         node: NodeId(u32::from(node)),
@@ -30,7 +30,7 @@ fn one_of_five() -> (Engine, Effects) {
     (engine, effects)
 }
 
-/// The leader updates for the node's other engines.
+/// Drains the engine's notes, and returns the updates that they produce for the node's other engines.
 fn told(effects: &mut Effects) -> Vec<EngineUpdate> {
     effects.notes.drain(..).filter_map(|note| EngineUpdate::of(&note)).collect()
 }

@@ -108,12 +108,12 @@ fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     // 1. All nodes are isolated, and the leader steps down.
     (0..3).for_each(|at| trio.isolate(at));
     trio.pass(800);
-    // 2. It is elected again, but the first entry of its term reaches no follower.
+    // 2. The old leader is elected again, but the first entry of its term reaches no follower.
     trio.cut.clear();
     trio.without_ticks = trio.others(leader).into();
     trio.mute.insert(leader);
     trio.until(1_000, |trio| trio.leads(leader));
-    // 3. It must not confirm the session, because the next leader may never learn of its clock.
+    // 3. The leader must not confirm the session, because its successor may never learn of its clock.
     assert!(!trio.confirms_session(leader));
 }
 
@@ -150,7 +150,7 @@ fn renewals_find_room_when_clients_have_filled_theirs() {
         if let Some(position) = pending.take() {
             node.engine.on(node.now, Input::Synced { position }, &mut node.effects);
         }
-        // 2. Clients use their whole credit, and reach the limit on uncommitted bytes.
+        // 2. Clients use all their flow-control credit, and reach the limit on uncommitted bytes.
         for conn in &loaders {
             for nth in 0..4 {
                 let sequence = 4 * turn + nth + 1;
@@ -211,7 +211,7 @@ fn calls_keep_each_session_of_a_connection_alive_in_each_of_its_shards() {
         }
     }
     assert!(node.codes().iter().all(Option::is_none));
-    // No session sends a heartbeat.
+    // Send only writes and no heartbeats for five TTLs. The writes alone must keep every session alive.
     for round in 1..=20 {
         node.pass(Duration::from_millis(250));
         for (shard, key) in (0..).zip(&keys) {
@@ -232,7 +232,8 @@ fn a_renewal_that_was_refused_is_taken_up_again() {
     let [to, _] = trio.others(leader);
     let before = deadline(trio.shard(leader));
     trio.pass(2_000);
-    // Nothing is proposed during a leadership transfer.
+    // Start a leadership transfer to a paused node. The leader proposes nothing until the transfer times out, so it
+    // cannot log the renewal yet.
     trio.paused.insert(to);
     assert_eq!(trio.transfer_leadership(to), None);
     trio.confirms_session(leader);
@@ -304,7 +305,7 @@ fn a_resumed_leader_with_old_echoes_serves_no_stale_read() {
         trio.turn(leader);
         trio.paused.insert(leader);
         trio.deliver();
-        // 2. It is isolated. Another node is elected, and acknowledges a write.
+        // 2. The leader is isolated. Another node is elected, and acknowledges a write.
         trio.isolate(leader);
         trio.until(5_000, |trio| trio.others(leader).iter().any(|at| trio.leads(*at)));
         trio.pass(200);

@@ -28,12 +28,12 @@ pub(super) struct Trio {
     pub expired: Vec<Time>,
     request: u64,
     in_transit: VecDeque<(usize, usize, Vec<u8>)>,
-    /// The messages queued for paused nodes.
+    /// The messages queued for paused nodes, to be delivered when they resume.
     queued: Vec<(usize, usize, Vec<u8>)>,
 }
 
 impl Trio {
-    /// A cluster with a leader, and a session there.
+    /// Starts a cluster, waits for a leader, and opens a session with this TTL.
     pub fn new(ttl_ms: u32) -> Trio {
         Trio::with(ttl_ms, |config| config)
     }
@@ -49,7 +49,7 @@ impl Trio {
         trio
     }
 
-    /// Three linked nodes before their first election.
+    /// Starts three linked nodes, and returns before their first election.
     pub fn started(config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
         Trio::started_with(3, config_of)
     }
@@ -176,7 +176,8 @@ impl Trio {
         }
     }
 
-    /// Delivers a paused node's queued messages without ending its iteration. Returns their number.
+    /// Delivers a paused node's queued messages without ending its event loop iteration. Returns the number of
+    /// messages.
     pub fn deliver_queued(&mut self, at: usize) -> usize {
         let queued = core::mem::take(&mut self.queued);
         for (from, to, bytes) in &queued {

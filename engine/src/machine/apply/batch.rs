@@ -93,8 +93,8 @@ impl Machine {
         if is_empty { Err(Outcome::refused(Code::BadMessage)) } else { Ok(()) }
     }
 
-    /// Validates a queue write. `pushed` counts what the batch's earlier writes push to each queue. Below
-    /// [`Level::TOPICS`], all queues share one count.
+    /// Validates a queue write. `pushed` totals the messages that the batch's earlier writes push to each queue. At
+    /// feature levels below [`Level::TOPICS`], all queues share one total.
     fn validate_queue_write<'a>(
         &mut self,
         by: u32,
@@ -174,8 +174,8 @@ fn in_batch(refused: Outcome, place: usize) -> Outcome {
     Outcome::Refused { code, detail: Some(Box::new(Detail::InBatch { place, version })) }
 }
 
-/// Refuses a unique message whose group already has a message earlier in the batch. `groups` collects the (queue,
-/// group) pairs seen so far.
+/// Returns `NotUnique` if a message has the option `Unique::Refuse`, and an earlier message of the batch goes to the
+/// same queue and message group. `groups` collects the (queue, group) pairs seen so far.
 fn validate_unique<'a>(
     write: QueueRequest<'a>,
     groups: &mut BTreeSet<[&'a [u8]; 2]>,

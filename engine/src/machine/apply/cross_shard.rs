@@ -1,9 +1,9 @@
 //! Entries that send, deliver or acknowledge cross-shard messages. See [`outbox`](crate::machine::outbox) for the
 //! protocol.
 //!
-//! A message about a name is always addressed to the shard that had the name at bootstrap. A shard that has given the
-//! name away forwards the message to its child. So the route only ever grows at its end, and a split cannot reorder a
-//! name's messages.
+//! A message about a name is always addressed to the shard that owned the name at bootstrap. If a split has moved the
+//! name to a child shard, the parent forwards the message to that child. A split therefore only adds a hop at the end
+//! of the route, so a later message cannot overtake an earlier one.
 
 use crate::ids::GroupId;
 use crate::level::Level;
@@ -17,18 +17,20 @@ use wire::bytes::Reader;
 #[cfg(any(test, feature = "simulator"))]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcceptedMessage {
-    /// The sending group.
+    /// The sending shard.
     pub from: GroupId,
     /// The message's sequence number.
     pub number: u64,
-    /// The last sequence number that had been accepted from this sender.
+    /// The last sequence number accepted from the same sender before this message.
     pub before: u64,
     /// The message's bytes.
     pub bytes: alloc::boxed::Box<[u8]>,
 }
 
 impl Machine {
-    /// Accepts the messages in an entry that are next in their sender's sequence. Stops at malformed bytes.
+    /// Applies an `OUTBOX_DELIVER` entry. Skips each message that does not have its sender's next sequence number.
+    /// Stops at malformed bytes, or at a message that must be forwarded to a child shard while the outbox has no room
+    /// for it.
     pub(in crate::machine) fn accept_messages(
         &mut self,
         payload: &[u8],
@@ -66,14 +68,15 @@ impl Machine {
             {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
-                // A full outbox drops the reply. Then the change times out and is retried, or the inquiry is repeated.
+                // A full outbox drops the reply. The sender then times out and retries its topic change, or repeats its
+                // inquiry.
                 self.outbox.write(to, &reply.encode()).ok();
             }
         }
     }
 
-    /// Sends the topic control messages that are due, while half of the outbox is free. The other half is left for
-    /// replies.
+    /// Sends the topic control messages that are due, as long as at least half of the outbox is free. The rest is
+    /// reserved for replies.
     pub(in crate::machine) fn send_topic_messages(
         &mut self,
         payload: &[u8],
@@ -121,17 +124,18 @@ impl Machine {
         self.outbox.is_waiting()
     }
 
-    /// Each group that has unacknowledged messages in the outbox, with the sequence number of the first.
+    /// Each destination shard that has unacknowledged messages in the outbox, with the sequence number of its first
+    /// such message.
     pub fn outbox_receivers(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.outbox.waiting()
     }
 
-    /// The unacknowledged messages for a group, in order.
+    /// The unacknowledged messages for shard `to`, in order.
     pub fn outbox_messages(&self, to: GroupId) -> impl Iterator<Item = &[u8]> {
         self.outbox.messages_for(to)
     }
 
-    /// The last sequence number accepted from a group.
+    /// The sequence number of the last message accepted from shard `from`.
     pub fn last_accepted(&self, from: GroupId) -> u64 {
         self.outbox.accepted(from)
     }
@@ -158,8 +162,8 @@ impl Machine {
         self.queues.is_held(name)
     }
 
-    /// Records an accepted message. The list is bounded because a node that is built together with the simulator has
-    /// this feature too, and never drains the list.
+    /// Records an accepted message. The list is bounded because a real node that is built together with the simulator
+    /// also gets the `simulator` Cargo feature, and never drains the list.
     fn record_accepted(&mut self, accepted: AcceptedMessage) {
         if self.accepted.len() >= 4 * OUTBOX_BATCH_MAX {
             self.accepted.drain(..OUTBOX_BATCH_MAX);

@@ -28,17 +28,17 @@ pub struct TransactionId {
 pub struct WaitId {
     /// The waiting transaction.
     pub by: TransactionId,
-    /// The number of the call in its session.
+    /// The sequence number of the waiting call in its session.
     pub sequence: u64,
 }
 
 /// A handle with which this shard finds one of its own waits in constant time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalWait {
-    /// The wait's ticket. Later waits have higher tickets.
+    /// The wait's number from the shard's counter. Later waits have higher tickets.
     pub ticket: u64,
     slot: u32,
-    /// The start of the wait, or [`Elapsed::ZERO`] if unknown.
+    /// The time at which the wait began, or [`Elapsed::ZERO`] if unknown.
     pub since: Elapsed,
     /// The id by which other shards refer to the wait.
     pub id: WaitId,
@@ -72,7 +72,7 @@ impl TransactionId {
     /// Decodes an id from the reader.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if the input ends before the id is complete.
     pub fn take(from: &mut Reader<'_>) -> Result<TransactionId, Short> {
         let (begun_ms, session) = (from.u64()?, SessionId(from.array()?));
         Ok(TransactionId { begun_ms, session, number: from.u64()? })
@@ -92,7 +92,7 @@ impl WaitId {
     /// Decodes an id from the reader.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if the input ends before the id is complete.
     pub fn take(from: &mut Reader<'_>) -> Result<WaitId, Short> {
         Ok(WaitId { by: TransactionId::take(from)?, sequence: from.u64()? })
     }
@@ -122,7 +122,8 @@ impl Machine {
         self.registry.has_tracked_waits()
     }
 
-    /// The waits with a ticket above `ticket`, in order, of transactions that may hold locks in other shards.
+    /// Iterates, in ticket order, over the waits with a ticket above `ticket`. Only transactions that may hold locks in
+    /// other shards are included.
     #[inline]
     pub fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let waits = self.registry.tracked_waits_after(ticket);
@@ -139,15 +140,16 @@ impl Machine {
         waiter.map(|_| self.locks.oldest_grant_time(&self.registry, wait.slot))
     }
 
-    /// The lock's name and the fence of `by`'s grant, if the call still waits and that grant blocks it.
+    /// Checks that `wait` is still waiting, and that a grant of transaction `by` blocks it. If so, returns the lock's
+    /// name and that grant's fencing token.
     pub fn blocked_by(&self, wait: &WaitId, by: &TransactionId) -> Option<(&[u8], u64)> {
         let slot = self.find_wait(wait)?;
         let fence = self.locks.blocking_fence(&self.registry, slot, self.owner(by)?)?;
         Some((&self.registry.waiter(slot).wait.name, fence))
     }
 
-    /// The transactions that block a call, each with its fence. Inspects up to `most` holders from `cursor` on, so that
-    /// repeated calls cover all of them.
+    /// Finds the transactions that block a call, each with its fencing token. Inspects up to `most` holders starting at
+    /// `cursor`, so that repeated invocations cover all holders.
     pub fn blocking_holders(
         &self,
         wait: &WaitId,
@@ -185,15 +187,18 @@ impl Machine {
         TransactionId { begun_ms, session: self.registry.session_id(session), number: id }
     }
 
-    /// The local owner for a transaction id, while its session is live. A paused shard returns `None`, because the
-    /// other half of its split may have ended the transaction's waits.
+    /// Converts a cluster-wide transaction id to this shard's `Owner`. Returns `None` if the transaction's session has
+    /// ended.
+    ///
+    /// Also returns `None` while this shard is paused for a split, because the split's other half may already have
+    /// ended the transaction's waits.
     fn owner(&self, id: &TransactionId) -> Option<Owner> {
         let transaction = Transaction { begun_ms: id.begun_ms, id: id.number };
         let session = self.registry.find_session(id.session).filter(|_| !self.is_paused())?;
         Some(Owner { session, transaction })
     }
 
-    /// The slot of exactly this call's wait. A later wait of the same transaction does not match.
+    /// The waiter slot of the call that `wait` identifies. A later wait of the same transaction does not match.
     fn find_wait(&self, wait: &WaitId) -> Option<u32> {
         let mut waits = self.registry.waits_in(self.owner(&wait.by)?).iter().copied();
         waits.find(|slot| self.registry.waiter(*slot).wait.sequence == wait.sequence)

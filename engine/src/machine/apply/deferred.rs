@@ -1,26 +1,31 @@
-//! Deferred work: jobs that are spread over several entries, so that each entry does bounded work.
+//! Deferred work: jobs that are spread over several log entries, so that each entry does bounded work.
 //!
-//! An ending session gives back all that it owns, a freed lock may admit thousands, and many timers may be due at once. An entry
-//! spends at most [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on that, and a tick more. The remainder is
-//! recorded in the registry (`sessions/unfinished.rs`) for later entries. While any is left, [`Machine::next_deadline`] asks for a tick.
+//! Some events cause a lot of work. An ending session releases all its locks and messages, a freed lock may be granted
+//! to thousands of waiters, and many timers may be due at once. An entry spends at most
+//! [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on such work, or `STEPS_PER_TICK_MAX` if it is a
+//! `TICK` entry. Unfinished jobs are recorded in the registry (`sessions/unfinished.rs`) for later entries. While a job
+//! is unfinished, [`Machine::next_deadline`] makes the leader propose a tick.
 //!
 //! Clients never observe a half-done job:
 //!
-//! - A session ends, for everyone, with one entry: its calls are refused and its waits are over. A lock that it still holds goes to
-//!   the next client that asks (`locks/expiry.rs`).
-//! - Waiters are served in order, and newcomers queue behind them.
+//! - As clients see it, a session ends in one entry: its calls are refused and its waits are over. A lock that has not
+//!   been released yet goes to the next client that asks (`locks/expiry.rs`).
+//! - Waiters are served in order, and new requests queue behind them.
 //!
 //! # Invariants
 //!
-//! - A timer takes a few steps and defers the rest, so it does not delay the timers behind it.
-//! - Each entry continues the few jobs with the lowest numbers, and gives them equal shares.
+//! - A timer takes at most `STEPS_PER_TIMER_MAX` steps and defers its remaining work, so it does not delay later
+//!   timers.
+//! - An entry continues the `UNFINISHED_AT_ONCE` jobs with the lowest numbers, and divides its steps equally among
+//!   them.
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
 use crate::machine::sessions::{DeferredJob, Timer};
 use crate::machine::{ApplyContext, Machine};
 
 impl Machine {
-    /// Fires due timers and continues deferred work. Each gets half of `steps`, plus whatever the other leaves unused.
+    /// Fires due timers and continues deferred work. Each of the two activities gets half of the `steps` budget, plus
+    /// any steps that the other leaves unused.
     #[inline]
     pub(in crate::machine) fn run_due_work(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
         if self.registry.is_overdue(context.now) || self.registry.has_unfinished() {
@@ -68,7 +73,8 @@ impl Machine {
         }
     }
 
-    /// Runs `work` with at most `share` of the remaining steps. Any overrun is charged to the entry too.
+    /// Runs `work` with a budget of at most `share` steps. Then subtracts the steps that `work` took from the log
+    /// entry's budget, even if they exceeded `share`.
     fn with_step_limit(
         &mut self,
         share: u32,
@@ -81,7 +87,7 @@ impl Machine {
         context.steps = had.saturating_sub(context.taken - taken);
     }
 
-    /// Continues deferred jobs until the steps run out.
+    /// Continues deferred jobs until the current entry's step budget is used up.
     pub(in crate::machine) fn continue_deferred(&mut self, context: &mut ApplyContext<'_>) {
         while context.steps > 0 && self.registry.has_unfinished() {
             let first = self.registry.first_unfinished(UNFINISHED_AT_ONCE);

@@ -12,8 +12,8 @@ use wire::message::{CacheRequest, LockGuarded, QueueRequest};
 use wire::{Code, Kind, Request, name};
 
 impl Machine {
-    /// Decodes a write that is nested in another request. A kind introduced at [`Level::TOPICS`] or later is unknown
-    /// below its level, just as it is to an older build.
+    /// Decodes a write that is nested in another request. A request kind introduced at [`Level::TOPICS`] or later is
+    /// refused as unknown until the shard reaches that kind's feature level, just as an older build would refuse it.
     pub(in crate::machine) fn read_write<'a>(
         &self,
         kind: Kind,

@@ -27,8 +27,8 @@ use wire::bytes::Reader;
 use wire::{Kind, Request};
 
 impl Machine {
-    /// Applies the next entry of the shard's log. Each call whose wait it ends is appended to `wakes`,
-    /// in an order that is the same on every replica.
+    /// Applies the next entry of the shard's log. Each waiting call that the entry completes is appended to `wakes`, in
+    /// an order that is the same on every replica.
     pub fn apply(
         &mut self,
         time: Elapsed,
@@ -55,7 +55,7 @@ impl Machine {
         self.run_due_work(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, context);
     }
 
-    /// Applies the entry itself, and breaks any deadlock cycle that it closed.
+    /// Applies the entry's own command, after `begin_entry`, and breaks any deadlock cycle that the command created.
     #[inline(always)]
     pub(super) fn end_entry(
         &mut self,
@@ -102,7 +102,8 @@ impl Machine {
         }
     }
 
-    /// Applies an entry that a leader proposed on its own behalf. Returns `None` if there is no such kind at the shard's level.
+    /// Applies an entry that a leader proposed on its own behalf. Returns `None` if the entry's kind is unknown at the
+    /// shard's feature level.
     #[inline(never)]
     fn apply_internal(
         &mut self,

@@ -1,12 +1,18 @@
-//! Calls that a gateway makes for others. Three things are kept apart:
+//! Calls that a gateway makes on behalf of its clients. Each involves three separate identities:
 //!
-//! - The *call* is numbered in the gateway's own session, which applies it once however often that gateway sends it.
-//! - The *owner*, a session or a lease (`sessions/leases.rs`), gets the grants and deliveries. It survives any gateway.
-//! - The *idempotency key* makes a retry through another gateway safe. A keyed write leaves a record (`sessions/idempotency.rs`).
-//!   A keyed acquire takes over its earlier wait (`sessions/proxied.rs`) or grant.
+//! - The *call* has a sequence number in the gateway's own session. So it is applied once, however often that gateway
+//!   sends it.
+//! - The *owner* holds the resulting grants and deliveries. It is a session or a lease (`sessions/leases.rs`), and
+//!   survives the loss of the gateway.
+//! - The *idempotency key* makes a retry through another gateway safe. A write with a key stores its result in an
+//!   idempotency record (`sessions/idempotency.rs`). An acquire with a key takes over the wait (`sessions/proxied.rs`)
+//!   or the grant of its earlier attempt.
 //!
-//! A transaction with a single lock finds its earlier grant by its own number. Other acquires, and conversions, find it by a record.
-//! A record also refuses a copy of the request that arrives after the release. For a lease, the record of its id does that.
+//! If a transaction takes only one lock, a retried acquire finds the earlier grant by the transaction's number. Other
+//! acquires, and conversions, find the grant through an idempotency record.
+//!
+//! A delayed duplicate of an acquire may arrive after the lock was released. The idempotency record causes it to be
+//! refused. If the acquire created a lease, the duplicate is refused because the lease's id is recorded as used.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -22,10 +28,11 @@ use wire::message::{
 use wire::{Call, Code, Kind, Request};
 
 const NO_KEY: [u8; 16] = [0; 16];
-/// The code in the record of a cancelled acquire. It differs from that of a used lease id, because a key may equal that id.
+/// The error code stored in the idempotency record of a cancelled acquire. Used lease ids also get idempotency records,
+/// and an idempotency key may equal a lease id, so the two kinds of record need different codes.
 const CANCELLED: Code = Code::SequenceStale;
 
-/// A lock request that may wait, and that a retry may repeat.
+/// One attempt at a lock request that may wait. A retry of the request is another attempt.
 struct Attempt<'a> {
     /// The gateway's call.
     call: SessionCall,
@@ -33,12 +40,13 @@ struct Attempt<'a> {
     name: &'a [u8],
     wait_ms: u32,
     proxy: Proxy,
-    /// True if the grant of an earlier attempt was found without a record.
+    /// True if the grant of an earlier attempt was found without the help of an idempotency record.
     has_grant: bool,
 }
 
 impl Machine {
-    /// Applies a request that names an owner or an idempotency key.
+    /// Applies a request that a gateway makes for a client. The request names the client's session or lease, or has an
+    /// idempotency key.
     #[inline(never)]
     pub(super) fn operate_proxied(
         &mut self,
@@ -72,7 +80,8 @@ impl Machine {
         verdict.unwrap_or_else(|code| Verdict::Now(Outcome::refused(code)))
     }
 
-    /// Finds and renews an owner, or creates it as a lease with the given TTL. Returns its slot.
+    /// Renews the session or lease `id`, and returns its slot. If no such owner exists, creates a lease from `lease`,
+    /// which is (TTL in milliseconds, kind). Fails with `OwnerUnknown` if the owner is missing and `lease` is `None`.
     fn renew_owner(
         &mut self,
         call: SessionCall,
@@ -93,7 +102,7 @@ impl Machine {
         Ok(owner)
     }
 
-    /// Applies a queue request that does not wait, as if its owner had sent it.
+    /// Applies a gateway's non-waiting queue request as if the owner `id`, a session or lease, had sent it.
     fn serve_as(
         &mut self,
         call: SessionCall,
@@ -103,7 +112,8 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         assert!(request.wait_ms() == 0, "only lock requests wait for an owner");
-        // Each receive or extension renews the lease, which therefore outlasts any visibility timeout.
+        // Give a new lease the maximum TTL. Each receive or visibility extension renews the lease, so it outlasts the
+        // visibility timeouts of its messages.
         let lease = (leases > 0).then_some((LEASE_MS_MAX, Lease::Plain));
         let session = self.renew_owner(call, id, lease, context)?;
         Ok(self.serve(SessionCall { session, ..call }, request, context))
@@ -130,12 +140,14 @@ impl Machine {
             (it.ttl_ms > 0).then_some((it.ttl_ms, lease)),
             context,
         )?;
-        // A wait that keeps its place joins the wait queue even if its caller does not wait.
+        // An acquire with `keep_ms` keeps its position between polls, so it must join the wait queue even if its
+        // `wait_ms` is 0.
         let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
         let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
         let may_come_late =
             it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
-        // A session's keyed acquire is recorded too, so that a late copy is not granted again after the release.
+        // Even a single-lock acquire gets an idempotency record if a session owns it and the caller chose the key. A
+        // delayed duplicate is then not granted again after the release.
         let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), it.key);
@@ -178,7 +190,8 @@ impl Machine {
         })
     }
 
-    /// Takes over the grant or the wait that an earlier attempt left, or else runs `request`.
+    /// Runs a lock request that may be a retry. If an earlier attempt left a grant or a wait, this call takes it over.
+    /// Otherwise `request` is run.
     fn attempt(
         &mut self,
         attempt: Attempt<'_>,
@@ -222,7 +235,7 @@ impl Machine {
         Ok(verdict)
     }
 
-    /// Attaches the call to the wait that its key already has. `None` if there is no such wait.
+    /// Attaches the call to the existing wait with the same idempotency key. Returns `None` if there is no such wait.
     fn take_over_wait(
         &mut self,
         attempt: &Attempt<'_>,
@@ -246,7 +259,8 @@ impl Machine {
         Ok(Some(Verdict::Later(waiter)))
     }
 
-    /// Ends a keyed acquire, unless it has a claimed grant: the caller may be relying on that.
+    /// Cancels the acquire with the given idempotency key. A grant that was already returned to a caller is kept,
+    /// because the caller may be relying on it.
     fn cancel_as(
         &mut self,
         call: SessionCall,
@@ -272,8 +286,8 @@ impl Machine {
         let held = grant
             .and_then(|slot| self.locks.cancel_grant(&mut self.registry, slot, it.key, context));
         let principal = self.registry.principal(owner);
-        // The record refuses a late copy of the acquire. It is skipped if the table is full, so that a caller can
-        // always leave the wait queue.
+        // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the record table is full,
+        // skip this, so that a caller can always leave the wait queue.
         if held.is_none() && !self.registry.are_records_full() {
             self.registry.record(principal, it.key, &Outcome::refused(CANCELLED));
         }
@@ -332,7 +346,9 @@ impl Machine {
         Ok(verdict)
     }
 
-    /// Below level 15, a keyed write is call 1 of a session that is named by its key. Its retry after the upgrade is that call too.
+    /// Applies a write with an idempotency key in the legacy way: as the first call of a session whose id is that key.
+    /// Gateways use this form while the feature level is below 15, so a retry after the upgrade must be treated as the
+    /// same call.
     #[cold]
     fn write_in_key_session(
         &mut self,
@@ -361,7 +377,8 @@ impl Machine {
     }
 }
 
-/// Decodes and validates an enclosed request, which must have the name that selected the shard. It does not wait.
+/// Decodes and validates a nested request, and sets its wait time to 0. The request must refer to `name`, by which the
+/// outer request was routed to this shard.
 fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, Code> {
     let mut request = Request::read(kind, body)?;
     request.set_call(Call { session: [u8::MAX; 16], sequence: 1, answered_below: 1 });
@@ -370,7 +387,7 @@ fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, 
     if request.name() == Some(name) { Ok(request) } else { Err(Code::BadMessage) }
 }
 
-/// The owner by which a transaction's grant is looked up. The transaction's start time plays no part in that.
+/// Builds the `Owner` with which to look up a transaction's grant. The lookup ignores the transaction's start time.
 fn holder_of(session: u32, id: u64) -> Owner {
     Owner { session, transaction: Transaction { id, begun_ms: 0 } }
 }

@@ -69,7 +69,8 @@ impl Machine {
                     outcome => Verdict::Now(outcome),
                 }
             }
-            // A leader logs the shard's range soon after the shard begins.
+            // `CacheApply` needs the shard's key range, so the client must retry while the range is unknown. That is
+            // brief, because a leader logs the range soon after the shard starts.
             Request::Cache(CacheRequest::CacheApply(it)) => match self.range() {
                 Some(range) => self.cache.apply(&mut self.registry, range, it),
                 None => Verdict::NotYet,
@@ -87,7 +88,7 @@ impl Machine {
         }
     }
 
-    /// Applies a guarded write if its lock is still held.
+    /// Applies a write that is guarded by a lock, provided that the lock is still held.
     #[cold]
     fn operate_guarded(
         &mut self,
@@ -96,7 +97,8 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         match self.guarded(guarded) {
-            // A send returns receipts, which the reply to a guarded write cannot carry.
+            // Refuse a guarded `QueueSend`, because it returns receipts, which the reply to a guarded write cannot
+            // carry.
             Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
                 Verdict::Now(Outcome::refused(Code::BadMessage))
             }

@@ -1,16 +1,20 @@
-//! The lifecycle of sessions and their calls, and its effects on the services. The rows themselves are in the registry.
+//! The lifecycle of sessions and their calls, and its effects on the services. The registry stores the sessions' state.
 //!
 //! # Invariants
 //!
-//! - A session ends only when it is closed, or at `last renewal + 5/4 TTL` on the replicated clock. Only opening it and
-//!   [`RENEW`](crate::entry::kind::RENEW) renew it. A call does not, because each call would then move a timer. The leader sees
-//!   every frame and renews at most once per quarter TTL. So a session never ends before a full TTL without a heartbeat, and ends
-//!   at most half a TTL late.
-//! - An ended id is refused for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and keeps its row for that long. No id is
-//!   forgotten early: at [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows, no new session opens.
-//! - A session owns grants, waiters and messages in flight, ordered by their fence, ticket or id. When it ends, its ordinary waits
-//!   end at once; the call window bounds their number. The rest is given back in that order, over as many entries as needed
-//!   (`deferred.rs`). That includes the waits of separately numbered calls, which may be many, and are no longer served.
+//! - A session ends only when it is closed, or at `last renewal + 5/4 TTL` on the replicated clock.
+//! - Only an open request and a [`RENEW`](crate::entry::kind::RENEW) entry renew a session. Applying a call does not,
+//!   because each call would then move a timer. Instead, the leader sees every frame of the session, and proposes a
+//!   renewal at most once per quarter TTL. So a session never ends before a full TTL without a heartbeat, and ends at
+//!   most half a TTL late.
+//! - An ended session keeps its row for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and its id is refused for
+//!   that long. No id is forgotten early: at [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows,
+//!   no new session opens.
+//! - When a session ends, its ordinary waiting calls end at once. That work is bounded, because the call window limits
+//!   their number.
+//! - An ended session's grants, in-flight messages and separately numbered waiting calls may be many. They are released
+//!   over as many entries as needed (`deferred.rs`), in the order of their fence, id or ticket. Those waiting calls are
+//!   not served in the meantime.
 //! - A waiting call is cancelled when its client declares it answered, or by a cancel request that names it.
 
 use crate::ids::SessionId;
@@ -26,7 +30,7 @@ use wire::locks::history::EndReason;
 use wire::{Call, Code};
 
 impl Machine {
-    /// Opens a session. If it exists, this only renews it, and it keeps its principal.
+    /// Opens a session. An existing session is only renewed, and keeps its principal.
     pub(in crate::machine) fn open(
         &mut self,
         id: SessionId,
@@ -68,8 +72,8 @@ impl Machine {
         true
     }
 
-    /// The slot of a live session. A session that is past its deadline is expired here, even if its timer has not
-    /// fired.
+    /// Returns the slot of a live session. If the session is past its deadline, this function expires it, even if its
+    /// timer has not fired.
     #[inline(always)]
     pub(super) fn live_session(
         &mut self,
@@ -84,7 +88,7 @@ impl Machine {
         Some(slot)
     }
 
-    /// Applies a call exactly once: `op` runs only if the session does not remember the call.
+    /// Applies a call exactly once: `op` runs only if the session has no record of this call.
     pub(in crate::machine) fn call(
         &mut self,
         call: Call,
@@ -151,7 +155,8 @@ impl Machine {
         }
     }
 
-    /// The slow path of `forget_answered`, starting at the first call that is still waiting.
+    /// Cancels the waiting calls that the client has declared answered, starting at `first`. This is the slow path of
+    /// `forget_answered`.
     #[cold]
     fn cancel_answered(&mut self, slot: u32, first: u32, context: &mut ApplyContext<'_>) {
         let (mut next, mut left) = (Some(first), Vec::new());
@@ -162,14 +167,14 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends a session whose time ran out.
+    /// Ends a session whose TTL has expired.
     pub(in crate::machine) fn expire_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.count_expired(slot);
         self.end_session(slot, context);
     }
 
-    /// Like `forget_answered`, for separately numbered calls. Cancels at most [`WINDOW_REPLIES_MAX`] waits, and leaves
-    /// the rest to the next call.
+    /// Like `forget_answered`, for calls in the wait window, which have their own sequence numbers. Cancels at most
+    /// [`WINDOW_REPLIES_MAX`] waits. The session's next call in that window cancels any that remain.
     fn forget_answered_separate(&mut self, slot: u32, below: u64, context: &mut ApplyContext<'_>) {
         let mut left = Vec::new();
         while left.len() < WINDOW_REPLIES_MAX as usize
@@ -180,8 +185,8 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends a session. Its ordinary waits end now. Its grants, messages and separately numbered waits are released over
-    /// as many entries as needed.
+    /// Ends a session. Its ordinary waits end now. Its grants, its messages and the waits in its separate wait window
+    /// are released over as many log entries as needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.save_session(slot);
         if self.registry.level() < Level::BOUNDED_WORK {
@@ -196,8 +201,9 @@ impl Machine {
         self.release_owned(slot, context);
     }
 
-    /// Releases what an ended session owns, using up to half of the steps, and then serves waiters with the rest.
-    /// Serving comes last so that messages which return together are redelivered in priority order.
+    /// Releases an ended session's grants, messages and waits, using up to half of the step budget. The remaining steps
+    /// serve the waiters of the affected locks and queues. Serving comes last, so that messages that are requeued
+    /// together are redelivered in priority order.
     pub(in crate::machine) fn release_owned(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let (others, mut left) = (context.steps / 2, Vec::new());
         while context.steps > others {
@@ -249,7 +255,8 @@ impl Machine {
         self.registry.remove_unused_leases();
     }
 
-    /// Ends a waiting call. Its wait ends too, unless that is to keep its place for a later call.
+    /// Answers a waiting call with `outcome`. The waiter is removed too, unless it keeps its position in the wait queue
+    /// for a later poll.
     fn end_call(
         &mut self,
         waiter: u32,
@@ -282,7 +289,7 @@ impl Machine {
         resource
     }
 
-    /// Times a wait out, and serves the waiters that it was blocking.
+    /// Ends a waiting call with a timeout, and serves the waiters that were blocked behind it.
     pub(in crate::machine) fn wait_ended(&mut self, waiter: u32, context: &mut ApplyContext<'_>) {
         let outcome = self.timeout(waiter, context);
         let left = self.end_call(waiter, outcome, context);

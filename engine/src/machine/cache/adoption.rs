@@ -1,15 +1,21 @@
-//! Adoption: a namespace's budget takes in the entries that were written before it was set.
+//! Adoption: when a namespace gets its own budget, its existing cache entries move from the common pool into the
+//! namespace's pool.
 //!
 //! # How it works
 //!
-//! - The entries of a namespace with versions above its `pooled_above` are in its pool, and the others in the common pool.
-//! - No log entry may search the whole cache. So the leader walks the common pool from the newest entry to the oldest, a slice per
-//!   loop iteration, and lists what it finds in a [`kind::ADOPT`](crate::entry::kind::ADOPT) entry, with the version that it has reached.
-//! - Each replica moves those entries to the front of the namespace's pool, and lowers `pooled_above`. At 0 all are there.
+//! - Each namespace has a version threshold, `pooled_above`. Its cache entries with higher versions are in its own
+//!   pool, and its other entries are in the common pool.
+//! - Applying one log entry must not scan the whole cache. So the leader scans the common pool from the newest cache
+//!   entry to the oldest, one slice per loop iteration.
+//! - The leader proposes a [`kind::ADOPT`](crate::entry::kind::ADOPT) entry with the cache entries that it found, and
+//!   the version that the scan has reached.
+//! - Each replica moves those cache entries to the front of the namespace's pool, and lowers `pooled_above` to that
+//!   version. Adoption is complete when `pooled_above` is 0.
 //!
-//! An entry never gets a lower version. So whatever the leader had applied, it has seen every entry in the range that it names.
+//! A write only ever raises a cache entry's version. So a write that is applied after the scan cannot put an entry into
+//! the range of versions that the leader has scanned.
 //!
-//! A namespace that never evicts does not wait for this: its entries are protected in whichever pool they are.
+//! If a namespace forbids eviction, its entries are protected at once, even while they are still in the common pool.
 
 use super::replacement::{put_victim, read_victims};
 use super::{COMMON, Cache};
@@ -20,18 +26,19 @@ use wire::bytes::{Put, Reader};
 use wire::cache::put_key;
 use wire::name;
 
-/// The payload of an `ADOPT` log entry, after its first field.
+/// The payload of an `ADOPT` log entry, without the leader's applied index that precedes it.
 pub struct Adoption<'a> {
-    /// The namespace's entries above this version are in its pool afterwards.
+    /// A version threshold: once this adoption is applied, all of the namespace's entries with higher versions are in
+    /// the namespace's pool.
     pub above: u64,
-    /// The namespace.
+    /// The name of the adopting namespace.
     pub namespace: &'a [u8],
     /// The entries to move, newest first, in the format of [`read_victims`].
     pub entries: &'a [u8],
 }
 
 impl<'a> Adoption<'a> {
-    /// Reads a payload.
+    /// Decodes a payload. Returns `None` if it is truncated.
     pub fn decode(payload: &'a [u8]) -> Option<Adoption<'a>> {
         let mut from = Reader::new(payload);
         let (above, length) = (from.u64().ok()?, from.u16().ok()?);
@@ -39,26 +46,27 @@ impl<'a> Adoption<'a> {
     }
 }
 
-/// The position at which the leader's walk continues. Not replicated.
+/// The position at which the leader's walk over the common pool continues. Not replicated.
 #[derive(Clone, Copy)]
 pub(super) struct AdoptionCursor {
     pool: usize,
-    /// The expected `pooled_above` once all proposed adoptions are applied. If the namespace has another value, the
-    /// walk restarts.
+    /// The value that the namespace's `pooled_above` will have once all proposed adoptions are applied. If it has
+    /// another value, the scan of the common pool restarts.
     above: u64,
-    /// The slot of the next entry. If that entry has changed, the walk restarts.
+    /// The slot of the next entry to scan in the common pool. If that entry has changed, the scan restarts.
     slot: u32,
     version: u64,
 }
 
 impl Cache {
-    /// True if some namespace still has entries to adopt.
+    /// True if some namespace still has entries to move from the common pool into its own pool.
     pub(super) fn is_adopting(&self) -> bool {
         self.pools.iter().any(|pool| pool.adopts)
     }
 
-    /// Walks a slice of the common pool, and appends an [`Adoption`] if the walk found entries or reached the end.
-    /// Returns false if no namespace is adopting.
+    /// Scans the next part of the common pool for entries that belong in a namespace's own pool. Appends an
+    /// [`Adoption`] to `payload` if it found some or reached the end. Returns false if no namespace is adopting
+    /// entries.
     pub(in crate::machine) fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         let Some((_, namespace)) = self.namespaces.iter().find(|(_, it)| it.adopts) else {
             return false;
@@ -115,7 +123,7 @@ impl Cache {
 
     /// Moves an entry from the common pool to the oldest position in `pool`.
     fn move_to_front(&mut self, slot: u32, pool: usize) {
-        // Snapshots store neither the pool nor the rank, so the row need not be saved first.
+        // Snapshots store neither the pool nor the rank, so the row need not be saved for a running snapshot.
         let entry = &mut self.entries.rows_mut()[slot];
         assert!(usize::from(entry.pool) == COMMON && pool != COMMON, "it leaves the common pool");
         self.pools[COMMON].leave(slot, entry);

@@ -23,16 +23,16 @@ pub(super) const EVICT_START_DIVISOR: u64 = 32;
 /// Eviction stops when 1/16 of the budget is free. Writes wait once the budget is exceeded by the same fraction.
 pub(super) const EVICT_STOP_DIVISOR: u64 = 16;
 
-/// The entries and bytes that a batch's earlier writes add.
+/// The number of cache entries and bytes that the preceding writes of a batch add.
 #[derive(Default)]
 pub(in crate::machine) struct Growth {
     entries: usize,
-    /// Bytes by pool.
+    /// Maps a pool's index to the number of bytes added to that pool.
     bytes: BTreeMap<usize, u64>,
 }
 
 impl Cache {
-    /// True if the leader must choose entries to evict or to adopt.
+    /// True if the leader must choose entries to evict, or to move into their namespace's own pool (adoption).
     #[inline]
     pub(in crate::machine) fn needs_eviction(&self) -> bool {
         match &self.pools[..] {
@@ -41,23 +41,25 @@ impl Cache {
         }
     }
 
-    /// Whether writes have outrun eviction in some pool.
+    /// True if some pool is so far over its budget that writes must wait for eviction.
     pub(in crate::machine) fn is_overfull(&self) -> bool {
         self.limits().any(|(pool, limit)| {
             pool.evicts && pool.bytes > limit.max(pool.tolerated) + limit / EVICT_STOP_DIVISOR
         })
     }
 
-    /// The bytes that are to be evicted from each pool now.
+    /// The number of bytes to evict from each pool now, in pool order.
     pub(super) fn surpluses(&self) -> impl Iterator<Item = u64> {
         self.limits().enumerate().map(|(number, (pool, limit))| {
-            // The common pool's excess may be about to be adopted into another pool, so it is not evicted yet.
+            // During an adoption, do not shrink the common pool below `tolerated`, because its excess may consist of
+            // entries that are about to move to another pool.
             let floor = if number == COMMON && self.is_adopting() { pool.tolerated } else { 0 };
             if pool.evicts { pool.surplus(limit, floor) } else { 0 }
         })
     }
 
-    /// Each pool with the bytes that it may hold. The common one makes up for namespaces that exceed their budgets and never evict.
+    /// Each pool with its size limit in bytes. The common pool's limit is reduced to compensate for no-eviction
+    /// namespaces that exceed their budgets.
     fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
         let (common, others) = self.pools.split_first().expect("there is the common pool");
         let unevicted = others.iter().filter(|pool| !pool.evicts);
@@ -78,12 +80,12 @@ impl Cache {
         value_bytes: usize,
     ) -> bool {
         let may_be = self.pools.len() > 1 || self.entries.len() >= self.entries_max;
-        // The writes of a batch were already validated together.
+        // Skip the check inside a batch, whose writes were already validated together.
         may_be && !self.is_batch && self.is_full_after(registry, found, key, value_bytes, None)
     }
 
-    /// Like `is_full`, but on top of a batch's `earlier` growth, to which this write is added. A write that grows
-    /// nothing is never refused.
+    /// Like `is_full`, but also counts `earlier`: the entries and bytes that a batch's previous writes add. Adds this
+    /// write's growth to `earlier`. Always returns false for an overwrite that does not enlarge its entry.
     #[inline(never)]
     pub(super) fn is_full_after(
         &self,
@@ -119,7 +121,8 @@ impl Cache {
 }
 
 impl Pool {
-    /// The bytes to evict under `limit`. The pool never shrinks below `floor` bytes.
+    /// The number of bytes to evict, given a size limit of `limit` bytes. Eviction never shrinks the pool below `floor`
+    /// bytes.
     #[inline]
     fn surplus(&self, limit: u64, floor: u64) -> u64 {
         match self.bytes > floor.max(limit - limit / EVICT_START_DIVISOR) {
@@ -128,7 +131,7 @@ impl Pool {
         }
     }
 
-    /// A pool that never evicts does not grow past its budget.
+    /// True if the pool never evicts, and `more` additional bytes would exceed its budget.
     fn refuses(&self, more: u64) -> bool {
         !self.evicts && self.bytes + more > self.bytes_max
     }

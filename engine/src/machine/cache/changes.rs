@@ -24,25 +24,26 @@ use alloc::vec::Vec;
 use wire::bytes::{Reader, Short, put_u16_at, put_u64_at};
 use wire::cache::ChangeKind;
 
-/// The capacity of a piece, in bytes.
+/// The capacity of one change buffer (`Piece`), in bytes.
 const PIECE_BYTES: usize = 64 << 10;
-/// The most full pieces. Together with the newest piece and the archive, they take [`CACHE_CHANGES_BYTES_MAX`].
+/// The maximum number of full change buffers. These buffers, the one being filled and the archive together fit in
+/// [`CACHE_CHANGES_BYTES_MAX`].
 const PIECES_MAX: usize = (CACHE_CHANGES_BYTES_MAX - archive::BYTES_MAX) / PIECE_BYTES - 1;
 /// The encoded size of a change without its key.
 const HEAD_BYTES: usize = 11;
-/// The distance between the indexed changes of a piece, in bytes.
+/// The number of bytes of changes between two entries of a piece's sparse index.
 const MARK_EVERY: usize = 4 << 10;
 
 /// One shard's log of recent changes.
 #[derive(Default)]
 pub(super) struct Changes {
     archive: Archive,
-    /// The full pieces, the oldest first.
+    /// The full change buffers, oldest first.
     older: VecDeque<Piece>,
     newer: Piece,
-    /// Changes before this number are unknown.
+    /// The first change number that the log covers. Earlier changes are unknown.
     from: u64,
-    /// The number of the last change that went to the archive; 0 = none did.
+    /// The number of the last archived change, or 0 if none was archived.
     archived: u64,
     /// The last change's number; 0 = there was none.
     last: u64,
@@ -75,14 +76,15 @@ impl Changes {
         }
     }
 
-    /// Encodes the changes that are not archived yet: `first number covered u64 | changes`.
+    /// Encodes the changes that are not archived yet. The output starts with the first change number that it covers, as
+    /// a `u64`.
     pub(super) fn encode_recent(&self) -> Vec<u8> {
         let mut out = wire::bytes::u64_bytes(self.from.max(self.archived + 1)).to_vec();
         self.older.iter().chain([&self.newer]).for_each(|it| out.extend_from_slice(&it.bytes));
         out
     }
 
-    /// Begins with the changes that [`Changes::encode_recent`] wrote. `None`: the bytes are malformed.
+    /// Initializes the log from the output of [`Changes::encode_recent`]. Returns `None` if the bytes are malformed.
     pub(super) fn inherit(&mut self, bytes: &[u8]) -> Option<()> {
         let mut from = Reader::new(bytes);
         (self.from, self.is_inherited) = (from.u64().ok()?, true);
@@ -93,7 +95,7 @@ impl Changes {
         Some(())
     }
 
-    /// The last change's number; 0 = none was noted.
+    /// The number of the last recorded change, or 0 if there is none.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
@@ -125,8 +127,8 @@ impl Changes {
         assert!(self.older.len() <= PIECES_MAX, "memory is bounded");
     }
 
-    /// The changes of a prefix from `number` on, possibly mixed with those of other keys. Returns `None` if some may
-    /// have been forgotten.
+    /// Returns the changes to keys with a prefix, starting at change `number`. Changes to other keys may be included.
+    /// Returns `None` if some of the requested changes may have been discarded.
     pub(super) fn since(
         &self,
         number: u64,
@@ -137,7 +139,7 @@ impl Changes {
             false => self.archive.since(number, prefix),
         };
         let archived = archived.filter(|_| number >= self.from)?;
-        // A watcher's cursor is usually in the newest piece.
+        // Check the newest piece before searching the older ones, because a watcher's cursor is usually there.
         let begun = match self.newer.begins_by(number) {
             true => self.older.len(),
             false => self.older.partition_point(|it| it.begins_by(number)).saturating_sub(1),
@@ -170,7 +172,7 @@ impl Piece {
         all.skip_while(move |change| change.number < number)
     }
 
-    /// True if the piece's first change has this number or a lower one.
+    /// True if the number of the piece's first change is at most `number`.
     fn begins_by(&self, number: u64) -> bool {
         self.marks.first().is_some_and(|(first, _)| *first <= number)
     }

@@ -38,7 +38,7 @@ impl Cache {
         })
     }
 
-    /// Saves an entry for the running snapshot, if needed. Must be called before the entry changes.
+    /// Copies an entry if the snapshot in progress still needs it. Must be called before the entry changes.
     #[inline]
     pub(super) fn save_entry(&mut self, slot: u32) {
         if self.entries.owes(slot) {
@@ -59,7 +59,8 @@ impl Cache {
         Ok(Part::Last)
     }
 
-    /// Links the oldest of the entries loaded from a snapshot into its pool's eviction order.
+    /// Takes the oldest cache entry that was loaded from a snapshot but not yet linked, and links it into its pool's
+    /// eviction order. Returns `Done` when no such entry is left.
     pub(in crate::machine) fn order(&mut self, registry: &mut SessionRegistry) -> SliceProgress {
         let Some((_, slot)) = self.unlinked.pop_first() else {
             self.begin_changes(registry);
@@ -71,7 +72,7 @@ impl Cache {
         SliceProgress::More
     }
 
-    /// Frees a slice of the entries. Returns true once none is left.
+    /// Frees as many entries as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         self.entries.free_slice_with(slice, Blocks::free_slice)
             && self.pools.iter_mut().all(|pool| pool.by_version.free_slice(slice))
@@ -109,7 +110,8 @@ impl Cache {
         })
     }
 
-    /// Saves a namespace for the running snapshot, if needed. Must be called before its row changes.
+    /// Copies a namespace if the snapshot in progress still needs it. Must be called before the namespace's row
+    /// changes.
     pub(super) fn save_namespace(&mut self, slot: u32) {
         if self.namespaces.owes(slot) {
             let bytes = saved_row(|out| put_namespace(out, &self.namespaces[slot]));
@@ -176,7 +178,7 @@ impl Cache {
         })
     }
 
-    /// Saves an owner for the running snapshot, if needed. Must be called before its row changes.
+    /// Copies an ownership record if the snapshot in progress still needs it. Must be called before the record changes.
     pub(super) fn save_owner(&mut self, slot: u32) {
         if self.owners.owes(slot) {
             let bytes = saved_row(|out| put_owner(out, &self.owners[slot]));
@@ -196,7 +198,7 @@ impl Cache {
         Ok(Part::Last)
     }
 
-    /// Frees a slice of the owners. Returns true once none is left.
+    /// Frees as many ownership records as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_owners_slice(&mut self, slice: &mut Slice) -> bool {
         self.owners.free_slice(slice, |_, _| true)
     }

@@ -1,7 +1,9 @@
-//! Compatibility with feature levels below [`Level::EVICTION_CONTROL`], at which a write that exceeds a budget evicts within its own entry.
+//! Compatibility with feature levels below [`Level::EVICTION_CONTROL`]. At those levels, a write that takes a pool over
+//! its budget evicts cache entries as part of being applied.
 //!
-//! The oldest entries go first, however often they are read, and one large value may evict many small ones. A pool therefore never
-//! exceeds its budget, unless the budget was just lowered, and no write adds to such an excess.
+//! The oldest entries are evicted first, however often they are read, and one large value may evict many small ones. A
+//! pool therefore exceeds its budget only after the budget has been lowered. Even then, a write evicts as many bytes as
+//! it adds, so the excess does not grow.
 
 use super::Cache;
 use crate::level::Level;
@@ -9,8 +11,8 @@ use crate::machine::sessions::SessionRegistry;
 use wire::cache::ChangeKind;
 
 impl Cache {
-    /// Evicts the oldest entries until a pool is within its budget, or has freed as many bytes as were `added`. In a
-    /// batch, eviction waits until the last write.
+    /// Evicts a pool's oldest entries until the pool is within its budget or `added` bytes have been freed. In a batch,
+    /// eviction is deferred until the last write.
     #[cold]
     pub(super) fn make_room(&mut self, registry: &mut SessionRegistry, pool: usize, added: u64) {
         assert!(writes_evict(registry), "at newer levels only the leader evicts");
@@ -40,7 +42,8 @@ impl Cache {
     }
 }
 
-/// Whether writes make room for themselves. From [`Level::EVICTION_CONTROL`] on only the leader evicts.
+/// True if a write that exceeds the budget evicts entries itself. From [`Level::EVICTION_CONTROL`] on, only the leader
+/// evicts.
 #[inline]
 pub(super) fn writes_evict(registry: &SessionRegistry) -> bool {
     registry.level() < Level::EVICTION_CONTROL

@@ -1,4 +1,5 @@
-//! Dropping the cache entries that a split has given to another shard. Watchers are not notified, and no number is issued.
+//! Drops the cache entries that a split has moved to another shard. Unlike a deletion, a drop is not reported to
+//! watchers, and takes no change number from the shard's counter.
 
 use super::Cache;
 use super::entry::Blocks;
@@ -6,12 +7,12 @@ use crate::machine::collections::table::Row;
 use crate::machine::sessions::SessionRegistry;
 
 impl Cache {
-    /// An exclusive upper bound on the slots of entries.
+    /// An exclusive upper bound on the slot indexes in the table of cache entries.
     pub(in crate::machine) fn slots(&self) -> u32 {
         self.entries.slots()
     }
 
-    /// An exclusive upper bound on the slots of owners.
+    /// An exclusive upper bound on the slot indexes in the table of ownership leases.
     pub(in crate::machine) fn owner_slots(&self) -> u32 {
         self.owners.slots()
     }
@@ -21,12 +22,12 @@ impl Cache {
         self.entries.get(slot).map(Row::key)
     }
 
-    /// The key of the owner in a slot.
+    /// The cache key of the ownership lease in a slot.
     pub(in crate::machine) fn owned_key_at(&self, slot: u32) -> Option<&[u8]> {
         self.owners.get(slot).map(Row::key)
     }
 
-    /// Drops the ownership of an entry.
+    /// Removes a near cache's ownership lease on a key, if there is one.
     pub(in crate::machine) fn drop_owner(&mut self, registry: &mut SessionRegistry, key: &[u8]) {
         if let Some(slot) = self.owners.find(key) {
             self.remove_owner(registry, slot);

@@ -1,4 +1,4 @@
-//! Invariant checks and sorted snapshot rows of the cache, for the simulator and tests.
+//! The cache's invariant checks, and its snapshot rows in sorted order. The simulator and tests use both.
 
 use super::codec::{put_entry, put_namespace, put_owner};
 use super::{Cache, EntryTable, Pool};
@@ -58,17 +58,17 @@ impl Cache {
         self.entries_max = entries_max;
     }
 
-    /// Appends every namespace, sorted by its bytes.
+    /// Appends the snapshot rows of all namespaces, in bytewise order.
     pub(in crate::machine) fn put_sorted_namespaces(&self, out: &mut Vec<u8>) {
         put_sorted(out, self.namespaces.iter().map(|(_, it)| row(|out| put_namespace(out, it))));
     }
 
-    /// Appends every owner, sorted by its bytes.
+    /// Appends the snapshot rows of all ownership leases, in bytewise order.
     pub(in crate::machine) fn put_sorted_owners(&self, out: &mut Vec<u8>) {
         put_sorted(out, self.owners.iter().map(|(_, it)| row(|out| put_owner(out, it))));
     }
 
-    /// Appends every entry, sorted by its bytes.
+    /// Appends the snapshot rows of all entries, in bytewise order.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
         put_sorted(out, self.entries.iter().map(|(_, entry)| row(|out| put_entry(out, entry))));
     }

@@ -59,13 +59,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::cache::ChangeKind;
+use wire::cache::namespaces::Policy;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{self, CacheIncrement, CacheRequest};
-use wire::namespaces::Policy;
 use wire::{Code, Detail};
 
-/// The cost of an entry written below [`Level::EVICTION_CONTROL`], in bytes, in addition to its key and value. At every level,
-/// a write is refused if its entry alone would exceed the budget by this measure.
+/// The bytes charged for an entry in addition to its key and value, at feature levels below
+/// [`Level::EVICTION_CONTROL`]. At every level, a write is refused if its key, its value and this overhead together
+/// exceed the whole budget.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// The length of the longest decimal 64-bit integer, in bytes.
@@ -103,9 +104,10 @@ pub(super) struct Cache {
     entries: EntryTable,
     /// The [`COMMON`] pool, then the pools of namespaces in the order in which they got their budgets.
     pools: Vec<Pool>,
-    /// The budget of all pools together.
+    /// The total budget of all pools, in bytes.
     bytes_max: u64,
-    /// True while each pool may take twice its budget, because it still has entries of the other half of a split.
+    /// True while each pool may use twice its budget, because it still contains entries that a split has moved to
+    /// another shard.
     is_doubled: bool,
     /// The limit on entries: [`ENTRIES_MAX`], except in tests.
     entries_max: usize,
@@ -114,10 +116,11 @@ pub(super) struct Cache {
     recent_namespace: Cell<u32>,
     adoption: Option<AdoptionCursor>,
     owners: Table<EntryOwner>,
-    /// Local statistics: entries that their owners wrote back, and entries lost with their owners.
+    /// Local statistics. `write_backs` counts the values that owning near caches have written back, and `lost` counts
+    /// the ownership leases that expired.
     write_backs: u64,
     lost: u64,
-    /// Local statistic: the number of evicted entries.
+    /// The number of entries that this replica has evicted. Not replicated.
     evictions: u64,
     /// The slots of entries loaded from a snapshot and not yet linked into a pool, by version.
     unlinked: BTreeMap<u64, u32>,
@@ -125,36 +128,40 @@ pub(super) struct Cache {
     /// Recent changes, for watches. Not replicated.
     changes: Changes,
     removals: Removals,
-    /// True while a batch is being applied. Nothing is evicted before its last write.
+    /// True while a batch is being applied. Eviction is deferred until the batch's last write.
     is_batch: bool,
 }
 
-/// Local statistics of reads.
+/// This replica's counts of cache hits and misses.
 #[derive(Default)]
 struct HitCounts {
     hits: Cell<u64>,
     misses: Cell<u64>,
 }
 
-/// The pool of entries whose namespaces have no budget.
+/// The index of the common pool, which has the entries of all namespaces without a budget of their own.
 const COMMON: usize = 0;
 
-/// A set of entries that share a budget and compete for it in eviction.
+/// A set of entries that share a memory budget. Exceeding the budget evicts entries from the same pool.
 struct Pool {
     /// The entries in version order, which is the eviction order.
     by_version: EntryOrder,
-    /// The total cost of the entries, including overhead.
+    /// The total size of the pool's entries in bytes, including overhead.
     bytes: u64,
     bytes_max: u64,
-    /// The most bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
+    /// The maximum number of bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
     owed_bytes: u64,
-    /// Copied from the namespace: whether entries may be evicted, and whether older entries are still being adopted.
+    /// True if entries may be evicted. `adopts` is true while the namespace's older entries are still being moved into
+    /// this pool. Both are copied from the namespace.
     evicts: bool,
     adopts: bool,
-    /// The pool's smallest size since its budget or leader changed. Writes do not wait for this much to be evicted. Not
+    /// The smallest size that the pool has had since its budget or the shard's leader changed, in bytes. Not
     /// replicated.
+    ///
+    /// After a budget is lowered, this may exceed the budget. Writes then wait only if the pool grows well beyond this
+    /// size, so they do not stall until the whole excess is evicted.
     tolerated: u64,
-    /// The leader's state for choosing victims. Not replicated.
+    /// The leader's state for choosing which entries to evict. Not replicated.
     replacement: Replacement,
     recency: Recency,
 }
@@ -248,7 +255,7 @@ impl Cache {
         self.entries.len()
     }
 
-    /// The total cost of the entries, in bytes.
+    /// Returns the total size of the entries in bytes, including overhead.
     pub(super) fn bytes(&self) -> u64 {
         self.pools.iter().map(|pool| pool.bytes).sum()
     }
@@ -278,7 +285,7 @@ impl Cache {
         key: &[u8],
         at: Elapsed,
     ) -> View<'_> {
-        // An owner may have a newer value than the shard.
+        // Refuse to read an owned entry, because the near cache that owns it may have a newer value than the shard.
         if self.owner_of(key).is_some() {
             return View::Refused(Code::Busy);
         }
@@ -289,11 +296,12 @@ impl Cache {
             return View::Refused(Code::KeyUnknown);
         };
         let entry = &self.entries[slot];
-        // The log has passed the deadline, so no later read can see the entry either.
+        // The replicated clock has passed the deadline, so no later read can see the entry either.
         if entry.deadline <= registry.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
-        // A key is never returned after its deadline, even if the log has not expired it yet.
+        // The entry has expired at the time of the read, but not yet by the replicated clock. Make the read wait until
+        // a log entry has advanced that clock, so that no expired value is returned.
         if entry.deadline <= registry.expiry_time(at) {
             return View::Due;
         }
@@ -391,12 +399,13 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         }
     }
 
-    /// True if the entry would fit its pool's budget were the pool empty.
+    /// True if the entry would fit in its pool's budget when the pool is empty.
     fn fits_budget(&self, key: &[u8], value_bytes: usize) -> bool {
         (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
-    /// Writes an entry, which is `found` or new. The value follows the first `kept` bytes of the old value. Returns the new version.
+    /// Overwrites or creates an entry, and returns its new version. The stored value is the first `kept` bytes of the
+    /// old value, followed by the given value.
     #[inline]
     fn write(
         &mut self,
@@ -440,7 +449,7 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         }
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
-            // Snapshots do not store ranks, so the rows need not be saved first.
+            // Ranks are not stored in snapshots, so change them without saving the old rows for a running snapshot.
             let entries = self.entries.rows_mut();
             by_version.merge_next(|slot, rank| entries[slot].rank = rank);
         }
@@ -461,7 +470,7 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
             return Outcome::refused(Code::KeyUnknown);
         };
         let kept = self.entries[slot].value().len();
-        // The namespace may have been given a smaller budget since the entry was written.
+        // Check the size again, because the namespace may have been given a smaller budget since the entry was written.
         if !self.fits_budget(key, kept) {
             return Outcome::refused(Code::OverBudget);
         }
@@ -531,8 +540,8 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         Outcome::Done { token: sum.cast_unsigned() }
     }
 
-    /// The entry's number plus `by`, where a missing entry counts as 0. Returns `None` on overflow, or if the value is
-    /// not a number.
+    /// The entry's integer value plus `by`, where a missing entry counts as 0. Returns `None` on overflow, or if the
+    /// value is not an integer.
     fn sum(&self, found: Option<u32>, by: i64) -> Option<i64> {
         let before: i64 = found.map_or(Some(0), |slot| self.number_at(slot))?;
         before.checked_add(by)
@@ -541,17 +550,17 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
     /// Parses an entry's value as a decimal integer.
     fn number_at(&self, slot: u32) -> Option<i64> {
         let text = self.entries[slot].value();
-        // A long value is rejected without parsing it, even if it only has leading zeros.
+        // An overlong value is rejected without parsing, even if the excess is only leading zeros.
         let text = (text.len() <= NUMBER_BYTES_MAX).then_some(text)?;
         core::str::from_utf8(text).ok()?.parse().ok()
     }
 
-    /// Starts the change log. Watches cannot go back before this point.
+    /// Starts the change log. Watches cannot see changes made before this call.
     pub(super) fn begin_changes(&mut self, registry: &SessionRegistry) {
         self.changes.begin(registry.issued() + 1);
     }
 
-    /// The recent changes, for a snapshot that seeds a child or a follower.
+    /// Encodes the recent changes, for a snapshot that initializes a follower or the new shard of a split.
     pub(super) fn recent_changes(&self) -> Vec<u8> {
         self.changes.encode_recent()
     }
@@ -608,7 +617,7 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         Some(slot)
     }
 
-    /// The refusal for a write whose precondition fails, or `None` if it holds.
+    /// Checks a write's precondition. Returns the refusal if the precondition fails, and `None` if it is met.
     #[inline]
     fn refusal(
         &self,
@@ -637,7 +646,7 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         slot: u32,
         became: ChangeKind,
     ) -> u64 {
-        assert!(!became.is_there(), "the change is a removal");
+        assert!(!became.exists(), "the change is a removal");
         self.save_entry(slot);
         let entry = &self.entries[slot];
         let (pool, probe) =

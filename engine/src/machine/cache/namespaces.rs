@@ -23,10 +23,10 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::auth::{Need, Rights, Scope, Verb};
+use wire::cache::namespaces::{self, Policy};
 use wire::cache::redis;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CachePolicies, Eviction, NearCacheMode, OnFull};
-use wire::namespaces::{self, Policy};
 use wire::{Code, name};
 
 /// At least `1 / COMMON_PART` of a shard's budget stays with the common pool.
@@ -36,15 +36,16 @@ pub(super) const COMMON_PART: u64 = 8;
 pub(super) struct Namespace {
     pub name: SmallBytes,
     pub policy: Policy,
-    /// The principal that set its budget, if it has one.
+    /// The principal that set the namespace's budget, if there is a budget.
     pub setter: Setter,
     pub on_full: OnFull,
     /// The time at which the policy was set.
     pub since: Elapsed,
-    /// The pool of the namespace's entries with versions above `pooled_above`. Older ones are in the common pool.
+    /// The index of the pool for the namespace's entries with versions above `pooled_above`. Older entries are in the
+    /// common pool.
     pub pool: usize,
     pub pooled_above: u64,
-    /// True while older entries are being moved into `pool`.
+    /// True while the namespace's older entries are being moved from the common pool into `pool`.
     pub adopts: bool,
     pub reads: HitCounts,
 }
@@ -57,7 +58,7 @@ impl Row for Namespace {
 }
 
 impl Table<Namespace> {
-    /// Whether a key's namespace forbids its eviction.
+    /// True if the key's namespace forbids eviction.
     pub(super) fn protects(&self, key: &[u8]) -> bool {
         let found = if self.len() == 0 { None } else { self.find(name::namespace(key)) };
         found.is_some_and(|slot| !evicts(self[slot].on_full))
@@ -77,7 +78,7 @@ impl Cache {
         self.pools[self.pool_of(key, u64::MAX)].bytes_max
     }
 
-    /// The pool of the entry with this key and version.
+    /// The index of the pool that an entry with this key and version belongs to.
     #[inline]
     pub(super) fn pool_of(&self, key: &[u8], version: u64) -> usize {
         let namespace = self.namespace_of(key).filter(|it| version > it.pooled_above);
@@ -88,7 +89,7 @@ impl Cache {
     #[inline]
     pub(super) fn deadline_of(&self, key: &[u8], ttl_ms: u32, now: Elapsed) -> Elapsed {
         let namespace = self.namespace_of(key).filter(|_| ttl_ms == 0);
-        entry_deadline(namespace.map_or(ttl_ms, |it| it.policy.lives_ms(key, now.0)), now)
+        entry_deadline(namespace.map_or(ttl_ms, |it| it.policy.default_ttl_ms(key, now.0)), now)
     }
 
     /// Counts a read, for the shard and for the key's namespace.
@@ -167,7 +168,8 @@ impl Cache {
         }
         for pool in [COMMON, pool] {
             if writes_evict(registry) {
-                // Evict no more than the largest write could. The leader evicts the remaining excess later.
+                // Evict at most as many bytes as the largest write would. The leader evicts the rest of the excess
+                // later.
                 self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
             }
             self.pools[pool].tolerated = self.pools[pool].bytes;
@@ -176,10 +178,12 @@ impl Cache {
         Outcome::Done { token: 0 }
     }
 
-    /// Gives a Redis database a budget that never evicts, because its keys may be locks. False if there is no room.
+    /// Gives a Redis database its own budget with eviction disabled, because its keys may be used as locks. Returns
+    /// false if there is no room for the budget.
     ///
-    /// The first database gets 1/2 of the shard's cache, the second 1/8, and each further one half as much, down to 1/128. So
-    /// all of them fit into the assignable part.
+    /// The first database gets 1/2 of the shard's cache, and the second 1/8. Each further one gets half as much as the
+    /// previous one, but at least 1/128. So all databases together fit into the 7/8 of the cache that namespaces may
+    /// reserve.
     #[cold]
     pub(super) fn reserve_database(&mut self, registry: &mut SessionRegistry, name: &[u8]) -> bool {
         let is_reserved = |it: &Namespace| it.pool != COMMON && redis::is_database(&it.name);
@@ -241,13 +245,14 @@ impl Cache {
         Fill { used: self.assigned(), capacity: self.assignable() }
     }
 
-    /// The budget of a namespace that has a policy (0 = none), and who set it.
+    /// A namespace's budget in bytes (0 = none), and the principal that set it. Returns `None` if the namespace has no
+    /// policy.
     pub(in crate::machine) fn namespace_budget(&self, name: &[u8]) -> Option<(u64, Setter)> {
         let namespace = &self.namespaces[self.namespaces.find(name)?];
         Some((namespace.policy.bytes_max, namespace.setter))
     }
 
-    /// The budget of each namespace whose policy a tenant may set.
+    /// Iterates over the byte budgets of the namespaces that a principal with `rights` may manage.
     pub(in crate::machine) fn managed_budgets(&self, rights: &Rights) -> impl Iterator<Item = u64> {
         self.namespaces.iter().filter_map(move |(_, it)| {
             let need = Need { verbs: Verb::CacheManage.into(), scope: Scope::Namespace(&it.name) };
@@ -255,7 +260,7 @@ impl Cache {
         })
     }
 
-    /// The bytes that namespaces may have together.
+    /// The limit on the sum of the namespaces' budgets, in bytes.
     fn assignable(&self) -> u64 {
         self.bytes_max - self.bytes_max / COMMON_PART
     }
@@ -265,7 +270,8 @@ impl Cache {
         self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
     }
 
-    /// Derives the pools' budgets from the shard's and the policies. Those that no longer fit are scaled down until they do again.
+    /// Derives the pools' budgets from the shard's budget and the namespace policies. If the namespaces' budgets exceed
+    /// `assignable`, they are scaled down to fit.
     fn size_pools(&mut self) {
         let (assignable, assigned) = (self.assignable(), self.assigned());
         let (factor, mut common) = (1 + u64::from(self.is_doubled), self.bytes_max);

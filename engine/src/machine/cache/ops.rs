@@ -1,4 +1,5 @@
-//! Lists of operations on several keys, and the reads that precede them. The Redis front is built on these two requests.
+//! Multi-key operation lists (`CacheApply`), and the reads that precede them (`CacheFetch`). The Redis port is built on
+//! these two requests.
 //!
 //! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without changing the
 //! cache. If its checks hold and the result fits, each key that it changed is written once.
@@ -25,7 +26,7 @@ use wire::message::{CacheApply, CacheFetch};
 use wire::queues::Receipt;
 use wire::{Code, name};
 
-/// A key of the group that is being evaluated.
+/// The pending state of one key, while an atomic group of operations is evaluated.
 struct Draft<'a> {
     key: &'a [u8],
     probe: Probe,
@@ -123,7 +124,7 @@ impl Cache {
         Draft { key, probe, found, entry }
     }
 
-    /// Checks that the budgets have room for all of a group's writes together.
+    /// Checks that the cache budgets have room for all writes of one atomic group of operations.
     fn find_room(
         &mut self,
         registry: &mut SessionRegistry,
@@ -164,7 +165,7 @@ impl Cache {
         self.write(registry, Lookup { key, probe, found }, entry.kept, &entry.tail, deadline);
     }
 
-    /// Reads the first entries of a list at one moment: as many as fit into a reply, and at least one.
+    /// Atomically reads the entries of the requested keys, in order: as many as fit into a reply, and at least one.
     pub(in crate::machine) fn read_with_ttls(
         &self,
         registry: &SessionRegistry,
@@ -202,7 +203,7 @@ impl Cache {
     }
 }
 
-/// The keys of a read, if they are valid.
+/// Decodes the keys of a `CacheFetch`. Returns `None` if they are invalid.
 pub(in crate::machine) fn fetched_keys<'a>(fetch: &CacheFetch<'a>) -> Option<Vec<&'a [u8]>> {
     let is_short = fetch.more.len() <= APPLY_OPS_MAX * (NAME_BYTES_MAX + 2);
     let mut keys = is_short.then(|| read_keys(fetch.more).ok())??;
@@ -210,7 +211,8 @@ pub(in crate::machine) fn fetched_keys<'a>(fetch: &CacheFetch<'a>) -> Option<Vec
     (keys.len() <= APPLY_OPS_MAX && keys.iter().all(|key| name::is_valid(key))).then_some(keys)
 }
 
-/// The remaining TTL of an entry that has not expired. It is rounded up, because 0 means absent.
+/// The remaining TTL of an entry that has not expired, in milliseconds. It is rounded up to at least 1, because callers
+/// take 0 to mean that the key does not exist.
 fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     match deadline {
         Elapsed::MAX => NO_EXPIRY,
@@ -218,8 +220,8 @@ fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     }
 }
 
-/// True if every key is in the shard's range. The sender may have an outdated layout, or a split may have separated the
-/// keys while the request was in flight.
+/// True if every key is in the shard's hash range. A key can be outside it if the sender has an outdated shard layout,
+/// or if the shard split while the request was in flight.
 fn has_every_key<'a>(range: Range, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
     range.modulus == 1 || keys.all(|key| range.contains(key))
 }

@@ -1,26 +1,30 @@
-//! The order in which entries were written: a queue of their slots, in which vacated places are skipped.
+//! The order in which a pool's cache entries were last written, stored as a queue of their slots.
 //!
-//! In a linked list, each write would take CPU cache misses on two neighbours. Here a write clears one bit in a dense
-//! bitmap. The queue consists of runs of 16 places, and a run is freed with its last entry, so no step skips more than
-//! one run.
+//! An overwrite moves an entry to the end of the queue. In a linked list, that would take CPU cache misses on the
+//! entry's two neighbours. Here, the old place is only marked as vacant, by clearing one bit in a dense bitmap.
+//!
+//! The queue is a list of *runs*, which are arrays of 16 places. A run is freed when its last entry leaves, so the next
+//! entry is always in the same run or in the next one.
 //!
 //! # Cost
 //!
-//! About 17 bytes per entry under random writes, and 78 if each entry is alone in its run. Runs are therefore merged
-//! once they average fewer than three entries and take a thirteenth of the budget.
+//! The queue takes about 17 bytes per entry under random writes, and 78 if each entry is alone in its run. Runs are
+//! therefore merged once they average fewer than three entries and take a thirteenth of the pool's budget.
 
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::collections::slice::Slice;
 use alloc::vec::Vec;
 
-/// The number of places in a run, which tracks them in a `u16` bitmap.
+/// The capacity of a run, which is a block of entries that are adjacent in the order. A `u16` bitmap tracks its
+/// occupied places.
 const RUN: u32 = u16::BITS;
 
-/// An entry's position in the order: its run, and its place in that run.
+/// An entry's position in `EntryOrder`: its run (a fixed-size block of slots), and its index in that run.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rank(u32);
 
-/// The most entries in a shard. Each may be alone in its run, and a [`Rank`] has 32 bits.
+/// The maximum number of cache entries in a shard. In the worst case each entry has a run to itself, and its [`Rank`]
+/// must still fit in 32 bits.
 pub(super) const ENTRIES_MAX: usize = (u32::MAX / RUN) as usize;
 
 /// The slots of a pool's entries, oldest first.
@@ -30,7 +34,8 @@ pub(super) struct EntryOrder {
     /// A bitmap of occupied places for each run. Every run in the list has at least one bit set.
     live: Vec<u16>,
     len: usize,
-    /// The next run to merge with its successor, unless it has been freed.
+    /// The slot of the next run to merge with its successor. If that run has been freed, merging restarts at the first
+    /// run.
     merged: u32,
 }
 
@@ -89,7 +94,7 @@ impl EntryOrder {
         self.runs[run].slots.get((live >> place << place).trailing_zeros() as usize).copied()
     }
 
-    /// The place after a run's last entry.
+    /// Returns the index just past the last occupied place of `run`.
     #[inline]
     fn end_of(&self, run: u32) -> u32 {
         RUN - self.live[run as usize].leading_zeros()
@@ -129,7 +134,7 @@ impl EntryOrder {
         run
     }
 
-    /// Vacates an entry's place, and frees its run if that is now empty.
+    /// Removes an entry from its run, and frees the run if no entries remain in it.
     #[inline]
     pub(super) fn remove(&mut self, Rank(rank): Rank) {
         let (run, bit) = (rank / RUN, 1 << (rank % RUN));
@@ -143,7 +148,7 @@ impl EntryOrder {
         }
     }
 
-    /// True if the runs waste enough memory to be worth merging, in a pool with this budget.
+    /// True if the runs are so sparse that merging them is worthwhile. `budget` is the pool's memory budget.
     #[inline]
     pub(super) fn is_sparse(&self, budget: u64) -> bool {
         self.list.len() as u64 > budget >> 10 && 3 * self.list.len() > self.len
@@ -184,7 +189,7 @@ impl EntryOrder {
         self.live[(rank / RUN) as usize] as u8
     }
 
-    /// Frees a slice of the runs. Returns true once none is left.
+    /// Frees as many runs as the work budget `slice` allows. Returns true once none is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         self.runs.free_slice(slice, |_, _| true)
     }
@@ -200,7 +205,7 @@ mod tests {
         let (mut order, mut rng) = (EntryOrder::EMPTY, Random::new(1));
         let (mut plain, mut ranks) = (Vec::new(), [Rank::default(); 50]);
         for step in 0..20_000 {
-            // Favour low slots, so that the others end up alone in their runs.
+            // Rewrite low slots more often, so that high slots end up alone in their runs.
             let slot = rng.u32(..50).min(rng.u32(..50));
             if let Some(at) = plain.iter().position(|other| *other == slot) {
                 order.remove(ranks[plain.remove(at) as usize]);

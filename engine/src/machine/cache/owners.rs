@@ -46,7 +46,8 @@ pub(super) struct EntryOwner {
     pub near_cache: SessionId,
     /// The version of the owner's last write that reached the shard.
     pub version: u64,
-    /// The number of the lease's timer. It cannot be the version, which numbers the entry's expiry timer.
+    /// The id of the lease's timer. The version cannot serve as this id, because it already identifies the entry's
+    /// expiry timer.
     pub number: u64,
     pub deadline: Elapsed,
     /// The entry's expiry time, if write-backs preserve it.
@@ -108,8 +109,8 @@ impl Cache {
         }
     }
 
-    /// Writes an entry and keeps its TTL. The near cache becomes the owner if it asks to, and the entry is not about to
-    /// expire.
+    /// Writes an entry and keeps its TTL. The writing near cache becomes the entry's owner if it requests ownership and
+    /// the entry is not about to expire.
     #[inline(never)]
     pub(super) fn update(
         &mut self,
@@ -129,7 +130,7 @@ impl Cache {
         }
     }
 
-    /// Writes an entry that expires at `ends`. If that is `None`, behaves like a put without a TTL.
+    /// Writes an entry that expires at `ends`. If `ends` is `None`, behaves like a put without a TTL.
     fn put_until(
         &mut self,
         registry: &mut SessionRegistry,
@@ -159,8 +160,8 @@ impl Cache {
         self.sharing(key).0 == NearCacheMode::WriteBack && self.owned() < OWNED_ENTRIES_MAX
     }
 
-    /// The owner of an entry, if it must give the entry up: the namespace is no longer write-back, or the entry expires
-    /// soon.
+    /// Returns the near cache that owns `key`, if that cache must now give up ownership: either the namespace has left
+    /// write-back mode, or the entry expires within two lease periods.
     pub(in crate::machine) fn overstaying(
         &self,
         registry: &SessionRegistry,
@@ -172,7 +173,7 @@ impl Cache {
         (!may_stay).then_some(owner.near_cache)
     }
 
-    /// Applies an owner's write-back. A refused write-back leaves the lease unchanged, which the owner relies on.
+    /// Applies an owner's write-back. The owner relies on its lease remaining unchanged if the write-back is refused.
     #[inline(never)]
     pub(super) fn write_back(
         &mut self,
@@ -183,8 +184,9 @@ impl Cache {
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
         let ends = self.owners[slot].ends;
-        // The entry expires too soon for a renewal, and the leader recalled it one lease period ago. Releasing it here
-        // instead of refusing would let others in while the owner still uses it.
+        // Refuse to renew the lease if the entry expires within one lease period. The leader has already asked the
+        // owner to give the entry up, one period earlier. Leave the current lease in place, because ending it would let
+        // other clients use the entry while the owner still does.
         if back == WriteBackAction::Kept && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
             return Outcome::refused(Code::NotOwner);
         }

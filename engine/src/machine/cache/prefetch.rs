@@ -1,20 +1,23 @@
 //! Prefetches the entries that a loop iteration is about to read or write into the CPU's cache. Changes no state.
 //!
-//! A lookup is four dependent loads: the bucket, the slot in it, the entry's block, and its place in the eviction order. With 100,000
-//! entries each load misses the CPU's cache, and without prefetching these stalls take half of a loaded node's time. So a group of keys
-//! takes each step together: a core waits about as long for a few dozen loads as for one.
+//! A lookup is four dependent memory loads: the hash bucket, the slot number in it, the entry's block, and the entry's
+//! place in the eviction order. With 100,000 entries, each load misses the CPU's cache. Without prefetching, these
+//! stalls take half of a loaded node's time.
+//!
+//! So this module does the first load for a whole group of keys, then the second, and so on. The CPU overlaps
+//! independent loads, and waits about as long for a few dozen as for one.
 
 use super::Cache;
 use crate::machine::collections::table::{PREFETCH_MAX, Probe};
 use alloc::vec::Vec;
 use core::hint::black_box;
 
-/// The probes of prefetched keys, in order, so that no key is hashed twice.
+/// The hashes of the prefetched keys, in order, kept so that no key is hashed twice.
 #[derive(Default)]
 pub struct Prefetched(Vec<Probe>);
 
 impl Prefetched {
-    /// The probe of the `nth` key, if that key was prefetched.
+    /// The hash of the `nth` key, if that key was prefetched.
     #[inline]
     pub(crate) fn probe(&self, nth: usize) -> Option<Probe> {
         self.0.get(nth).copied()
@@ -22,7 +25,8 @@ impl Prefetched {
 }
 
 impl Cache {
-    /// Prefetches the entries of the first [`PREFETCH_MAX`] keys, and stores their probes in `prefetched`.
+    /// Prefetches the entries of the first [`PREFETCH_MAX`] keys into the CPU cache, and stores the keys' hashes in
+    /// `prefetched`.
     pub(in crate::machine) fn prefetch<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -36,14 +40,15 @@ impl Cache {
         }
     }
 
-    /// Prefetches the entries of a request's keys, and returns the probe of each.
+    /// Prefetches the entries of a request's keys into the CPU cache, and returns each key's hash as a `Probe`.
     pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
         let probes: Vec<_> = keys.map(|key| self.entries.probe(key)).collect();
         probes.chunks(PREFETCH_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
         probes
     }
 
-    /// Runs each lookup step for all probes. The loads within a loop are independent, so the CPU overlaps them.
+    /// Warms the CPU cache for the lookups in `probes`, running each lookup step for all of them before the next step.
+    /// The memory loads of one step are independent, so the CPU overlaps them.
     fn fetch(&self, probes: &[Probe]) {
         black_box(probes.iter().map(|probe| self.entries.touch_bucket(probe)).sum::<usize>());
         let (mut slots, mut entries) = ([None; PREFETCH_MAX], [None; PREFETCH_MAX]);

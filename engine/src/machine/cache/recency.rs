@@ -1,28 +1,31 @@
 //! Read tracking for eviction: how often each entry was read, and whether its last read is recent.
 //!
-//! Counts alone do not separate hot keys from warm ones. Where every entry was read, the hand clears all counts and comes round
-//! again within a millisecond, before a hot key's next read. So each read also stamps its entry with the pool's generation.
-//! A generation ends when an eighth of the pool's entries were read or added in it, whatever time that took. The entries of the
-//! last two generations are *recent*: they are the most recently used quarter at most.
+//! Counts alone do not separate hot keys from warm ones. If every entry was read, the eviction clock hand clears all
+//! counts and comes round again within a millisecond, before a hot key's next read. So each read also stamps its entry
+//! with the pool's generation. A generation ends once an eighth of the pool's entries have been read or added in it,
+//! however long that takes. The entries of the last two generations are *recent*: they are at most the most recently
+//! used quarter of the pool.
 //!
-//! Stamps have six bits and repeat, so a few entries seem recent and are spared for one more lap. None of this is state.
+//! Stamps have six bits and wrap around, so a few entries wrongly appear recent and survive one more pass of the hand.
+//! None of this is replicated.
 
 use super::CacheEntry;
 use core::cell::Cell;
 
-/// The value at which a read count saturates. It is also the count's mask in [`CacheEntry::reads`]; the other bits are
-/// the stamp.
+/// The value at which a read count saturates. It is also the count's mask in [`CacheEntry::reads`]; the other bits
+/// identify the generation in which the entry was last used.
 pub(super) const READS_MAX: u8 = 3;
-/// The lowest stamp, and the step to the next. The stamp 0 is never recent.
+/// The lowest generation stamp, and the increment between stamps. Stamp 0 is never recent.
 const STAMP_STEP: u8 = READS_MAX + 1;
 /// A generation ends once `1 / GENERATION_PART` of the pool's entries have been used.
 const GENERATION_PART: usize = 8;
 
-/// The last two generations of a pool.
+/// Tracks which of a pool's entries were used recently. An entry is recent if it carries the stamp of the current or
+/// the previous generation.
 pub(super) struct Recency {
     stamp: Cell<u8>,
     stamp_before: Cell<u8>,
-    /// The entries that were read or added in this generation.
+    /// The number of entries read or added in the current generation.
     used: Cell<usize>,
 }
 
@@ -54,8 +57,8 @@ impl Recency {
         }
     }
 
-    /// Lowers an entry's read count by `by` as the clock hand passes. Returns the previous count, and whether the entry
-    /// is recent.
+    /// Lowers an entry's read count by `by` when the eviction scan visits the entry. Returns the previous count, and
+    /// whether the entry was used in the current or previous generation.
     pub(super) fn pass(&self, entry: &CacheEntry, by: u8) -> (u8, bool) {
         let (reads, stamp) = (entry.reads.get() & READS_MAX, entry.reads.get() & !READS_MAX);
         let is_recent = stamp == self.stamp.get() || stamp == self.stamp_before.get();

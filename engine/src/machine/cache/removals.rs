@@ -1,11 +1,13 @@
 //! The versions of removed entries, for [`Op::AbsentSince`](wire::cache::ops::Op::AbsentSince).
 //!
-//! An absent key has no version, so a check of versions misses a key that was written and removed again. A shard therefore keeps
-//! the highest removed version of each bucket of keys. Keys that share a bucket can fail each other's checks; the caller then reads
-//! again and retries.
+//! `AbsentSince` checks that a key has stayed absent since an earlier read. An absent key has no version, so comparing
+//! versions would miss a key that was written and then removed. A shard therefore hashes keys into buckets, and keeps
+//! the highest version that was removed from each bucket. Removing one key can fail the check of another key in the
+//! same bucket. The caller then reads again and retries.
 //!
-//! The table starts with a shard's first such check, so other workloads pay nothing. It is replicated state, and is stored in the
-//! head of a snapshot as `length u32 | version u64 for each bucket`, with length 0 before that.
+//! The table is created by the shard's first `AbsentSince` check, so other workloads do not pay for it. It is
+//! replicated state, and is stored in the head of a snapshot as `length u32 | version u64 for each bucket`. The length
+//! is 0 if the table does not exist yet.
 
 use super::Cache;
 use crate::machine::codec::{Corrupt, RowReader, put_count};
@@ -15,12 +17,13 @@ use wire::bytes::Put;
 
 const BUCKETS: usize = 1024;
 
-/// Empty, or a version for each bucket.
+/// The highest version of a removed entry, for each bucket of keys. Empty until the shard's first `AbsentSince` check.
 #[derive(Default)]
 pub(super) struct Removals(Vec<u64>);
 
 impl Removals {
-    /// Starts the table unless it exists. Earlier removals are unknown, so every bucket gets a number above all marks so far.
+    /// Creates the table unless it exists. Earlier removals are unknown, so every bucket starts at a number above all
+    /// versions issued so far.
     pub(super) fn start(&mut self, registry: &mut SessionRegistry) {
         if self.0.is_empty() {
             self.0.resize(BUCKETS, registry.issue());

@@ -46,53 +46,58 @@ use wire::bytes::{Put, Reader, Short};
 use wire::cache::put_key;
 use wire::message::Eviction;
 
-/// Young entries get `1 / YOUNG` of the budget.
+/// Young (recently written) entries get `1 / YOUNG` of the budget.
 pub(super) const YOUNG: u64 = 10;
-/// The most entries that one round inspects.
+/// The maximum number of entries that one eviction round inspects.
 const INSPECTED_MAX: usize = 4 * CACHE_SCANNED_MAX;
-/// A probe follows a lap in which near caches had copies of more than `1 / COPIED` of the pool's bytes.
+/// If near caches had copies of more than `1 / COPIED` of the pool's bytes during a lap of the clock hand, the next lap
+/// is a probe, which invalidates the copies.
 const COPIED: u64 = 4;
-/// The number of laps without a victim after which copied entries are no longer spared. By then all read counts have
-/// reached 0, even those of entries that were fetched again after a probe.
+/// The number of consecutive laps of the clock hand without a victim, after which even entries that have a copy in a
+/// near cache may be evicted. That many laps bring every read count down to 0, including the counts of entries that
+/// near caches fetched again after a probe.
 const COPIES_SPARED_LAPS: u8 = READS_MAX + 3;
-/// The number of laps without a victim after which recent entries are no longer spared either.
+/// The number of consecutive laps of the clock hand without a victim, after which even recently read entries may be
+/// evicted.
 const RECENT_SPARED_LAPS: u8 = COPIES_SPARED_LAPS + 1;
-/// The bounds on the size of the ghost table. Both are powers of two.
+/// The minimum and maximum size of the ghost table, which remembers recently evicted keys. Both are powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
 const GHOSTS_MAX: usize = 1 << 20;
 
-/// The inputs and results of one round in which the leader chooses victims.
+/// The inputs and results of one round in which the leader chooses cache entries to evict.
 #[derive(Default)]
 pub struct EvictionRound {
-    /// True if readers have not yet had time to show which entries they use, since the election or the last probe.
+    /// True shortly after an election or after a probe has invalidated the near caches' copies. The leader has then
+    /// seen too few reads to know which entries are in use, so the clock hand pauses.
     pub awaits_readers: bool,
     /// The chosen victims, in the format of [`read_victims`].
     pub victims: Vec<u8>,
     /// The keys that near caches must drop.
     pub probed: Vec<Box<[u8]>>,
-    /// The round ended at its limit of work, so the next one need not wait.
+    /// True if the round stopped at its work limit, so that the next round may start without delay.
     pub is_cut_short: bool,
 }
 
-/// One lap of the hand.
+/// The state of one pass of the clock hand over the old entries.
 #[derive(Clone, Copy, Default)]
 struct Lap {
-    /// The highest version that the lap covers.
+    /// The highest entry version that this lap of the eviction scan covers.
     end: u64,
-    /// The number of consecutive laps without a victim, including this one.
+    /// The number of consecutive laps of the eviction scan that found nothing to evict, including the current lap.
     without_victim: u8,
-    /// The total cost of the entries passed so far that a near cache has.
+    /// The total cost of the entries that this lap has passed and that have a copy in a near cache.
     copied_bytes: u64,
     spares_copies: bool,
     spares_recent: bool,
-    /// True if this lap invalidates near-cache copies. The hand pauses at its end.
+    /// True if this lap of the eviction scan invalidates near-cache copies. The scan pauses after such a lap.
     probes: bool,
 }
 
 impl Lap {
-    /// The lap after this one, up to version `end`, in a pool that holds `bytes`.
+    /// Returns the next lap of the eviction scan. It ends at entry version `end`. `bytes` is the pool's current size.
     fn next(self, end: u64, bytes: u64) -> Lap {
-        // One probe is enough until there is a victim again: what was fetched since then is in use.
+        // A probe lap invalidates all near-cache copies. Do not run another until a victim has been found, because the
+        // copies fetched since the last probe are in use.
         let probes = !self.probes && self.without_victim <= 1 && self.copied_bytes > bytes / COPIED;
         let without_victim = self.without_victim.saturating_add(1);
         let spares_copies = without_victim <= COPIES_SPARED_LAPS;
@@ -104,19 +109,22 @@ impl Lap {
 /// The leader's replacement state for one pool. Tracking starts when the pool first runs out of room.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// True under [`Eviction::Lru`], which evicts no entry for being unread while young.
+    /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new entry early if it has
+    /// not been read.
     is_lru: bool,
-    /// Entries up to this version are old.
+    /// The highest version that counts as old. Entries with higher versions are young.
     last_old_version: u64,
-    /// The slot of the oldest young entry.
+    /// The slot of the first entry, in version order, whose version is above `last_old_version`.
     young: Option<u32>,
     young_bytes: u64,
-    /// The slot of the old entry that the hand inspects next.
+    /// The slot of the old entry that the eviction scan (the clock hand) inspects next.
     hand: Option<u32>,
     lap: Lap,
-    /// A direct-mapped table of fingerprints of keys that were evicted young; 0 = vacant. Empty until tracking starts.
+    /// A direct-mapped table of fingerprints of keys that were evicted soon after being written. 0 marks a vacant slot.
+    /// The table is empty until the pool first runs out of room.
     ghosts: Vec<u32>,
-    /// A simulation of the other policy. It is in a `RefCell` because reads update it through a shared reference.
+    /// A simulation of the eviction policy that the pool does not use. It is in a `RefCell` because reads update it
+    /// through a shared reference.
     shadow: Option<Box<RefCell<Shadow>>>,
 }
 
@@ -126,19 +134,21 @@ impl Replacement {
         !self.ghosts.is_empty()
     }
 
-    /// Starts tracking. All existing entries count as old.
+    /// Starts tracking entries for eviction. All existing entries count as old, not as recently inserted.
     fn begin(&mut self, entries: usize, newest: u64, bytes_max: u64) {
         let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
-        // A new leader knows as little about readers as one that has just probed, so its hand pauses too.
+        // Make the eviction scan start with a pause, as it does after a probe lap, because the leader has not yet seen
+        // which entries are read.
         self.lap.probes = true;
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);
         self.shadow = Some(Box::new(RefCell::new(shadow)));
     }
 
-    /// Calls `update` on the shadow cache, if there is one.
+    /// Calls `update` on the shadow cache, which simulates the eviction policy that is not in use. Does nothing if
+    /// there is none.
     #[inline]
     pub(super) fn update_shadow(&self, update: impl FnOnce(&mut Shadow)) {
         if let Some(shadow) = &self.shadow {
@@ -146,24 +156,25 @@ impl Replacement {
         }
     }
 
-    /// Stops tracking, and discards everything except the policy.
+    /// Stops tracking entries for eviction, and discards all state except the choice of policy.
     fn forget(&mut self) {
         *self = Replacement { is_lru: self.is_lru, ..Replacement::default() };
     }
 
-    /// Sets the policy, and resets the tracking.
+    /// Sets the eviction policy, and discards the replacement state collected so far.
     pub(super) fn set_policy(&mut self, eviction: Eviction) {
         self.is_lru = eviction == Eviction::Lru;
         self.forget();
     }
 
-    /// Counts the pool's newest entry as young.
+    /// Adds the pool's newest entry to the young (recently written) entries.
     pub(super) fn on_linked(&mut self, slot: u32, cost: u64) {
         self.young.get_or_insert(slot);
         self.young_bytes += cost;
     }
 
-    /// Updates the young total and the cursors before an entry is removed from `order`.
+    /// Must be called before an entry is removed from `order`. Subtracts a young entry's cost from `young_bytes`, and
+    /// moves the `young` and `hand` cursors past the entry if they point at it.
     pub(super) fn on_unlinked(&mut self, slot: u32, entry: &CacheEntry, order: &EntryOrder) {
         if entry.version > self.last_old_version {
             assert!(self.young_bytes >= entry.cost(), "young entries are counted");
@@ -180,7 +191,7 @@ impl Replacement {
         self.hand.is_none_or(|slot| entries[slot].version > self.lap.end)
     }
 
-    /// True if the hand has reached the end of a probe.
+    /// True if the eviction scan should pause, because it has just finished a lap that invalidated near-cache copies.
     fn rests(&self, entries: &EntryTable) -> bool {
         self.lap.probes && self.is_lap_over(entries)
     }
@@ -192,7 +203,8 @@ impl Replacement {
         (place & (self.ghosts.len() - 1), part | 1)
     }
 
-    /// Removes a key's ghost. Returns true if it had one, that is, if it was recently evicted young.
+    /// Removes a key from the ghost table, which remembers keys that were evicted soon after being written. Returns
+    /// true if the key was there.
     fn take_ghost(&mut self, key: &Probe) -> bool {
         let (place, part) = self.ghost(key);
         let is_known = self.ghosts[place] == part;
@@ -204,7 +216,8 @@ impl Replacement {
 }
 
 impl Pool {
-    /// Records a new key in this pool. A key that has a ghost counts as read.
+    /// Records a new key in this pool. If the ghost table shows that the key was recently evicted, its entry counts as
+    /// already read.
     #[inline]
     pub(super) fn note_added(&mut self, key: &Probe, entry: &CacheEntry) {
         if !self.replacement.is_on() {
@@ -216,7 +229,7 @@ impl Pool {
         }
     }
 
-    /// Chooses victims that cost `wanted` bytes together, or as many as the round's limits allow.
+    /// Chooses entries to evict until their total cost reaches `wanted` bytes, or the round reaches its limits.
     fn choose(
         &mut self,
         entries: &EntryTable,
@@ -239,15 +252,16 @@ impl Pool {
             inspected += 1;
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
             let rests = awaits_readers && self.replacement.rests(entries);
-            // Start a new lap only if nothing was chosen yet, or the hand would meet this round's victims again.
+            // Start a new lap only if no victim was chosen yet. Otherwise the scan would meet the same victims again.
             let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
                 return;
             };
             let entry = &entries[slot];
             let stays = match is_young {
-                // Under LRU the entry keeps its read count, and the hand decides later.
+                // LRU spares a young entry and keeps its read count. The clock hand decides later whether to evict it.
                 true if self.replacement.is_lru && !rests => true,
-                // An entry that becomes old starts with a read count of 0.
+                // Spare a young entry that was read or is in a near cache. It becomes old, with its read count reset to
+                // 0.
                 true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
                 false => self.hand_spares(entry, is_copied(entry.key()), choice),
             };
@@ -265,7 +279,7 @@ impl Pool {
         }
     }
 
-    /// Moves the hand past an old entry. Returns true if the entry is spared.
+    /// Advances the eviction scan (the clock hand) past an old entry. Returns true if the entry is kept.
     fn hand_spares(
         &mut self,
         entry: &CacheEntry,
@@ -281,7 +295,7 @@ impl Pool {
         reads > 0 || (is_copied && lap.spares_copies) || (is_recent && lap.spares_recent)
     }
 
-    /// The slot of the next eviction candidate, and whether it was young until now.
+    /// Returns the slot of the next eviction candidate, and whether it comes from the young (recently written) entries.
     fn next_candidate(
         &mut self,
         entries: &EntryTable,
@@ -352,7 +366,7 @@ impl Cache {
         }
     }
 
-    /// Chooses victims from each pool that is nearly full.
+    /// Chooses entries to evict from each cache pool that is nearly full.
     pub(in crate::machine) fn choose(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,
@@ -384,9 +398,9 @@ impl Cache {
     ) {
         for (version, key) in read_victims(victims) {
             let found = self.live_entry(registry, &self.entries.probe(key), key);
-            // An entry that was overwritten after it was chosen stays.
+            // Keep an entry that was overwritten after the leader chose it for eviction.
             let found = found.filter(|slot| self.entries[*slot].version == version);
-            // The namespace may have forbidden eviction after the entry was chosen.
+            // Skip the entry if its namespace has forbidden eviction since the entry was chosen.
             let found = found.filter(|_| !self.namespaces.protects(key));
             if let Some(slot) = found {
                 self.remove_entry(registry, slot, ChangeKind::Evicted);
@@ -402,7 +416,7 @@ pub(super) fn put_victim(out: &mut Vec<u8>, entry: &CacheEntry) {
     put_key(out, entry.key());
 }
 
-/// Decodes a list of victims into the version and key of each.
+/// Decodes a list of eviction victims into (version, key) pairs.
 pub fn read_victims(victims: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(u64, &'a [u8]), Short> {
         let (version, length) = (from.u64()?, from.u16()?);

@@ -16,9 +16,9 @@ use crate::status::ShadowStatus;
 use alloc::collections::BTreeMap;
 use wire::message::Eviction;
 
-/// The sampling rate is chosen so that the sample initially has at most about this many entries.
+/// The approximate upper bound on the initial number of sampled entries. The sampling rate is derived from it.
 const SAMPLE_ENTRIES: usize = 2048;
-/// The hard limit on sampled entries, in case entries become smaller later.
+/// The hard limit on sampled entries. The sample can outgrow its initial size if cache entries become smaller.
 const SAMPLE_ENTRIES_MAX: usize = 4 * SAMPLE_ENTRIES;
 
 /// The indices of the three S3-FIFO queues.
@@ -26,13 +26,13 @@ const NEW: usize = 0;
 const MAIN: usize = 1;
 const GHOST: usize = 2;
 
-/// A pool as it would be under another policy.
+/// A simulation of a pool under another eviction policy.
 pub(super) struct Shadow {
     policy: Eviction,
-    /// One key in this many is sampled. A power of two.
+    /// The sampling interval: one key in this many is simulated. A power of two.
     one_in: u64,
     keys: BTreeMap<u64, ShadowEntry>,
-    /// For each queue: its keys by insertion number, and their total cost.
+    /// For each S3-FIFO queue: its keys in insertion order, and their total cost.
     queues: [(BTreeMap<u64, u64>, u64); 3],
     bytes_max: u64,
     position: u64,
@@ -50,7 +50,7 @@ struct ShadowEntry {
 }
 
 impl Shadow {
-    /// Creates the shadow of a pool that is full at `entries` entries and `bytes_max` bytes.
+    /// Creates a shadow cache for a pool that holds `entries` entries and `bytes_max` bytes when full.
     pub fn new(policy: Eviction, entries: usize, bytes_max: u64) -> Shadow {
         let one_in = entries.div_ceil(SAMPLE_ENTRIES).next_power_of_two() as u64;
         let (keys, queues, counts) = Default::default();
@@ -66,7 +66,7 @@ impl Shadow {
         }
     }
 
-    /// Records a read. `found` is the entry's cost, if the real pool has it.
+    /// Records a read. `found` is the entry's cost if the read was a hit in the real pool, and `None` if it was a miss.
     #[inline(never)]
     pub fn on_read(&mut self, key: &Probe, found: Option<u64>) {
         let Some(key) = self.sampled(key) else { return };
@@ -89,7 +89,7 @@ impl Shadow {
         }
     }
 
-    /// Records a removal that would happen under any policy, such as a deletion or expiry.
+    /// Records a removal that would happen under any eviction policy, such as a deletion or expiry.
     pub fn on_ended(&mut self, key: &Probe) {
         self.take(key.number());
     }

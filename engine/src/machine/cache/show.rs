@@ -42,7 +42,7 @@ impl Cache {
         }
     }
 
-    /// The number of the last change; 0 = none is known.
+    /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub(in crate::machine) fn last_change(&self) -> u64 {
         self.changes.last()
     }
@@ -71,7 +71,7 @@ impl Cache {
         }
     }
 
-    /// Reads several entries at one moment. If any of them cannot be read now, the whole read fails.
+    /// Reads several entries atomically. If any of them cannot be read now, the whole read fails.
     fn read_together(
         &self,
         registry: &SessionRegistry,
@@ -97,7 +97,7 @@ impl Cache {
         View::Entries { mark: registry.issued(), entries: entries.into() }
     }
 
-    /// One page of the keys with a prefix.
+    /// Lists one page of the keys that start with a prefix.
     fn list(&self, registry: &SessionRegistry, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
         let now = registry.expiry_time(at.clock);
         let slots = u32::try_from(CACHE_SCANNED_MAX).expect("the limit fits a u32");
@@ -119,19 +119,19 @@ impl Cache {
         View::Answer { kind: CacheRows::KIND, body }
     }
 
-    /// The changes since a watch's cursor.
+    /// Serves a watch: returns the changes to its keys since its cursor.
     fn watch(&self, registry: &SessionRegistry, watch: &CacheWatch<'_>) -> View<'static> {
         // Every change so far has a number below `end`.
         let end = registry.issued() + 1;
         let (mut cursor, mut rows) = (end, Vec::new());
         if watch.cursor > 0 {
-            // A cursor beyond `end` comes from a different history, such as another cluster's.
+            // Refuse a cursor beyond `end`. This shard never issued it; it may come from another cluster.
             let known =
                 self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
             for (inspected, change) in changes.enumerate() {
                 let is_full = inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX;
-                // Both halves of a split have the changes from before it. Each reports only its own keys.
+                // After a split, both shards have all earlier changes. Each shard reports only its own keys.
                 let is_watched = change.key.starts_with(watch.prefix) && registry.owns(change.key);
                 if is_full || (is_watched && !self.append_change(&change, &mut rows)) {
                     cursor = change.number;
@@ -148,7 +148,7 @@ impl Cache {
         View::Answer { kind: CacheChanges::KIND, body }
     }
 
-    /// Appends a change to `rows`. Returns false if its value does not fit beside the earlier rows.
+    /// Appends a change to `rows`. Returns false if the reply has no room left for the change's value.
     fn append_change(&self, change: &LoggedChange<'_>, rows: &mut Vec<u8>) -> bool {
         let &LoggedChange { number, became, key } = change;
         let (mut became, mut value) = (became, &[][..]);

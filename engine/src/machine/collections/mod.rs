@@ -1,4 +1,4 @@
-//! Collections shared by the services. They grow without long pauses, and can be snapshotted and freed in slices.
+//! Collections shared by the services. They grow without long pauses, and can be snapshotted and freed incrementally.
 
 pub(super) mod slab;
 pub(super) mod slice;

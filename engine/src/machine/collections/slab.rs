@@ -13,32 +13,32 @@ use core::ops::{Index, IndexMut};
 
 /// The slot number that means "no row".
 pub(in crate::machine) const NIL: u32 = u32::MAX;
-/// Rows in one chunk.
+/// The number of rows in one chunk.
 const CHUNK_ROWS: u32 = 256;
 
 /// The storage for a table's rows. A row never changes its slot.
 pub(in crate::machine) trait Slots: IndexMut<u32> {
     fn len(&self) -> usize;
-    /// Every row's slot is below this.
+    /// An exclusive upper bound on every row's slot.
     fn slots(&self) -> usize;
     /// The row at `slot`, if there is one.
     fn get(&self, slot: u32) -> Option<&Self::Output>;
 }
 
-/// Rows of one size by slot.
+/// Storage for fixed-size rows, indexed by slot.
 pub(in crate::machine) struct Slab<T> {
     /// Chunks are allocated at full size, so that indexing needs only one bounds check.
     chunks: Vec<Box<[Cell<T>; CHUNK_ROWS as usize]>>,
-    /// The number of slots used so far. Higher slots are free, but not on the free list.
+    /// The number of slots that have ever been used. Higher slots are free, but are not on the free list.
     slots: u32,
-    /// The slot that was freed last, or [`NIL`].
+    /// The head of the free list: the most recently freed slot, or [`NIL`].
     free: u32,
     len: u32,
 }
 
 enum Cell<T> {
     Row(T),
-    /// The slot that was freed before this one, or [`NIL`].
+    /// A free slot, with the next slot of the free list, or [`NIL`].
     Free(u32),
 }
 
@@ -56,8 +56,11 @@ impl<T> Slab<T> {
         self.slots as usize
     }
 
-    /// Frees a slice of the rows, highest slots first. `empty` frees what a row owns, charges the slice, and returns
-    /// true when done. The slab is unusable afterwards. Returns true once no row is left.
+    /// Frees as many rows as the `slice` budget allows, highest slots first. Returns true once no row is left. After
+    /// the first call, the slab can only be freed further.
+    ///
+    /// `empty` is called for each row. It frees the memory that the row owns and charges that work to the budget. It
+    /// returns false if it needs another call to finish.
     pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,
@@ -89,7 +92,7 @@ impl<T> Slab<T> {
         slot
     }
 
-    /// A slot that was never used.
+    /// Allocates a slot that was never used, adding a chunk if necessary.
     fn unused(&mut self) -> u32 {
         assert_eq!(self.len, self.slots, "one that was freed is used first");
         assert!(self.slots < NIL, "limits keep rows under 2^32");
@@ -172,7 +175,7 @@ impl<T> IndexMut<u32> for Slab<T> {
     }
 }
 
-/// A row's neighbours in the one list that it is in.
+/// A row's previous and next rows in a linked list. A row is in at most one list.
 #[derive(Clone, Copy)]
 pub(in crate::machine) struct Links {
     prev: u32,
@@ -240,7 +243,7 @@ impl List {
         List::iter_from(self.first(), rows)
     }
 
-    /// The slot `first`, which is in a list, and every slot behind it.
+    /// Iterates over a list's slots, from `first` to the end.
     pub(in crate::machine) fn iter_from<'a, T>(
         first: Option<u32>,
         rows: &'a impl Index<u32, Output = T>,
@@ -254,7 +257,7 @@ impl List {
         })
     }
 
-    /// Appends the row at `slot`, which is in no list.
+    /// Appends the row at `slot` to the list. The row must not be in any list.
     #[inline]
     pub(in crate::machine) fn push<T: Linked>(
         &mut self,
@@ -270,7 +273,7 @@ impl List {
         self.len += 1;
     }
 
-    /// Puts the row at `slot`, which is in no list, ahead of all others.
+    /// Inserts the row at `slot` at the front of the list. The row must not be in any list.
     pub(in crate::machine) fn push_first<T: Linked>(
         &mut self,
         rows: &mut impl IndexMut<u32, Output = T>,

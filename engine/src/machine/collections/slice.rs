@@ -3,16 +3,16 @@
 use crate::limits::{SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use alloc::collections::BTreeMap;
 
-/// Freeing this many bytes costs about as much as copying one, because their pages are returned to the operating
-/// system.
+/// Freeing this many bytes takes about as long as copying one byte. Freeing takes time because pages are returned to
+/// the operating system.
 const FREED_PER_COPIED_BYTE: usize = 16;
 
-/// The work budget of one slice.
+/// The budget for one slice, that is, for the part of a long job that runs in one loop iteration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Slice {
-    /// The number of rows left.
+    /// The number of rows that may still be processed.
     pub rows: usize,
-    /// The number of bytes left.
+    /// The number of bytes that may still be processed.
     pub bytes: usize,
 }
 
@@ -22,12 +22,12 @@ impl Slice {
     /// An unlimited budget.
     pub const WHOLE: Slice = Slice { rows: usize::MAX, bytes: usize::MAX };
 
-    /// Charges the cost of freeing `bytes` of one row.
+    /// Deducts from the budget the cost of freeing `bytes` bytes of one row.
     pub(in crate::machine) fn spend_freed(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes / FREED_PER_COPIED_BYTE);
     }
 
-    /// Charges rows and bytes. Returns false once the budget is used up.
+    /// Deducts `rows` and `bytes` from the slice's work budget. Returns false once the budget is used up.
     pub(in crate::machine) fn spend(&mut self, rows: usize, bytes: usize) -> bool {
         self.rows = self.rows.saturating_sub(rows);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -35,7 +35,7 @@ impl Slice {
     }
 }
 
-/// The state of a job after one slice.
+/// The progress of an incremental job after one budgeted step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SliceProgress {
     /// There is more to do.
@@ -50,7 +50,7 @@ pub(in crate::machine) fn charge_freed_row(bytes: u64, slice: &mut Slice) -> boo
     true
 }
 
-/// Frees a slice of a map. Returns true once the map is empty.
+/// Frees as many of a map's entries as `slice` allows. Returns true once the map is empty.
 pub(in crate::machine) fn free_map_slice<K: Ord, V>(
     map: &mut BTreeMap<K, V>,
     slice: &mut Slice,

@@ -1,12 +1,13 @@
 //! A byte string that is stored inline while it is short.
 //!
-//! Most names and notes are short, so they need no allocation, and comparing a key reads only its row. `smallvec` holds 16 bytes in
-//! the same size, and most names are a little longer.
+//! Most names and notes are short, so they need no allocation, and comparing a key follows no pointer. This type stores
+//! 22 bytes inline. A `smallvec` of the same size stores only 16, which is too few for most names.
 
 use alloc::boxed::Box;
 use core::ops::Deref;
 
-/// The inline capacity. It makes the type 24 bytes, which a tag and a boxed slice would take anyway.
+/// The maximum number of bytes stored inline. With this capacity the type takes 24 bytes, no more than a tag and a
+/// boxed slice need anyway.
 const INLINE_MAX: usize = 22;
 
 /// An immutable byte string.

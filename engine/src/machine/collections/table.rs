@@ -8,7 +8,7 @@
 //!
 //! - Clients cannot choose colliding keys, because they do not know the secret.
 //! - Iteration is by slot only ([`Walk`]). A slot is unrelated to its key's hash, so a snapshot reveals nothing about the secret.
-//! - During a walk, a row that the walk still owes is saved before it changes. [`Table::row_mut`] and [`Table::remove`] assert
+//! - A row that a running snapshot has yet to write is saved before it changes. [`Table::row_mut`] and [`Table::remove`] assert
 //!   that. Outside a walk, the only cost is one check.
 //! - A bucket stores 32 bits of each row's hash, so neither a miss nor growth reads a row.
 
@@ -22,19 +22,19 @@ use alloc::vec::Vec;
 use core::ops::Index;
 use hashbrown::HashTable;
 
-/// The most keys that are prefetched together: about as many loads as a core keeps in flight.
+/// The maximum number of keys that are prefetched into the CPU cache together. A CPU core can have about this many
+/// memory reads in flight.
 pub const PREFETCH_MAX: usize = 32;
-/// Buckets of a table. A power of two; a million rows give buckets of about a thousand.
+/// The number of buckets in a table, a power of two. With a million rows, each bucket has about a thousand.
 const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;
-/// The number of consecutive integer keys that share a bucket.
+/// The number of consecutive integer keys that are placed in the same hash bucket.
 const NEIGHBOURS: u64 = 64;
-/// The largest allocation of an empty bucket that is kept for reuse, in bytes. It is limited because each reuse clears
-/// the allocation.
+/// An empty bucket's allocation is kept for reuse only up to this many bytes, because clearing a larger one is slow.
 const SPARE_BYTES_MAX: usize = 4 << 10;
 /// The spare capacity that a bucket may keep without being shrunk.
 const TRIMMED_ABOVE: usize = 16;
-/// Spreads the 32 bits that a bucket keeps over the 64 that hashbrown looks at (2^64 / phi).
+/// The multiplier (2^64 / phi) that spreads a stored 32-bit hash over the 64 bits that hashbrown uses.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A key by which rows are looked up.
@@ -55,7 +55,7 @@ impl Key for SessionId {
 }
 
 /// Integer keys are issued by the state machine, not chosen by clients, so their hash needs no secret. Consecutive keys
-/// are usually used together, so they are adjacent in one bucket and share a CPU cache miss.
+/// are usually used together, so this hash puts them next to each other in one bucket, which saves CPU cache misses.
 impl Key for u64 {
     fn hash(&self, _: &Secret) -> u64 {
         (self / NEIGHBOURS).wrapping_mul(SPREAD).wrapping_add(self % NEIGHBOURS)
@@ -65,11 +65,11 @@ impl Key for u64 {
 /// A row of a table.
 pub(in crate::machine) trait Row {
     type Key: Key + ?Sized;
-    /// Stays the same as long as the row is in the table.
+    /// The row's key, which must not change while the row is in the table.
     fn key(&self) -> &Self::Key;
 }
 
-/// A row's slot, and 32 bits of its hash.
+/// A row's slot, and 32 bits of its key's hash.
 #[derive(Clone, Copy)]
 struct BucketEntry {
     tag: u32,
@@ -77,13 +77,14 @@ struct BucketEntry {
 }
 
 impl BucketEntry {
-    /// The hash for hashbrown, which takes the position from the low bits and its control byte from the high bits.
+    /// Expands the tag to a 64-bit hash for hashbrown. That crate takes the table position from the low bits, and the
+    /// control byte from the high bits.
     fn spread(&self) -> u64 {
         u64::from(self.tag).wrapping_mul(SPREAD) >> 32 << 32 | u64::from(self.tag)
     }
 }
 
-/// A key's hash, as far as a table uses it.
+/// The parts of a key's hash that a table uses: a bucket index and a 32-bit tag.
 #[derive(Clone, Copy)]
 pub(crate) struct Probe {
     tag: u32,
@@ -91,7 +92,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// The probe of a key with this hash.
+    /// Computes the probe (bucket and tag) for a key with this hash.
     pub(in crate::machine) fn of(hash: u64) -> Probe {
         let tag = u32::try_from(hash & 0xffff_ffff).expect("32 bits are a u32");
         let bucket = u16::try_from(hash >> (64 - BUCKETS_BITS)).expect("a few bits are a u16");
@@ -104,7 +105,7 @@ impl Probe {
         Probe { tag: self.tag ^ u32::from(nth), ..self }
     }
 
-    /// The probe as an integer. Different keys get the same integer only by a random collision.
+    /// Returns the key's hash as one integer. Different keys get the same integer only by a random collision.
     pub(in crate::machine) fn number(&self) -> u64 {
         u64::from(self.bucket) << 32 | u64::from(self.tag)
     }
@@ -123,7 +124,7 @@ impl Probe {
     }
 }
 
-/// Rows by key, and by slot.
+/// A hash table whose rows can be looked up by key or by slot.
 pub(in crate::machine) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab<R>> {
     secret: Secret,
     buckets: Box<[HashTable<BucketEntry>]>,
@@ -131,7 +132,7 @@ pub(in crate::machine) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab
     /// cache.
     spare: Vec<HashTable<BucketEntry>>,
     rows: S,
-    /// The walk of the running snapshot, if any.
+    /// The running snapshot's iteration over this table, if any.
     walk: Option<Box<Walk>>,
 }
 
@@ -140,7 +141,7 @@ impl<R: Row> Table<R> {
         Table::of(secret, Slab::new())
     }
 
-    /// Adds a row whose key is not in the table, and returns its slot.
+    /// Adds a row and returns its slot. The row's key must not be in the table yet.
     pub(in crate::machine) fn insert(&mut self, row: R) -> u32 {
         self.insert_at(self.probe(row.key()), row)
     }
@@ -150,7 +151,7 @@ impl<R: Row> Table<R> {
         self.insert_by(probe, |rows| rows.insert(row))
     }
 
-    /// Removes the row at `slot`. If a running snapshot needs the row, it must be saved first.
+    /// Removes the row at `slot`. If a running snapshot needs the row, the caller must save the row first.
     pub(in crate::machine) fn remove(&mut self, slot: u32) -> R {
         self.remove_at(self.probe(self.rows[slot].key()), slot)
     }
@@ -160,7 +161,8 @@ impl<R: Row> Table<R> {
         self.remove_by(probe, slot, Slab::remove)
     }
 
-    /// Frees a slice of the table ([`Slab::free_slice`]). Returns true once nothing is left.
+    /// Frees as much of the table as the work budget `slice` allows ([`Slab::free_slice`]). Returns true once nothing
+    /// is left.
     pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,
@@ -171,7 +173,7 @@ impl<R: Row> Table<R> {
 }
 
 impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
-    /// Creates a table on the given empty storage.
+    /// Creates a table that stores its rows in `rows`, which must be empty.
     pub(in crate::machine) fn of(secret: Secret, rows: S) -> Table<R, S> {
         assert_eq!(rows.len(), 0, "each row is in a bucket");
         let buckets = (0..BUCKETS).map(|_| HashTable::new()).collect();
@@ -205,19 +207,20 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         Probe::of(key.hash(&self.secret))
     }
 
-    /// Prefetches a probe's bucket, the first step of [`Table::find`]. The result only keeps the load from being
-    /// optimized away.
+    /// Prefetches the probe's bucket into the CPU cache, ahead of [`Table::find`]. The return value exists only to keep
+    /// the compiler from removing the memory read.
     pub(in crate::machine) fn touch_bucket(&self, probe: &Probe) -> usize {
         self.buckets[probe.bucket()].len()
     }
 
-    /// The likely slot of a probe's row, as a reference that is not loaded yet. This is the second step of prefetching.
+    /// The second step of prefetching: finds the slot number that probably belongs to the probe's row, without
+    /// comparing keys. Returns a reference, so that the caller can load the slot numbers of many keys together.
     #[inline]
     pub(in crate::machine) fn guess(&self, probe: &Probe) -> Option<&u32> {
         self.buckets[probe.bucket()].find(probe.spread(), |_| true).map(|entry| &entry.slot)
     }
 
-    /// Adds a row whose key is not in the table. `add` stores the row and returns its slot.
+    /// Adds a row. Its key must not be in the table yet. `add` stores the row and returns its slot.
     #[inline]
     pub(in crate::machine) fn insert_by(
         &mut self,
@@ -242,7 +245,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         entry.slot
     }
 
-    /// Removes the row at `slot` with `take`. If a running snapshot needs the row, it must be saved first.
+    /// Removes the row at `slot` by calling `take`. If a running snapshot needs the row, the caller must save the row
+    /// first.
     #[inline]
     pub(in crate::machine) fn remove_by<T>(
         &mut self,
@@ -267,7 +271,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         row
     }
 
-    /// Shrinks the bucket of a probe if it is less than a quarter full: a table that had many rows once would keep their memory.
+    /// Shrinks the probe's bucket if it is less than a quarter full. Otherwise a table would keep the memory of its
+    /// peak size.
     #[inline]
     pub(in crate::machine) fn trim(&mut self, probe: &Probe) {
         let bucket = &mut self.buckets[probe.bucket()];
@@ -276,7 +281,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         }
     }
 
-    /// Borrows the row at `slot` mutably. If a running snapshot needs the row, it must be saved first.
+    /// Borrows the row at `slot` mutably. If a running snapshot needs the row, the caller must save the row first.
     #[inline]
     pub(in crate::machine) fn row_mut(&mut self, slot: u32) -> &mut R {
         assert!(!self.owes(slot), "a row is saved before it changes");
@@ -301,13 +306,13 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
 
     // ---- Incremental snapshots ----
 
-    /// Begins a walk over the rows as they are now.
+    /// Begins an incremental walk over the rows for a snapshot. The walk sees the rows as they are now.
     pub(in crate::machine) fn begin_walk(&mut self) {
         assert!(self.walk.is_none(), "one walk at a time");
         self.walk = Some(Box::new(Walk::new(self.rows.slots())));
     }
 
-    /// True if the running snapshot still needs the row at `slot`, which must then be saved before it changes.
+    /// True if the running snapshot has yet to write the row at `slot`. Such a row must be saved before it changes.
     #[inline]
     pub(in crate::machine) fn owes(&self, slot: u32) -> bool {
         match &self.walk {
@@ -322,14 +327,14 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         walk.save(slot, bytes);
     }
 
-    /// Marks the row that the walk yielded last as only partly written, so that the walk still owes it. `None` clears
-    /// the mark.
+    /// Marks the row that the walk yielded last as only partly written, so that it must still be saved before it
+    /// changes. `None` clears the mark.
     pub(in crate::machine) fn set_open(&mut self, slot: Option<u32>) {
         let walk = self.walk.as_mut().expect("a row is handed out by a walk");
         walk.open = slot;
     }
 
-    /// Advances the walk by one step. The walk is over after [`WalkStep::End`].
+    /// Advances the running snapshot's walk over the rows by one step. The walk is over after [`WalkStep::End`].
     pub(in crate::machine) fn advance_walk(&mut self) -> WalkStep {
         let Some(walk) = &mut self.walk else { return WalkStep::End };
         let next = walk.next(&self.rows);
@@ -339,7 +344,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         next
     }
 
-    /// Frees a slice of the table, using `free_rows` for the storage. Returns true once nothing is left.
+    /// Frees as much of the table as the work budget `slice` allows, calling `free_rows` to free the row storage.
+    /// Returns true once nothing is left.
     pub(in crate::machine) fn free_slice_with(
         &mut self,
         slice: &mut Slice,

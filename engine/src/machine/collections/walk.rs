@@ -18,26 +18,27 @@ use alloc::vec::Vec;
 /// The number of words in one 4 KiB page of the bitmap.
 const PAGE_WORDS: usize = 512;
 const PAGE_SLOTS: usize = 64 * PAGE_WORDS;
-/// The most slots that one step skips.
+/// The maximum number of slots that one step of the walk skips.
 const SKIPPED_MAX: usize = 64;
 type Page = [u64; PAGE_WORDS];
 
-/// The progress of a walk, and the rows saved for it.
+/// An incremental scan of a table as it was when the scan began: its position, and copies of rows that changed before
+/// being visited.
 pub(in crate::machine) struct Walk {
     /// The number of slots when the walk began.
     slots: usize,
-    /// The next slot.
+    /// The next slot to visit.
     at: usize,
     /// A bit for each slot whose row was saved or newly inserted. Pages are allocated lazily, so that a walk over
     /// millions of rows starts at once.
     excluded: Vec<Option<Box<Page>>>,
     /// The encoded rows that were saved before they changed, by slot.
     saved: BTreeMap<u32, Box<[u8]>>,
-    /// The slot of the row that was yielded last, while that row is only partly written.
+    /// The slot of the last yielded row, if that row is only partly written to the snapshot.
     pub(in crate::machine) open: Option<u32>,
 }
 
-/// A row that a walk yields.
+/// A table row that a snapshot walk yields.
 pub(in crate::machine) struct Owed {
     pub(in crate::machine) slot: u32,
     /// The row's saved bytes, or `None` if it is unchanged since the walk began.
@@ -110,7 +111,7 @@ impl Walk {
         }
     }
 
-    /// Frees a slice of the saved rows. Returns true once none is left.
+    /// Frees as many saved rows as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some((_, bytes)) = self.saved.pop_first() {
             slice.spend_freed(bytes.len());

@@ -43,17 +43,18 @@ fn grants_bytes(lock: &Lock, level: Level) -> usize {
     lock.grants.len() * (GRANT_BYTES + transaction + more) + notes
 }
 
-/// Flags for the extras that an encoded lock has.
+/// Flags that mark which optional fields an encoded lock has.
 const PERMITS: u8 = 1;
 const VALUE: u8 = 2;
 const CLOSED: u8 = 4;
 
-/// A lock that is partly written to the running snapshot.
+/// A lock that has been only partly written to the snapshot in progress.
 pub(super) struct PartialLock {
     lock: u32,
-    /// The next grant to write from the live state.
+    /// The slot of the next grant to write, as long as the lock has not changed during the snapshot.
     next: Option<u32>,
-    /// The rest of the row, if it was saved before a change. The first `at` bytes have been written.
+    /// The encoded part of the lock's row that was still unwritten when the lock changed; empty if it has not changed.
+    /// The first `at` of these bytes have since been written.
     saved: Box<[u8]>,
     at: usize,
 }
@@ -106,7 +107,7 @@ impl Locks {
         self.open = Some(PartialLock { lock, next, saved, at: 0 });
     }
 
-    /// Continues the partly written lock, if there is one.
+    /// Continues writing a partly written lock to the snapshot, if there is one.
     fn continue_lock(
         &mut self,
         registry: &SessionRegistry,
@@ -135,7 +136,8 @@ impl Locks {
         if slice.spend(0, bytes) { SliceProgress::Done } else { SliceProgress::More }
     }
 
-    /// Saves a lock for the running snapshot. Must be called before the lock or one of its grants changes.
+    /// Preserves a lock's current state for the snapshot in progress. Must be called before the lock or one of its
+    /// grants changes.
     #[inline]
     pub(super) fn save_lock(&mut self, registry: &SessionRegistry, slot: u32) {
         if self.locks.owes(slot) {

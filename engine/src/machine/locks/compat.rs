@@ -1,5 +1,5 @@
-//! Compatibility with feature levels below [`Level::BOUNDED`](crate::level::Level::BOUNDED), at which all overdue grants of a
-//! lock end before an operation on it. `apply/compat.rs` drives these functions, because sessions may end too.
+//! Compatibility with feature levels below `Level::BOUNDED_WORK`, at which all overdue grants of a lock end before an
+//! operation on it. `apply/compat.rs` drives these functions, because sessions may end too.
 
 use super::Locks;
 use crate::machine::ApplyContext;
@@ -7,7 +7,7 @@ use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 
 impl Locks {
-    /// The fences of a lock's grants whose lease or session has expired.
+    /// Returns the fencing tokens of the named lock's expired grants. A grant expires with its lease or its session.
     #[cold]
     pub(in crate::machine) fn due(&self, registry: &SessionRegistry, name: &[u8]) -> Vec<u64> {
         let Some(lock) = self.locks.find(name) else { return Vec::new() };
@@ -34,7 +34,7 @@ impl Locks {
         None
     }
 
-    /// Serves a lock's next waiters, if the lock exists.
+    /// Grants the named lock to its next eligible waiters. Does nothing if the lock does not exist.
     #[cold]
     pub(in crate::machine) fn advance_named(
         &mut self,

@@ -47,7 +47,8 @@ impl Locks {
             self.save_lock(registry, lock);
             self.locks.row_mut(lock).mode = LockMode::Shared;
             if registry.level() >= Level::LOCK_FIXES {
-                // Below this level, the minimum hold takes effect again after an upgrade.
+                // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES` the hold time is
+                // kept, and applies again if the grant is later upgraded.
                 self.grants[slot].forget_hold();
             }
             self.advance(registry, lock, context);
@@ -56,14 +57,14 @@ impl Locks {
         if self.has_single_grant(lock) {
             let outcome = self.upgrade(registry, lock, owner);
             if registry.level() >= Level::LOCK_FIXES {
-                // A waiter whose admission was deferred is now blocked again.
+                // The lock is now exclusive, so cancel any deferred job that was going to admit a shared waiter.
                 self.update_unserved(registry, lock);
             }
             return Verdict::Now(outcome);
         }
         let first = registry.first_in(&self.locks[lock].waitlist);
         let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
-        // Two waiting upgrades would deadlock.
+        // Refuse if another holder is already waiting to upgrade, because each would wait for the other to release.
         if let Some(other) = upgrader.map(owner_of) {
             let members = [owner, other].map(|it| member_of(registry, it, name));
             registry.note_deadlock(&Detail::cycle(members.into()));
@@ -78,7 +79,7 @@ impl Locks {
         let deadline = context.now + millis(wait_ms);
         let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
         if registry.level() >= Level::EXTENDED_LOCKS {
-            // The upgrade has become the first waiter.
+            // The upgrade has become the first waiter, so update the deferred job that serves the first waiter.
             self.update_unserved(registry, lock);
         }
         Verdict::Later(waiter)
@@ -101,7 +102,8 @@ impl Locks {
         first.is_some_and(|first| owner_of(first).is(owner))
     }
 
-    /// Makes the only grant of a lock exclusive, with a new fence. Refuses if `owner` no longer holds the lock.
+    /// Upgrades a lock's only grant to exclusive, with a new fencing token. Refuses if `owner` no longer holds the
+    /// lock.
     pub(super) fn upgrade(
         &mut self,
         registry: &mut SessionRegistry,

@@ -37,15 +37,16 @@ use wire::Code;
 use wire::detail::{self, Detail, Member};
 use wire::message::LockMode;
 
-/// An owner that the search has reached: the suspect waits for it, directly or transitively.
+/// An owner that the cycle search has reached: the search's starting owner waits for it, directly or transitively.
 struct Reached {
     owner: Owner,
-    /// The edge that led here: a wait's slot, and the index of that wait's owner among the reached owners.
+    /// The edge by which the search reached this owner: a wait's slot, and the index of that wait's owner in the list
+    /// of reached owners.
     by: Option<(u32, usize)>,
 }
 
 impl Locks {
-    /// Marks an owner as a suspect if it both holds and awaits locks, and so may have closed a cycle.
+    /// Queues an owner for the deadlock check if it both holds and awaits locks, and so may have completed a cycle.
     #[inline]
     pub(super) fn suspect(&mut self, registry: &SessionRegistry, owner: Owner) {
         if owner.transaction.is_tracked() && registry.holds_and_waits(owner) {
@@ -53,7 +54,7 @@ impl Locks {
         }
     }
 
-    /// Breaks the deadlock cycles that the current entry has closed.
+    /// Breaks the deadlock cycles that the current log entry has created.
     #[inline]
     pub(in crate::machine) fn break_cycles(
         &mut self,
@@ -68,7 +69,7 @@ impl Locks {
     #[cold]
     fn check_suspects(&mut self, registry: &mut SessionRegistry, context: &mut ApplyContext<'_>) {
         let mut budget = CYCLE_VISITS_MAX;
-        // Refusing one wait may grant the lock to other waiters, which then become suspects too.
+        // Refusing a wait may grant the lock to other waiters, which must then be checked for cycles too.
         while let Some(owner) = self.suspects.pop() {
             while let Some(cycle) = self.find_cycle(registry, owner, &mut budget) {
                 self.refuse_youngest(registry, cycle, context);
@@ -76,7 +77,8 @@ impl Locks {
         }
     }
 
-    /// Finds the shortest cycle through a transaction. Each returned wait is blocked by the owner of the next.
+    /// Finds the shortest deadlock cycle through a transaction. Each returned wait is blocked by the owner of the next
+    /// wait.
     fn find_cycle(
         &self,
         registry: &SessionRegistry,
@@ -104,7 +106,7 @@ impl Locks {
         None
     }
 
-    /// The holders that block a wait, other than its own owner.
+    /// Returns the holders that block a wait, excluding the owner that is waiting.
     fn waited_for(&self, registry: &SessionRegistry, wait: u32) -> impl Iterator<Item = Owner> {
         let (own, for_all) =
             (owner_of(registry.waiter(wait)), self.is_blocked_by_all_holders(registry, wait));
@@ -113,9 +115,12 @@ impl Locks {
         holders.filter(move |holder| !holder.is(own))
     }
 
-    /// True if every holder of the lock blocks this wait. That is not so for a semaphore, whose permits can come from
-    /// any holder. Nor is it so while the first waiter is admissible or has expired: the next entries may admit this
-    /// wait too.
+    /// True if this wait cannot be granted until every current holder has released the lock. Returns false in two
+    /// cases:
+    ///
+    /// - The wait is for semaphore permits, which any one holder may return.
+    /// - From `Level::LOCK_FIXES` on: the lock's first waiter can already be granted, or has expired. The next log
+    ///   entries will advance the waitlist, and may grant this wait too.
     fn is_blocked_by_all_holders(&self, registry: &SessionRegistry, wait: u32) -> bool {
         let waitlist = &self.locks[lock_of(registry, wait)].waitlist;
         let moves = waitlist.unserved() > 0 || registry.first_is_over(waitlist, registry.clock());
@@ -170,7 +175,7 @@ impl Locks {
         oldest.map_or(Elapsed::MAX, |oldest| self.grants[oldest].since)
     }
 
-    /// The fence of the grant with which `owner` blocks a wait, if it does.
+    /// Returns the fencing token of `owner`'s grant, if that grant blocks `wait`.
     pub(in crate::machine) fn blocking_fence(
         &self,
         registry: &SessionRegistry,
@@ -213,7 +218,8 @@ impl Locks {
     }
 }
 
-/// The path of waits from the suspect to `reached[last]`, followed by that owner's `wait`.
+/// Rebuilds the cycle that the search found, as a list of waiter slots: the waits that lead from the search's starting
+/// owner to `reached[last]`, and then `wait`, which closes the cycle.
 fn path_to(reached: &[Reached], last: usize, wait: u32) -> Vec<u32> {
     let mut path = Vec::from([wait]);
     let mut at = last;

@@ -1,4 +1,5 @@
-//! Lazy expiry: an operation on a lock first ends its overdue grants and waits, so it sees the true state even when timers are late.
+//! Lazy expiry: each operation on a lock first ends the lock's overdue grants and waits. The operation therefore sees
+//! the true state even when timers are late.
 
 use super::Locks;
 use crate::level::Level;
@@ -8,11 +9,12 @@ use crate::machine::sessions::{Owner, SessionRegistry};
 use wire::locks::history::EndReason;
 use wire::message::LockMode;
 
-/// The number of a semaphore's oldest grants that are checked for expiry.
+/// The maximum number of a semaphore's grants that lazy expiry checks, starting with the oldest.
 const CHECKED_GRANTS_MAX: usize = 64;
 
 impl Locks {
-    /// Finds a lock, and completes its overdue expiries and deferred work within the entry's step budget.
+    /// Finds a lock, ends its overdue grants and waits, and runs its deferred work. Stops when the current log entry's
+    /// step budget runs out.
     pub(super) fn find_and_expire(
         &mut self,
         registry: &mut SessionRegistry,
@@ -22,7 +24,7 @@ impl Locks {
     ) -> LockLookup {
         let Some(lock) = self.locks.find_at(probe, name) else { return LockLookup::Free };
         let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
-        // Below `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that was due.
+        // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that was due.
         if is_nothing_due || registry.level() < Level::BOUNDED_WORK {
             return LockLookup::Held(lock);
         }
@@ -66,7 +68,8 @@ impl Locks {
         }
     }
 
-    /// The oldest grant of a lock, if it has expired. For a semaphore, the first expired one among its oldest grants.
+    /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired grant among the
+    /// oldest `CHECKED_GRANTS_MAX`.
     fn first_expired_grant(&self, registry: &SessionRegistry, lock: u32) -> Option<u32> {
         let row = &self.locks[lock];
         let is_semaphore = row.mode == LockMode::Counted && registry.level() >= Level::LOCK_FIXES;
@@ -81,7 +84,7 @@ impl Locks {
         grant.deadline <= now || registry.is_session_over(grant.session(), now)
     }
 
-    /// Ends the owner's own grant of a lock if its lease is due.
+    /// Ends the owner's own grant of a lock if the grant's lease has expired.
     pub(super) fn end_own_lease(
         &mut self,
         registry: &mut SessionRegistry,
@@ -100,14 +103,14 @@ impl Locks {
     }
 }
 
-/// The state of a lock after lazy expiry.
+/// The result of looking up a lock and ending its overdue grants and waits.
 #[derive(Clone, Copy)]
 pub(super) enum LockLookup {
     /// The lock has no row, and so no holder.
     Free,
-    /// The lock has a row in this slot, and no overdue work.
+    /// The lock is stored in this slot, and has no overdue grants or waits.
     Held(u32),
-    /// The step budget ran out before the lock's overdue work was done.
+    /// The step budget ran out before all of the lock's overdue grants and waits were ended.
     Unfinished(u32),
 }
 

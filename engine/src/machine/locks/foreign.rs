@@ -6,7 +6,7 @@ use crate::machine::sessions::SessionRegistry;
 use wire::locks::history::EndReason;
 
 impl Locks {
-    /// The exclusive upper bound of the lock table's slots.
+    /// Returns a number that is greater than every slot index in the lock table.
     pub(in crate::machine) fn slots(&self) -> u32 {
         self.locks.slots()
     }
@@ -22,7 +22,7 @@ impl Locks {
         self.locks.find(name)
     }
 
-    /// The slot of the first call that waits for a lock.
+    /// Returns the slot of the first waiter in the wait queue of `lock`.
     pub(in crate::machine) fn first_waiter(
         &self,
         registry: &SessionRegistry,
@@ -31,7 +31,8 @@ impl Locks {
         registry.waitlist_slots(&self.locks[lock].waitlist).next()
     }
 
-    /// Drops a lock's grants within the step budget, and then its value, its minimum hold and its row.
+    /// Drops as many of a lock's grants as the step budget allows. Once none are left, drops its value, its minimum
+    /// hold time and its row.
     pub(in crate::machine) fn drop_lock(
         &mut self,
         registry: &mut SessionRegistry,

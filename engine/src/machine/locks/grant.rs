@@ -18,11 +18,13 @@ pub(super) struct Grant {
     session: u32,
     transaction: u64,
     fence: NonZeroU64,
-    /// The end of its lease, or of the time in which a provisional grant can be claimed; [`Elapsed::MAX`] = never.
+    /// The time at which the lease expires or, for a provisional grant, by which it must be claimed; [`Elapsed::MAX`] =
+    /// never.
     pub(super) deadline: Elapsed,
-    /// The time of the grant; [`Elapsed::ZERO`] if it was made below [`Level::LOCKS`](crate::level::Level::LOCKS).
+    /// The time at which the lock was granted; [`Elapsed::ZERO`] if the shard's feature level was then below
+    /// `Level::EXTENDED_LOCKS`.
     pub(super) since: Elapsed,
-    /// The number of its acquires; 0 = it is provisional (`proxied.rs`).
+    /// The re-entrancy count: the number of unreleased acquires. 0 marks a provisional grant (`proxied.rs`).
     pub(super) count: u32,
     /// The number of semaphore permits that the grant has taken.
     pub(super) weight: u32,
@@ -35,14 +37,15 @@ pub(super) struct Grant {
 struct Extras {
     /// The start time of the owner's transaction; 0 unless the transaction may hold several locks.
     begun_ms: u64,
-    /// The end of the minimum hold time. Others are excluded until then, even if the grant ends earlier.
+    /// The end of the minimum hold time. Other owners cannot acquire the lock until then, even if the grant ends
+    /// earlier.
     held_until: Elapsed,
     /// The holder's free-text note, for diagnosis.
     note: SmallBytes,
 }
 
 impl Grant {
-    /// Creates an unlinked grant that counts one acquire.
+    /// Creates a grant with an acquire count of 1. It is not yet linked into any list.
     #[inline]
     pub(super) fn new(
         lock: u32,
@@ -68,7 +71,7 @@ impl Grant {
         }
     }
 
-    /// True once the grant has been returned to a caller. Until then it is provisional.
+    /// True once a caller has claimed the grant by receiving it in a reply. Until then the grant is provisional.
     #[inline]
     pub(super) fn is_claimed(&self) -> bool {
         self.count > 0
@@ -125,7 +128,7 @@ impl Grant {
     }
 }
 
-/// Fences are never 0. That niche lets the slab mark a free slot without an extra byte.
+/// Converts a fence, which is never 0, to `NonZeroU64`. The niche lets the slab mark a free slot without an extra byte.
 fn fence_number(fence: u64) -> NonZeroU64 {
     NonZeroU64::new(fence).expect("the first number that is issued is 1")
 }

@@ -46,7 +46,8 @@ impl Locks {
         Outcome::Done { token: 0 }
     }
 
-    /// The first wait of the session with owner number `to` that can be served once the lock is free.
+    /// Finds the first wait that belongs to the session with owner number `to` and can be granted once the lock is
+    /// free.
     fn find_recipient(
         &self,
         registry: &SessionRegistry,

@@ -1,4 +1,4 @@
-//! Checks of the locks' invariants, and their rows in sorted order, for tests and the simulator.
+//! Helpers for tests and the simulator: they check the locks' invariants, and list the locks' rows in sorted order.
 
 use super::codec::put_lock_with_grants;
 use super::permits::Permits;
@@ -69,7 +69,7 @@ impl Locks {
         assert_eq!(self.grant_index.len(), grant_index, "only locks with many grants are indexed");
     }
 
-    /// Appends every lock, sorted by its bytes.
+    /// Appends the snapshot rows of all locks, in bytewise order.
     pub(in crate::machine) fn put_sorted(&self, registry: &SessionRegistry, out: &mut Vec<u8>) {
         let write = |(_, lock)| {
             row(|out| put_lock_with_grants(out, lock, &self.grants, registry, registry.level()))

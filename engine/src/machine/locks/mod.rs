@@ -83,28 +83,31 @@ use wire::locks::history::EndReason;
 use wire::message::{LockAcquire, LockAcquireFor, LockAcquireIn, LockMode, LockRequest};
 use wire::{Code, Detail};
 
-/// The most grants of one lock that are searched linearly. Above this, they are indexed in [`Locks::grant_index`].
+/// The maximum number of a lock's grants that are searched linearly. A lock with more grants uses
+/// [`Locks::grant_index`].
 const FEW_GRANTS: usize = 8;
 
 /// One shard's locks.
 pub(super) struct Locks {
     locks: Table<Lock>,
     grants: Slab<Grant>,
-    /// Grant slots by lock and owner, for locks with more than [`FEW_GRANTS`]. Slots differ between replicas, so no
-    /// outcome may depend on the order of this map.
+    /// Maps (lock slot, owner) to a grant's slot, for locks with more than [`FEW_GRANTS`]. Slots differ between
+    /// replicas, so no outcome may depend on the order of this map.
     grant_index: BTreeMap<(u32, (u32, u64)), u32>,
-    /// Owners that may have closed a deadlock cycle during the current entry, by starting a wait or getting a grant.
+    /// Owners that started a wait or got a grant during the current log entry, and so may have created a deadlock
+    /// cycle.
     suspects: Vec<Owner>,
     /// Metrics since this state was created or loaded: expired leases, and calls refused because of a deadlock.
     leases_expired: u64,
     deadlocks: u64,
-    /// Limits from the cluster's settings: on locks, on grants plus waits, and on the waiters of one lock.
+    /// Three limits from the cluster's settings: the number of locks, the total number of grants and waiting calls, and
+    /// the number of waiters per lock.
     locks_max: usize,
     claims_max: usize,
     waiters_max: usize,
-    /// The feature level at the start of the running snapshot.
+    /// The feature level at the time when the snapshot in progress began.
     walk_level: Level,
-    /// The lock that is partly written to the running snapshot.
+    /// The lock that the snapshot in progress has only partly written, if any.
     open: Option<PartialLock>,
     /// The slot of a lock that is partly read from a snapshot, and the number of its grants still to read.
     read: Option<(u32, u32)>,
@@ -121,7 +124,7 @@ struct Lock {
     note_bytes: u32,
     /// Rarely used fields: permits, value and minimum hold.
     extras: Option<Box<LockExtras>>,
-    /// The grants, in fence order.
+    /// The grants, ordered by fencing token.
     grants: List,
     waitlist: Waitlist,
 }
@@ -176,12 +179,12 @@ impl Locks {
         self.claims_max = GRANTS_MAX.max(GRANTS_MAX / LOCKS_MAX * locks_max);
     }
 
-    /// The number of locks that are held, have a value, or are closed by a minimum hold.
+    /// Returns the number of locks that are held, store a value, or are unavailable until a minimum hold time ends.
     pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
 
-    /// The lock counters of the state machine's status.
+    /// Returns a `MachineStatus` with only the lock counters filled in.
     pub(super) fn status(&self) -> MachineStatus {
         MachineStatus {
             locks: self.locks.len() as u64,
@@ -237,7 +240,8 @@ impl Locks {
                 Verdict::Now(self.hand_over(registry, call, it, context))
             }
             LockRequest::LockResume(it) => Verdict::Now(self.resume(registry, call, it, context)),
-            // `apply/` unwraps guarded writes and calls on behalf of an owner. A read is never proposed.
+            // These do not reach here: `apply/` unwraps `LockGuarded` and the `…As` calls, and reads are never
+            // proposed.
             LockRequest::LockGuarded(_)
             | LockRequest::LockAcquireAs(_)
             | LockRequest::LockConvertAs(_)
@@ -337,7 +341,7 @@ impl Locks {
         waiter
     }
 
-    /// Releases one acquire of a grant, and stores `value` if given. Only an exclusive holder may store a value.
+    /// Decrements a grant's acquire count, and stores `value` if given. Only an exclusive holder may store a value.
     fn release(
         &mut self,
         registry: &mut SessionRegistry,
@@ -463,7 +467,7 @@ impl Locks {
         registry.note_grant(owner);
     }
 
-    /// Grants a lock again to an owner that holds it. This claims a provisional grant.
+    /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant becomes claimed.
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
         let (owner, &Grant { lock, count, weight, .. }) =
             (self.grants[slot].owner(), &self.grants[slot]);
@@ -486,7 +490,7 @@ impl Locks {
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
         let requested = lease_deadline(claim.lease_ms, now);
-        // A claim replaces the provisional deadline. Otherwise the longer lease applies.
+        // Claiming a provisional grant replaces its deadline. Otherwise the longer lease applies.
         let deadline = if is_claim { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
@@ -630,7 +634,7 @@ impl Locks {
         }
     }
 
-    /// Updates the lock's deferred job, which exists while its first waiter is admissible but not yet served.
+    /// Schedules a deferred job if the lock's first waiter can be served now, and otherwise cancels any such job.
     fn update_unserved(&mut self, registry: &mut SessionRegistry, lock: u32) {
         let unserved = self.admitted(registry, lock);
         let row = &self.locks[lock];
@@ -668,7 +672,7 @@ impl Locks {
         }
     }
 
-    /// True if a lock has a claimed, unexpired, exclusive grant with this fence.
+    /// True if a lock has a non-provisional, unexpired, exclusive grant with this fencing token.
     pub(super) fn is_held_under(
         &self,
         registry: &SessionRegistry,
@@ -681,7 +685,7 @@ impl Locks {
         grant.is_some_and(|it| self.grants[it].is_claimed() && !self.is_grant_expired(registry, it))
     }
 
-    /// The grant that an owner has on a lock.
+    /// The slot of an owner's grant on a lock, if it has one.
     fn grant_of(&self, lock: u32, owner: Owner) -> Option<u32> {
         let grants = &self.locks[lock].grants;
         if grants.len() > FEW_GRANTS {
@@ -690,8 +694,8 @@ impl Locks {
         grants.iter(&self.grants).find(|grant| self.grants[*grant].owner().is(owner))
     }
 
-    /// The claimed grant with this fence that a session, or any of its transactions, has on a lock. The session indexes
-    /// its grants by fence, so the name is only compared, not hashed.
+    /// Finds the non-provisional grant with this fencing token that a session, or any of its transactions, holds on a
+    /// lock. The session indexes its grants by token, so the lock's name is only compared, not hashed.
     fn numbered_grant(
         &self,
         registry: &SessionRegistry,
@@ -704,7 +708,7 @@ impl Locks {
         (grant.is_claimed() && *self.locks[grant.lock].name == *name).then_some(slot)
     }
 
-    /// A grant that a session has on a lock, if it has one.
+    /// The slot of any one grant that a session or its transactions have on a lock.
     fn any_grant(&self, lock: u32, session: u32) -> Option<u32> {
         let grants = &self.locks[lock].grants;
         if grants.len() > FEW_GRANTS {
@@ -728,7 +732,7 @@ impl Locks {
         }
     }
 
-    /// The ticket of the first waiter if it can be answered now, or else 0.
+    /// Returns the ticket of the lock's first waiter if that waiter can be served now, and 0 otherwise.
     fn admitted(&self, registry: &SessionRegistry, lock: u32) -> u64 {
         let next = registry.first_in(&self.locks[lock].waitlist);
         next.filter(|next| self.admits_next(lock, next)).map_or(0, |next| next.ticket)
@@ -752,7 +756,7 @@ fn without_transaction(
     with_default_options(acquire)
 }
 
-/// Converts an acquire to the general form, with defaults for the fields that [`Level::LOCKS`] added.
+/// Converts an acquire to the general form, with defaults for the fields that `Level::EXTENDED_LOCKS` added.
 #[inline(always)]
 fn with_default_options(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
     let LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = acquire;

@@ -13,7 +13,7 @@ use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
 
 impl Locks {
-    /// The notice for a watching holder, or [`View::Quiet`] if there is nothing to report.
+    /// Answers a lock holder's `LockWatch` request. Returns a notice, or [`View::Quiet`] if there is nothing to report.
     pub(in crate::machine) fn watch(
         &self,
         registry: &SessionRegistry,
@@ -58,7 +58,7 @@ impl Locks {
         }
     }
 
-    /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
+    /// Returns the fencing token of the shared grant that is waiting to upgrade to exclusive mode, if there is one.
     pub(in crate::machine) fn upgrading_fence(
         &self,
         registry: &SessionRegistry,

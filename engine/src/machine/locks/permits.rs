@@ -16,7 +16,8 @@ use wire::Code;
 use wire::message::LockMode;
 
 impl Claim {
-    /// Returns an error code if the claim's fields are inconsistent with each other or with the total of `permits`.
+    /// Returns an error code if the claim's fields are inconsistent with each other or with `permits`, the semaphore's
+    /// total.
     pub(super) fn validate(&self, permits: u32) -> Option<Code> {
         let counted = self.mode == LockMode::Counted;
         if counted && (self.weight == 0 || self.hold_min_ms > 0) {
@@ -31,7 +32,7 @@ impl Claim {
     }
 }
 
-/// A semaphore's permits.
+/// A semaphore's total and taken permit counts.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Permits {
     /// The total number of permits.
@@ -61,7 +62,7 @@ impl Lock {
         }
     }
 
-    /// Returns the permits of a grant that has ended.
+    /// Gives an ended grant's permits back to the semaphore.
     #[inline]
     pub(super) fn give_back_permits(&mut self, weight: u32) {
         if weight > 0 {
@@ -83,7 +84,8 @@ impl Lock {
 }
 
 impl Locks {
-    /// Sets a semaphore's total number of permits, if it has a row, and serves the waiters that now fit.
+    /// Sets a semaphore's total number of permits, and serves the waiters for which there are now enough. Does nothing
+    /// if the semaphore is not in the lock table.
     pub(super) fn set_permits(
         &mut self,
         registry: &mut SessionRegistry,
@@ -100,7 +102,8 @@ impl Locks {
     }
 }
 
-/// The error, if any, with which the semaphore rules refuse a re-entrant acquire of a grant with this mode and weight.
+/// Checks a re-entrant acquire against the semaphore rules, and returns the error code if they refuse it. `held` and
+/// `weight` describe the existing grant.
 pub(super) fn reentry_refusal(held: LockMode, weight: u32, claim: &Claim) -> Option<Code> {
     match (held, claim.mode) {
         (LockMode::Counted, LockMode::Counted) => {

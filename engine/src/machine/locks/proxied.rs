@@ -1,13 +1,15 @@
-//! What locks do differently for a gateway's calls, which `apply/proxied.rs` dispatches.
+//! Lock behaviour that is specific to a gateway's calls, which `apply/proxied.rs` dispatches.
 //!
-//! A wait that keeps its place (a *ticket*) may reach the front of the waitlist between two polls. No call can be told then, and the caller
-//! may never return. So the grant is *provisional*: it excludes others, but counts no acquire and lapses when the ticket would have
-//! expired. The owner's next acquire *claims* it, which starts its lease and its minimum hold time.
+//! A wait that keeps its position between polls (a *ticket*) may reach the front of the waitlist while no poll is
+//! pending. There is then no call to answer, and the caller may never return. So the grant is *provisional*: it
+//! excludes others, but has an acquire count of 0 and lapses when the ticket would have expired. The owner's next
+//! acquire *claims* it, which starts its lease and its minimum hold time.
 //!
 //! # Invariants
 //!
-//! - A grant that has answered a call is claimed, and never becomes provisional again.
-//! - Nobody can rely on a provisional grant: its owner's listing omits it, and its fencing token releases, confirms and guards nothing.
+//! - A grant that was returned to a caller is claimed, and never becomes provisional again.
+//! - Nobody can rely on a provisional grant: its owner's listing omits it, and its fencing token cannot be used to
+//!   release the lock, confirm the grant or guard a write.
 
 use super::Locks;
 use crate::machine::context::{SessionCall, Verdict};
@@ -18,7 +20,8 @@ use wire::locks::history::EndReason;
 use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
 
 impl Locks {
-    /// Acquires a lock. If the transaction already holds it, this is a retry: it extends the grant's lease, but does not count.
+    /// Acquires a lock. If the transaction already holds it, the call is a retry: it extends the grant's lease, but
+    /// does not raise the re-entrancy count.
     pub(in crate::machine) fn acquire_once(
         &mut self,
         registry: &mut SessionRegistry,
@@ -38,7 +41,7 @@ impl Locks {
         verdict
     }
 
-    /// Makes the grant that an owner has just received provisional.
+    /// Marks an owner's newly issued grant as provisional, meaning that no caller has received it yet.
     #[cold]
     pub(super) fn make_provisional(
         &mut self,
@@ -55,7 +58,9 @@ impl Locks {
         self.lapse_at(registry, slot, until);
     }
 
-    /// Serves another ticket of an owner that has just received a grant. The ticket's next poll will count as an acquire.
+    /// Handles the case in which an owner has just been granted a lock, and has a second wait for it with no poll
+    /// pending. The grant's acquire count is not raised, because that wait's next poll will raise it. If the grant is
+    /// provisional, its deadline is extended to at least `until`.
     #[cold]
     pub(super) fn await_claim(
         &mut self,
@@ -77,7 +82,10 @@ impl Locks {
         registry.arm(until, grant.fence(), Timer::LockLease(slot));
     }
 
-    /// Ends a grant if it is provisional. Otherwise returns its fencing token, if the acquire with this key counts in it.
+    /// Cancels the acquire with idempotency key `key`, whose owner has the grant in `slot`.
+    ///
+    /// A provisional grant is ended, and the result is `None`. A claimed grant is kept. The result is then its fencing
+    /// token if this acquire obtained the grant or re-entered it, and `None` otherwise.
     pub(in crate::machine) fn cancel_grant(
         &mut self,
         registry: &mut SessionRegistry,
@@ -98,7 +106,7 @@ impl Locks {
         None
     }
 
-    /// Releases one acquire of an owner's grant, or all of them.
+    /// Releases an owner's grant: either one reentrant acquire or the whole grant, depending on the request's scope.
     pub(in crate::machine) fn release_for(
         &mut self,
         registry: &mut SessionRegistry,
@@ -120,12 +128,12 @@ impl Locks {
         }
     }
 
-    /// Whether an owner has a grant of a lock.
+    /// True if an owner has a grant of the named lock.
     pub(in crate::machine) fn has_grant(&self, name: &[u8], owner: Owner) -> bool {
         self.locks.find(name).is_some_and(|lock| self.grant_of(lock, owner).is_some())
     }
 
-    /// The slot of an owner's grant of a lock, claimed or not, unless it is due to end.
+    /// The slot of an owner's unexpired grant of a lock, whether claimed or provisional.
     pub(in crate::machine) fn live_grant(
         &self,
         registry: &SessionRegistry,
@@ -136,7 +144,7 @@ impl Locks {
             .filter(|it| !self.is_grant_expired(registry, *it))
     }
 
-    /// Whether an owner holds a lock with this fencing token, and the grant is not due to end.
+    /// True if an owner has an unexpired grant of the lock with this fencing token.
     pub(in crate::machine) fn is_held_by(
         &self,
         registry: &SessionRegistry,

@@ -17,7 +17,7 @@ use wire::Code;
 use wire::locks::history::EndReason;
 use wire::message::LockResume;
 
-/// The revocation reason that the previous session gets.
+/// The revocation reason reported to the session that held a lock before it was resumed.
 const RESUMED: &[u8] = b"its owner resumed it under another fence";
 
 impl Locks {

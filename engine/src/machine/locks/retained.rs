@@ -1,11 +1,13 @@
 //! State that a lock retains without a holder: its value, and the rest of a minimum hold time.
 //!
-//! - **Value.** An exclusive holder may leave a value when it releases the lock. Nothing else changes the value, so a holder reads the
-//!   same one for as long as it holds the lock.
-//! - **Minimum hold.** A grant may keep others out for a time from its start, whether it ends by release, by lease or with its session.
-//!   The lock stays closed for the remainder, and its waiters wait, unless it is broken (`take.rs`).
+//! - **Value.** An exclusive holder may store a value when it releases the lock. Nothing else changes the value, so a
+//!   holder reads the same one for as long as it holds the lock.
+//! - **Minimum hold.** An exclusive grant may exclude other owners for a minimum time from its start. If the grant ends
+//!   sooner, by release, lease expiry or the end of its session, the lock is *closed* for the remaining time. A closed
+//!   lock is granted to nobody, unless an operator reopens it (`take.rs`).
 //!
-//! A lock with either keeps its row. Few locks have either or are semaphores, so the row spends only one pointer on them.
+//! A lock that has a value or is closed keeps its row in the table. Values, minimum holds and semaphore permits are
+//! rare, so they are boxed in `LockExtras` and cost other locks only one pointer.
 
 use super::permits::Permits;
 use super::{Lock, Locks};
@@ -21,14 +23,14 @@ pub(super) struct LockExtras {
     pub(super) permits: Permits,
     /// The value that an exclusive holder last stored; empty if there is none.
     pub(super) value: Box<[u8]>,
-    /// The fence of the grant that stored `value`; 0 if none did.
+    /// The fencing token of the grant that stored `value`; 0 if no value was stored.
     pub(super) written: u64,
-    /// The end of the minimum hold time and the fence of its grant, if that grant has already ended.
+    /// Set if a grant ended before its minimum hold time: the end of that time, and the grant's fencing token.
     pub(super) closed: Option<(Elapsed, u64)>,
 }
 
 impl Lock {
-    /// True if the lock has a value or is closed, and so needs its row even without holders.
+    /// True if the lock has a stored value or a running minimum hold time, and so needs its row even without holders.
     pub(super) fn has_retained_state(&self) -> bool {
         self.extras.as_ref().is_some_and(|it| !it.value.is_empty() || it.closed.is_some())
     }
@@ -40,17 +42,18 @@ impl Locks {
         self.opens_at(lock).is_some()
     }
 
-    /// The time at which a closed lock opens.
+    /// If an ended grant's minimum hold time is blocking the lock, returns the time at which the lock becomes
+    /// available.
     pub(super) fn opens_at(&self, lock: u32) -> Option<Elapsed> {
         self.locks[lock].extras.as_ref()?.closed.map(|(until, _)| until)
     }
 
-    /// The fence of the grant whose minimum hold time keeps a lock closed.
+    /// Returns the fencing token of the ended grant whose minimum hold time still blocks new grants of a lock.
     pub(super) fn closed_by(&self, lock: u32) -> Option<u64> {
         self.locks[lock].extras.as_ref()?.closed.map(|(_, fence)| fence)
     }
 
-    /// Closes a lock for the rest of the minimum hold time of an exclusive grant that has ended.
+    /// Blocks new grants of a lock after an exclusive grant has ended, until that grant's minimum hold time has passed.
     pub(super) fn close(
         &mut self,
         registry: &mut SessionRegistry,
@@ -64,7 +67,7 @@ impl Locks {
         registry.arm(until, fence, Timer::LockOpens(lock));
     }
 
-    /// Handles the timer of a minimum hold: opens the lock and serves its waiters.
+    /// Handles the expiry of a minimum hold time: makes the lock available again and serves its waiters.
     pub(in crate::machine) fn on_hold_expired(
         &mut self,
         registry: &mut SessionRegistry,
@@ -75,7 +78,8 @@ impl Locks {
         self.advance(registry, lock, context);
     }
 
-    /// Opens a closed lock whose minimum hold time has passed. The caller must call [`Locks::advance`].
+    /// Makes a lock available again after its minimum hold time has passed. The caller must then call
+    /// [`Locks::advance`].
     pub(super) fn open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         assert!(
             self.opens_at(lock) <= Some(registry.clock()),
@@ -84,7 +88,8 @@ impl Locks {
         self.force_open(registry, lock);
     }
 
-    /// Opens a closed lock, even before its minimum hold time has passed. The caller must call [`Locks::advance`].
+    /// Makes a lock available again, even if its minimum hold time has not passed. The caller must then call
+    /// [`Locks::advance`].
     pub(super) fn force_open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         self.save_lock(registry, lock);
         let extras = self.locks.row_mut(lock).extras.as_mut();
@@ -107,7 +112,7 @@ impl Locks {
         self.drop_extras(lock);
     }
 
-    /// Frees a lock's extras if they are all empty.
+    /// Frees a lock's `LockExtras` once the lock has no retained state and its permits are the default.
     fn drop_extras(&mut self, lock: u32) {
         let row = self.locks.row_mut(lock);
         if !row.has_retained_state() && row.permits() == Permits::default() {
@@ -115,7 +120,7 @@ impl Locks {
         }
     }
 
-    /// A lock's stored value. Its version is the fence of the grant that stored it.
+    /// Returns a lock's stored value. The value's version is the fencing token of the grant that stored it.
     pub(in crate::machine) fn value(&self, name: &[u8]) -> View<'_> {
         let lock = self.locks.find(name).map(|lock| &self.locks[lock]);
         let extras = lock.and_then(|lock| lock.extras.as_deref());
@@ -126,7 +131,8 @@ impl Locks {
     }
 }
 
-/// The end of the minimum hold time of a grant that starts `now`; [`Elapsed::ZERO`] if it has none.
+/// Returns when the minimum hold time ends for a grant that starts at `now`, or [`Elapsed::ZERO`] if `hold_min_ms` is
+/// 0.
 pub(super) fn held_until(hold_min_ms: u32, now: Elapsed) -> Elapsed {
     if hold_min_ms == 0 {
         return Elapsed::ZERO;

@@ -4,7 +4,7 @@ use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::LockMode;
 
-/// The error for an operation that needs an exclusive grant, if the lock is held in another mode.
+/// Returns the error code for an operation that needs an exclusive grant, or `None` if `held` is exclusive.
 pub(super) fn refusal_unless_exclusive(held: LockMode) -> Option<Code> {
     match held {
         LockMode::Exclusive => None,

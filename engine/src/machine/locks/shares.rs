@@ -15,12 +15,13 @@ impl Locks {
         Fill::of(self.grants.len() + registry.lock_waiters() as usize, self.claims_max)
     }
 
-    /// Whether an acquire of this name would add a row.
+    /// True if the lock has no row, so that acquiring it would add one.
     pub(in crate::machine) fn lacks(&self, name: &[u8]) -> bool {
         self.locks.find(name).is_none()
     }
 
-    /// Continues to count a tenant's locks. A held lock belongs to its oldest holder.
+    /// Continues an incremental count of a tenant's locks. A held lock counts for the principal of its oldest grant. A
+    /// lock without holders counts for every tenant that has the right to use it.
     pub(in crate::machine) fn count_of(
         &self,
         registry: &SessionRegistry,

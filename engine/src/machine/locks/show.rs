@@ -28,10 +28,10 @@ use wire::message::{
 };
 use wire::{Code, Request, detail};
 
-/// The most rows in a page of an owner's grants.
+/// The maximum number of rows in one page of an owner's grants.
 const OWNED_ROWS_MAX: usize = 256;
 
-/// The state that is shown for a lock without a row.
+/// The state that is reported for a lock that is not in the lock table.
 const FREE: LockState<'static> = LockState {
     holders: 0,
     waiters: 0,
@@ -101,7 +101,7 @@ impl Locks {
         View::Answer { kind: LockState::KIND, body }
     }
 
-    /// A page of locks or of waits.
+    /// Lists one page of locks or of waiters.
     fn list(&self, registry: &SessionRegistry, list: &LockList<'_>, at: ReadAt) -> View<'static> {
         let slots = match list.listed {
             LockFilter::Held | LockFilter::Awaited => self.locks.slots(),
@@ -120,7 +120,7 @@ impl Locks {
         View::Answer { kind: LockRows::KIND, body }
     }
 
-    /// A page of an owner's grants. Its cursor is a fencing token, so it survives a leader change.
+    /// Lists one page of an owner's grants. The cursor is a fencing token, so it stays valid after a leader change.
     fn list_owned(
         &self,
         registry: &SessionRegistry,
@@ -135,7 +135,8 @@ impl Locks {
         for (_, object) in &owned {
             let Owned::Grant(slot) = *object else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
-            // A caller may rely on a listed grant, and a read cannot claim one.
+            // Skip locks that a split has moved to another shard. Also skip provisional grants, which lapse unless
+            // claimed. Listing a grant does not claim it, yet the caller would assume that it holds the lock.
             if registry.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }
@@ -152,7 +153,7 @@ impl Locks {
         View::Answer { kind: LockRows::KIND, body }
     }
 
-    /// The list row for a slot, if the slot is in use and matches the request's filters.
+    /// Builds the listing row for the lock in `slot`, if the slot is in use and the lock matches the request's filters.
     fn row_at<'a>(
         &'a self,
         registry: &'a SessionRegistry,
@@ -170,7 +171,8 @@ impl Locks {
                 let lock = self.locks.get(slot)?;
                 let party = match lock.grants.first() {
                     Some(oldest) => held_by(registry, &self.grants[oldest], lock.mode, now),
-                    // A lock without grants is listed only if it is closed, not for a value or a deferred waiter.
+                    // A lock without grants is listed only while a minimum hold blocks it, not if it merely has a value
+                    // or a deferred waiter.
                     None => {
                         let (opens, fence) = lock.extras.as_ref()?.closed?;
                         closed_placeholder(opens, fence, now)
@@ -202,7 +204,8 @@ fn held_by<'a>(
         number: grant.fence(),
         since_ms: since_ms(grant.since, now),
         left_ms: left_ms(grant.deadline, now),
-        // A provisional grant is shown as a holder with a lease, because clients take 0 for a waiter.
+        // A provisional grant is shown as a holder with a lease and one acquire, because clients interpret 0 acquires
+        // as a waiter.
         acquires: grant.count.max(1),
         weight: grant.weight,
         mode,
@@ -210,7 +213,7 @@ fn held_by<'a>(
     }
 }
 
-/// The placeholder that is listed as the holder of a lock that a minimum hold keeps closed.
+/// Builds the placeholder holder that is listed for a released lock whose minimum hold time has not ended yet.
 fn closed_placeholder(opens: Elapsed, fence: u64, now: Elapsed) -> Party<'static> {
     Party {
         owner: 0,
@@ -248,7 +251,8 @@ fn awaited_by<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) 
     }
 }
 
-/// An owner's public owner number and its transaction number.
+/// The ids under which an owner is shown to clients: a number derived from its secret session id, and its transaction
+/// number.
 fn public_ids(registry: &SessionRegistry, owner: Owner) -> (u64, u64) {
     (detail::owner(registry.session_id(owner.session).0), owner.transaction.id)
 }

@@ -49,7 +49,8 @@ impl Locks {
         Verdict::Now(Outcome::Done { token: fence })
     }
 
-    /// Opens a lock that the minimum hold time of its last grant keeps closed. `by` is the caller's session.
+    /// Reopens a lock that is closed because its last grant's minimum hold time has not ended. `by` is the caller's
+    /// session.
     fn reopen(
         &mut self,
         registry: &mut SessionRegistry,
@@ -70,7 +71,8 @@ impl Locks {
         Outcome::Done { token: fence }
     }
 
-    /// The live grant with this fence, among those that `LockShow` lists. Fence 0 selects the oldest.
+    /// Finds the live grant with this fencing token, among the grants that `LockShow` lists. Token 0 selects the oldest
+    /// grant.
     fn shown_grant(&self, registry: &SessionRegistry, lock: u32, fence: u64) -> Option<u32> {
         let shown = self.locks[lock].grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX);
         let mut shown = shown.filter(|grant| !self.is_grant_expired(registry, *grant));

@@ -17,36 +17,36 @@ use wire::Code;
 use wire::cluster::{Change, REPLICAS, Settings, check_zone};
 use wire::layout::{Layout, SHARDS_MAX};
 
-/// The refusal of a change of the cluster.
+/// The reason why a change to the cluster is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     /// The error code.
     pub code: Code,
-    /// The cause and the remedy.
+    /// A message for the operator, with the cause and the remedy.
     pub text: String,
 }
 
 /// The result of a valid change of the settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configured {
-    /// The new settings, still with the old version.
+    /// The new settings. Their version number has not been incremented yet.
     pub settings: Settings,
-    /// The placement that follows from them.
+    /// The replica placement under the new settings.
     pub placement: Vec<Replicas>,
 }
 
 impl Refusal {
-    /// A refusal with this code and text.
+    /// Creates a refusal with this error code and message.
     pub fn new(code: Code, text: String) -> Refusal {
         Refusal { code, text }
     }
 }
 
 impl Meta {
-    /// Refuses `what` while shards are splitting.
+    /// Checks that no shard split is in progress. `what` names the refused operation in the error message.
     ///
     /// # Errors
-    /// [`Code::ChangeInProgress`].
+    /// [`Code::ChangeInProgress`] if shards are splitting.
     pub fn check_not_splitting(&self, what: &str) -> Result<(), Refusal> {
         if self.splitting().is_none() {
             return Ok(());
@@ -58,8 +58,9 @@ impl Meta {
         Err(Refusal::new(Code::ChangeInProgress, text))
     }
 
-    /// Refuses to drain a node if a group would shrink only because a new node has not announced its profile, and is not placed yet.
-    /// Only the leader checks this.
+    /// Refuses to drain `node` while its replacement is not ready. That is the case if too few voting nodes would
+    /// remain for some shard's replicas, and a new node cannot take replicas yet because it has not announced its
+    /// profile. Only the leader checks this.
     ///
     /// # Errors
     /// [`Code::Busy`].
@@ -76,7 +77,7 @@ impl Meta {
         Err(Refusal::new(Code::Busy, text))
     }
 
-    /// Validates a new number of shards. False if it is the target already.
+    /// Validates a new target number of shards. Returns false if it equals the current target.
     ///
     /// # Errors
     /// The reason why the cluster cannot split to this number now.
@@ -168,7 +169,8 @@ impl Meta {
         self.placement().ok_or_else(|| Refusal::new(Code::Busy, text.into()))
     }
 
-    /// More replicas need as many voting nodes, and no zone may get their majority. Fewer are always possible.
+    /// Checks new settings against the nodes and their zones. A higher replication factor needs a voting node for each
+    /// replica, and no zone may get a majority of the replicas. A lower factor is always allowed.
     fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
         let (nodes, wanted, zone) = (self.candidates(), new.replicas as usize, &new.leader_zone);
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
@@ -197,7 +199,7 @@ impl Meta {
         Err(Refusal::new(Code::TooFewZones, text))
     }
 
-    /// No node's share of the cache may grow past what its memory allows.
+    /// Checks that no node's share of the cache would grow past the node's memory allowance.
     fn check_cache(&self, before: &[Replicas], after: &Configured) -> Result<(), Refusal> {
         let per_shard = |it: &Settings| it.cache_total_bytes / u64::from(self.target_shards());
         let had = sum_by_node(before, |_| per_shard(&self.settings));
@@ -217,7 +219,8 @@ impl Meta {
     }
 }
 
-/// Sums a quantity of each shard over the replicas of each node.
+/// Returns, for each node, the sum of `of_shard(shard)` over the data shards of which the node has a replica, voting or
+/// not.
 pub fn sum_by_node(placement: &[Replicas], of_shard: impl Fn(u32) -> u64) -> BTreeMap<NodeId, u64> {
     let mut sums = BTreeMap::<_, u64>::new();
     for (shard, replicas) in (0..).zip(&placement[1..]) {
@@ -229,7 +232,7 @@ pub fn sum_by_node(placement: &[Replicas], of_shard: impl Fn(u32) -> u64) -> BTr
     sums
 }
 
-/// Makes one change, if its value is in range.
+/// Changes one setting, if the new value is in range.
 fn set(settings: &mut Settings, change: &Change, shards: u64) -> Result<(), String> {
     let name = change.name();
     let limit = |value: u64, most: usize| {

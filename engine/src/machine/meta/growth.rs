@@ -31,13 +31,13 @@ use wire::bytes::{Put, Reader};
 use wire::cluster::{Profile, Settings, check_zone};
 use wire::layout::{Layout, Range};
 
-/// The state that exists from META_SETTINGS on.
+/// The shard layout, node profiles and replica placement. They exist once a `META_SETTINGS` entry has been applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Growth {
     pub layout: Layout,
     pub target: u32,
     pub profiles: BTreeMap<NodeId, Profile>,
-    /// The placement of `1 + target` groups.
+    /// The replica placement of the meta shard, followed by that of each of the `target` data shards.
     pub placement: Arc<[Replicas]>,
 }
 
@@ -47,7 +47,7 @@ impl Meta {
         self.growth.as_ref().map_or_else(|| Layout::even(self.shards), |growth| growth.layout)
     }
 
-    /// The number of shards that the splits lead to.
+    /// The number of shards once all requested splits have finished.
     pub fn target_shards(&self) -> u32 {
         self.growth.as_ref().map_or(self.shards, |growth| growth.target)
     }
@@ -58,43 +58,46 @@ impl Meta {
         (layout.count() < *target).then(|| layout.range(layout.split()))
     }
 
-    /// The number of groups that may exist, the meta group included.
+    /// The number of Raft groups that may exist, including the meta shard's.
     pub fn groups(&self) -> u32 {
         1 + self.target_shards()
     }
 
-    /// The settings. Until [`Meta::has_settings`], a value of 0 stands for that of the bootstrap.
+    /// The cluster's settings. Until [`Meta::has_settings`] is true, a field of 0 means that the bootstrap value
+    /// applies.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Whether the settings are recorded. That follows the rise to [`Level::SCALING`] at once, and precedes any change.
+    /// True once the settings are recorded in the log. That happens right after the upgrade to [`Level::SCALING`], and
+    /// before any change to the settings.
     pub fn has_settings(&self) -> bool {
         self.growth.is_some()
     }
 
-    /// The settings, with the values of the bootstrap where none are recorded.
+    /// The cluster's settings, falling back to `bootstrap` for values that are not recorded.
     pub fn settings_or(&self, bootstrap: &Settings) -> Settings {
         let own = self.settings.clone();
         match (self.has_settings(), own.replicas) {
             (true, _) => own,
             (false, 0) => bootstrap.clone(),
-            // A restore keeps all but the cache size.
+            // A cluster restored from a backup keeps all settings except the cache size.
             (false, _) => Settings { cache_total_bytes: bootstrap.cache_total_bytes, ..own },
         }
     }
 
-    /// A node's profile. There is none before [`Meta::has_settings`], nor for a new node that has not announced it yet.
+    /// Returns a node's profile. It is `None` until [`Meta::has_settings`] is true, and for a new node that has not
+    /// announced its profile yet.
     pub fn profile(&self, node: NodeId) -> Option<&Profile> {
         self.growth.as_ref()?.profiles.get(&node)
     }
 
-    /// The stored placement, by group. There is none before [`Meta::has_settings`].
+    /// The stored replica placement, indexed by Raft group id. `None` until [`Meta::has_settings`] is true.
     pub fn placement(&self) -> Option<&[Replicas]> {
         self.growth.as_ref().map(|growth| &*growth.placement)
     }
 
-    /// The nodes that may get replicas.
+    /// Returns the nodes on which replicas may be placed.
     pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
         self.members().filter_map(|node| Some((node, self.profile(node)?))).collect()
     }
@@ -109,15 +112,15 @@ impl Meta {
         }
     }
 
-    /// Rebalances unless shards are splitting: a split waits for its shard's moves, and the last split rebalances
-    /// anyway.
+    /// Rebalances the placement, unless shards are splitting. Moving replicas then would delay the splits, because a
+    /// shard cannot split while its replicas move. The placement is rebalanced after the last split anyway.
     pub(super) fn rebalance_unless_splitting(&mut self) {
         if self.splitting().is_none() {
             self.rebalance();
         }
     }
 
-    /// Applies META_SETTINGS.
+    /// Applies a `META_SETTINGS` entry, which records the initial settings and placement.
     pub(super) fn record_settings(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let settings = whole(payload, |from| Settings::read(from).ok())?;
         let members: Vec<_> = self.members().collect();
@@ -133,7 +136,7 @@ impl Meta {
         Some(MetaChange::Made)
     }
 
-    /// Whether META_PROFILE with these values would change anything.
+    /// True if a `META_PROFILE` entry with this node and profile would change the state.
     pub fn takes_profile(&self, node: NodeId, profile: &Profile) -> bool {
         let differs =
             |row: &Node| row.engines != profile.engines || self.profile(node) != Some(profile);
@@ -143,7 +146,7 @@ impl Meta {
             && (profile.zone.is_empty() || check_zone(&profile.zone).is_ok())
     }
 
-    /// Applies META_PROFILE.
+    /// Applies a `META_PROFILE` entry, which records a node's profile.
     pub(super) fn record_profile(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let (id, profile) = whole(payload, take_profile)?;
         if !self.takes_profile(id, &profile) {
@@ -159,7 +162,7 @@ impl Meta {
         Some(MetaChange::Made)
     }
 
-    /// Applies META_SPLIT.
+    /// Applies a `META_SPLIT` entry, which records the shard layout after a split.
     pub(super) fn record_split(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let layout = whole(payload, take_layout)?;
         let next = self.splitting()?.layout_after_split();
@@ -174,7 +177,7 @@ impl Meta {
         Some(MetaChange::Made)
     }
 
-    /// Appends this part of a snapshot.
+    /// Appends the settings, layout, profiles and placement to a snapshot.
     pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
         self.settings.encode(out);
         let Some(Growth { layout, target, profiles, placement }) = &self.growth else {
@@ -200,7 +203,8 @@ impl Meta {
         }
     }
 
-    /// Reads this part of a snapshot. A base of 0 means that META_SETTINGS was not applied yet, and nothing follows.
+    /// Reads the output of `write_growth`. A layout base of 0 means that `META_SETTINGS` was not applied yet, and
+    /// nothing follows.
     pub(super) fn read_growth(&mut self, from: &mut Reader<'_>) -> Result<(), Corrupt> {
         self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
         if let base @ 1.. = from.u32()? {

@@ -1,4 +1,4 @@
-//! Tests of settings, profiles and split progress.
+//! Tests of the meta shard's settings, node profiles and split progress.
 
 use super::*;
 use crate::ids::GroupId;
@@ -23,7 +23,7 @@ fn bootstrap_settings() -> Settings {
     Settings { cache_total_bytes: 24 << 20, replicas: 3, locks_max: 9, ..Settings::default() }
 }
 
-/// A cluster of 3 shards that has just recorded its settings.
+/// Creates the meta state of a 3-shard cluster that has just recorded its settings.
 fn grown(nodes: u32) -> Meta {
     let mut meta = Meta::with_initial_members(ClusterId([1; 16]), 3, (1..=nodes).map(row));
     meta.apply(kind::LEVEL, &Level::SCALING.encode());
@@ -224,7 +224,7 @@ fn more_replicas_need_as_many_nodes_and_zones() {
     );
 }
 
-/// A cluster with one node for each character of `zones`, which names the node's zone.
+/// Creates a cluster with one node for each character of `zones`. The character is that node's zone.
 fn zoned(zones: &str, level: Level) -> Meta {
     let mut meta = grown(zones.len() as u32);
     meta.apply(kind::LEVEL, &level.encode());
@@ -254,7 +254,8 @@ fn five_replicas_fit_in_three_zones_if_no_zone_gets_a_majority() {
     }
 }
 
-/// Reports each group as blocked by a node, with the voters that `before` places.
+/// Applies a `META_REDIRECT` entry for every shard, reporting that node `down` blocks its replica move. The current
+/// voters are taken from `before`.
 fn redirect_all(meta: &mut Meta, before: &Meta, down: u32) {
     for (group, had) in (0..).map(GroupId).zip(before.placement().unwrap()) {
         let blocked = Blocked { group, voters: had.nodes.clone(), down: [NodeId(down)].into() };

@@ -1,4 +1,5 @@
-//! The entries that redirect a move away from a node that is down, and that restore the balance afterwards.
+//! The log entries that redirect a replica move away from a node that is down, and that rebalance the placement
+//! afterwards.
 //!
 //! ```text
 //! META_REDIRECT   group u32 | voters u32 | voters x node u32 | to the end: node u32 of each node that is down
@@ -15,14 +16,15 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
 impl Meta {
-    /// The placement that META_REDIRECT would give the group, if it differs from the current one.
+    /// Returns the replicas that a `META_REDIRECT` entry would assign to the blocked group, or `None` if nothing would
+    /// change.
     pub fn redirected(&self, blocked: &Blocked) -> Option<Replicas> {
         let before = self.placement().filter(|_| self.level >= Level::ZONE_SHARING)?;
         placement::redirect(before, &self.candidates(), &self.settings, blocked)
     }
 
-    /// The placement that META_REBALANCE would store, if it differs from the current one. A cluster that is still placed on the ring
-    /// has had no redirect, and stays as it is.
+    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. A cluster that still
+    /// has its initial ring placement is not rebalanced, because none of its replica moves was redirected.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
         let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
         let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());
@@ -34,7 +36,7 @@ impl Meta {
         (after != before && ring() != before).then_some(after)
     }
 
-    /// Applies META_REDIRECT.
+    /// Applies a `META_REDIRECT` entry, which changes the placement of a group whose replica move is blocked.
     pub(super) fn record_redirect(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let mut from = Reader::new(payload);
         let (group, count) = (GroupId(from.u32().ok()?), from.u32().ok()?);
@@ -49,7 +51,7 @@ impl Meta {
         Some(MetaChange::Made)
     }
 
-    /// Applies META_REBALANCE.
+    /// Applies a `META_REBALANCE` entry, which stores the rebalanced placement of replicas.
     pub(super) fn record_rebalance(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let after = self.rebalanced().filter(|_| payload.is_empty())?;
         self.growth.as_mut()?.placement = after.into();
@@ -64,7 +66,7 @@ pub fn write_redirect(blocked: &Blocked, out: &mut Vec<u8>) {
     blocked.voters.iter().chain(&blocked.down).for_each(|node| out.put_u32(node.0));
 }
 
-/// Reads bytes that consist of u32 node ids.
+/// Decodes a sequence of u32 node ids.
 pub fn read_node_ids(bytes: &[u8]) -> Option<Vec<NodeId>> {
     let (mut from, mut ids) = (Reader::new(bytes), Vec::new());
     while !from.is_empty() {

@@ -28,7 +28,7 @@ pub(super) enum OutboxRow {
     Accepted(GroupId, u64),
 }
 
-/// Rows that are still to be written.
+/// The outbox rows that have not been written to the snapshot yet.
 pub(super) type Rows = VecDeque<OutboxRow>;
 
 impl OutboxRow {
@@ -117,7 +117,7 @@ impl Outbox {
         if whole { Ok(SliceProgress::Done) } else { Err(Corrupt::Malformed) }
     }
 
-    /// Frees a slice of the messages. Returns true once none is left.
+    /// Frees as many messages as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         self.walk = None;
         while let Some(mut sent) = self.sent.first_entry() {

@@ -60,7 +60,7 @@ struct Sent {
 pub(super) struct OutboxFull;
 
 impl Outbox {
-    /// Queues a message for a group.
+    /// Queues a message for shard `to`.
     pub(super) fn write(&mut self, to: GroupId, message: &[u8]) -> Result<(), OutboxFull> {
         let fits = self.bytes + message.len() <= OUTBOX_BYTES_MAX
             && message.len() <= OUTBOX_MESSAGE_BYTES_MAX;
@@ -71,9 +71,11 @@ impl Outbox {
         Ok(())
     }
 
-    /// True if there is room to forward a message to a child. Each child has its own allowance; otherwise two shards
-    /// whose outboxes are full of messages for each other could never accept any. Forwarding goes only to higher
-    /// shards, so it cannot wait in a cycle.
+    /// True if there is room to forward a message to a child shard, one that was split off from this shard.
+    ///
+    /// Each child has its own allowance, separate from the outbox's limits. Accepting a message can require forwarding
+    /// it, so without that allowance two shards whose outboxes are full of messages for each other could deadlock.
+    /// Forwarding itself cannot deadlock, because it goes only to higher-numbered shards.
     pub(super) fn can_forward(&self, to: GroupId) -> bool {
         self.sent.get(&to).is_none_or(|sent| sent.waiting.len() < OUTBOX_BATCH_MAX)
     }
@@ -93,7 +95,7 @@ impl Outbox {
         self.bytes += message.len();
     }
 
-    /// Whether at least half of the outbox is free.
+    /// True if at least half of the outbox is free.
     pub(super) fn is_half_free(&self) -> bool {
         self.count <= OUTBOX_MESSAGES_MAX / 2 && self.bytes <= OUTBOX_BYTES_MAX / 2
     }
@@ -109,7 +111,7 @@ impl Outbox {
         }
     }
 
-    /// Accepts a sequence number if it is the next one from this sender, and returns whether it was.
+    /// Records `number` as accepted and returns true, if it is the next sequence number expected from shard `from`.
     pub(super) fn accept(&mut self, from: GroupId, number: u64) -> bool {
         let next = number == self.accepted(from) + 1;
         if next {
@@ -118,7 +120,7 @@ impl Outbox {
         next
     }
 
-    /// The last sequence number accepted from a group.
+    /// The sequence number of the last message accepted from shard `from`.
     pub(super) fn accepted(&self, from: GroupId) -> u64 {
         self.accepted.get(&from).copied().unwrap_or(0)
     }
@@ -128,12 +130,12 @@ impl Outbox {
         self.count > 0
     }
 
-    /// Each group that has unacknowledged messages, with the sequence number of the first.
+    /// Each destination shard that has unacknowledged messages, with the sequence number of its first such message.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.sent.iter().filter_map(|(to, sent)| Some((*to, *sent.waiting.first_key_value()?.0)))
     }
 
-    /// The unacknowledged messages for a group, in order.
+    /// The unacknowledged messages for shard `to`, in order.
     pub(super) fn messages_for(&self, to: GroupId) -> impl Iterator<Item = &[u8]> {
         let waiting = self.sent.get(&to).map(|sent| sent.waiting.values());
         waiting.into_iter().flatten().map(|message| &message[..])

@@ -28,10 +28,10 @@ use wire::bytes::{Put, Reader, put_u32_at, u32_at};
 use wire::queues::{Body, Row};
 
 const MAGIC: &[u8; 4] = b"TCPV";
-/// The magic of version 1.
+/// The magic bytes of a version 1 page file, which has no version field.
 const MAGIC_UNVERSIONED: &[u8; 4] = b"TCPG";
 const VERSION: u32 = 2;
-/// The offset of a body that this copy of the page lacks.
+/// The sentinel offset for a body that this copy of the page lacks.
 const ABSENT: u32 = u32::MAX;
 
 /// The location of a body: its page number, and its place (index) in that page.
@@ -53,11 +53,11 @@ impl BodyAt {
     }
 }
 
-/// A page in memory.
+/// An in-memory page of message bodies.
 #[derive(Default)]
 pub struct BodyPage {
     pub(super) bytes: Vec<u8>,
-    /// The offset of each body in `bytes`, indexed by place.
+    /// The offset of each body in `bytes`, indexed by the body's position in the page.
     starts: Vec<u32>,
 }
 
@@ -67,14 +67,14 @@ impl BodyPage {
         (self.bytes.capacity() + self.starts.capacity() * size_of::<u32>()) as u64
     }
 
-    /// The body at a place, if this copy has it.
+    /// The body at index `place`, if this copy of the page has it.
     #[inline]
     pub fn body(&self, place: usize) -> Option<Body<'_>> {
         let start = *self.starts.get(place)? as usize;
         Body::read(&mut Reader::new(self.bytes.get(start..)?)).ok()
     }
 
-    /// The bodies that this copy has.
+    /// The set of bodies that are present in this copy of the page.
     pub fn usage(&self) -> PageUse {
         let mut usage = PageUse::default();
         self.bodies().for_each(|(place, body)| usage.add(place, body.bytes() as u32));
@@ -97,7 +97,8 @@ impl BodyPage {
         assert!(!self.starts.is_empty(), "a page that is sealed has a body");
         let room = Vec::with_capacity(page_bytes as usize);
         let mut bytes = core::mem::replace(&mut self.bytes, room);
-        // Copy the buffer, because the allocator would retain much of the spare memory after a shrink.
+        // If much of the buffer is unused, copy it to one of the exact size. Shrinking it in place would not help,
+        // because the allocator would retain much of the spare memory.
         if bytes.capacity() - bytes.len() > bytes.len() / 16 {
             bytes = bytes.clone();
         }
@@ -113,7 +114,7 @@ impl BodyPage {
         BodyPage::write_file(out, name, level, bodies)
     }
 
-    /// Writes the file of a page that has these bodies, ordered by place, into an empty buffer.
+    /// Encodes a page file into an empty buffer. The bodies must be ordered by their index in the page.
     pub fn write_file<'a>(
         mut out: Vec<u8>,
         (group, page): (GroupId, u64),
@@ -188,13 +189,13 @@ impl BodyPage {
 /// The set of a page's bodies that messages still refer to.
 #[derive(Clone, Default, Debug)]
 pub struct PageUse {
-    /// A bit for each place.
+    /// A bitmap of the bodies in use, by their index in the page.
     places: Vec<u64>,
     bytes: u32,
 }
 
 impl PageUse {
-    /// The total size of the bodies in use.
+    /// Returns the total size of the page's bodies that messages still refer to.
     pub fn bytes(&self) -> u32 {
         self.bytes
     }
@@ -204,7 +205,7 @@ impl PageUse {
         self.places.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
     }
 
-    /// The places that are in use, in order.
+    /// The indices of the bodies in use, in ascending order.
     pub fn places(&self) -> impl Iterator<Item = usize> {
         (0..self.places.len() * 64).filter(|place| self.has(*place))
     }
@@ -228,18 +229,20 @@ impl PageUse {
 
 /// A change to a page, reported to the layer that stores sealed pages.
 pub enum PageEvent {
-    /// The page with this number is full, and its bytes leave the state machine.
+    /// The page with this number is full. The state machine hands its contents over to the storage layer.
     Sealed(u64, BodyPage),
-    /// The bytes in use of this page have fallen below another power of two, possibly to zero.
+    /// The total size of the bodies in use in this sealed page has dropped below a power of two, possibly to zero. The
+    /// value is the page's number.
     Shrunk(u64),
 }
 
-/// A shard's pages.
+/// A shard's message bodies: the open page, and the usage of each sealed page.
 #[derive(Default)]
 pub struct Bodies {
-    /// The number of pages sealed so far. The open page has the next number.
+    /// The number of pages sealed so far. The page that is being filled has number `count + 1`.
     pub(super) count: u64,
-    /// Messages that were removed because no copy of their page was left. In snapshots from [`Level::PAGE_SALVAGE`] on.
+    /// The number of messages that were removed because no copy of their page was left. Stored in snapshots from
+    /// [`Level::PAGE_SALVAGE`] on.
     pub(super) lost: u64,
     pub(super) open: BodyPage,
     open_use: PageUse,
@@ -250,27 +253,27 @@ pub struct Bodies {
 }
 
 impl Bodies {
-    /// The number of the open page.
+    /// Returns the number of the page to which new bodies are appended.
     pub fn open_page(&self) -> u64 {
         self.count + 1
     }
 
-    /// The bodies of the open page.
+    /// Returns the bodies in the page that is currently being filled.
     pub fn open_bodies(&self) -> &BodyPage {
         &self.open
     }
 
-    /// How many messages were removed because no copy of their page was left.
+    /// The number of messages that were removed because no copy of their page was left.
     pub fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// The sealed pages that are in use, from a number on.
+    /// The numbers of the sealed pages that are in use, starting at `page`.
     pub fn pages_from(&self, page: u64) -> impl Iterator<Item = u64> {
         self.sealed.range(page..).map(|(page, _)| *page)
     }
 
-    /// The bodies in use in a sealed page; `None` if there are none.
+    /// Returns which bodies of a sealed page are still in use, or `None` if none is.
     pub fn usage(&self, page: u64) -> Option<&PageUse> {
         self.sealed.get(&page)
     }

@@ -1,7 +1,8 @@
 //! Capacity limits: a queue's policy, a namespace's quota, and the shard's share of the nodes' memory and disks.
 //!
-//! A queue grows only while it uses less than [`QUEUE_SHARE_OF_FREE`] times the free space. So a small queue finds room however many
-//! others are full. Deliveries need memory too, and may use somewhat more of it.
+//! A queue accepts messages only while it uses less than [`QUEUE_SHARE_OF_FREE`] times the shard's remaining free
+//! space. Large queues therefore stop growing first, and leave room for small ones. Delivering a message also takes
+//! memory. Deliveries are checked in the same way, but with the larger factor `DELIVERY_SHARE_OF_FREE`.
 
 use super::{Queue, Queues};
 use crate::limits::{
@@ -24,25 +25,25 @@ pub(super) const GROUP_BYTES: i64 = 384;
 pub(super) const MEMO_BYTES: i64 = 256;
 pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
 
-/// A shard's share of the memory and disk for queues. The leader sets it with a
-/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry, of which this is the payload.
+/// A shard's share of the memory and disk for queues. The leader sets the share by proposing a
+/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) log entry with this payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueRoom {
     /// The memory limit for the rows of all queues, in bytes.
     pub rows_bytes: u64,
-    /// The size of a page of bodies.
+    /// The size of a page of message bodies, in bytes.
     pub page_bytes: u32,
-    /// The limit for the bodies of all queues, in bytes. Level 12 has no such limit; `u64::MAX` (no limit) is not
-    /// encoded.
+    /// The limit for the bodies of all queues, in bytes. `u64::MAX` means no limit, and is omitted from the encoding.
+    /// Feature level 12 never has a limit.
     pub bodies_bytes: u64,
 }
 
 impl QueueRoom {
-    /// The value until a leader sets the shard's share.
+    /// The limits that apply until a leader sets the shard's share.
     pub const UNLIMITED: QueueRoom =
         QueueRoom { rows_bytes: u64::MAX, page_bytes: PAGE_BYTES_MAX, bodies_bytes: u64::MAX };
 
-    /// Encodes the entry's payload.
+    /// Encodes these limits as the payload of a log entry.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.rows_bytes);
@@ -88,7 +89,7 @@ impl Pushed {
 }
 
 impl Queues {
-    /// The memory that the rows of all queues use, and the shard's limits.
+    /// Returns the bytes of memory that all queue rows use, together with the shard's queue limits.
     #[inline]
     pub(in crate::machine) fn room(&self) -> (u64, QueueRoom) {
         (self.memory, self.room)
@@ -139,7 +140,7 @@ impl Queues {
                 return full(Code::NamespaceFull);
             }
         }
-        // Dead letters and retained messages use disk space too.
+        // Include dead letters and retained messages in the queue's size, because they use disk space too.
         let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
             None => self.validate_queues(1)?,
@@ -158,7 +159,8 @@ impl Queues {
         self.validate_memory(queue).or_else(full)
     }
 
-    /// Checks that a queue is within its share of memory. One call may then take it past that share.
+    /// Checks that a queue is within its share of the shard's memory. Only current usage is checked, so the call that
+    /// passes may take the queue past its share.
     #[inline]
     pub(super) fn validate_memory(&self, queue: Option<u32>) -> Result<(), Code> {
         let has = self.sum_sub_queues(queue, |side| side.memory);
@@ -167,9 +169,11 @@ impl Queues {
         if has / QUEUE_SHARE_OF_FREE < free { Ok(()) } else { Err(Code::QueueMemory) }
     }
 
-    /// True if a queue has the memory to deliver messages that have no row yet. A few deliveries are always allowed, or
-    /// a full queue could never drain. Only messages in flight or awaiting a retry count towards those few. They become
-    /// ready again on their own, so no refusal is permanent.
+    /// True if a queue may allocate the `MessageRow` that another delivery needs.
+    ///
+    /// A queue that exceeds its share of memory may still have `QUEUE_IN_FLIGHT_MIN` messages in flight or awaiting a
+    /// retry. Otherwise a full queue could never drain. Those messages keep their rows and become ready again by timer,
+    /// so a refusal never blocks the queue permanently.
     #[inline]
     pub(super) fn affords_delivery(&self, queue: u32) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);
@@ -193,7 +197,7 @@ impl Queues {
         self.quota_of(name).map_or(&Quota::NONE, |at| &self.quotas[at].quota)
     }
 
-    /// The setter of the quota that a request would raise or remove.
+    /// The principal that set the namespace's current quota, if the request would raise or remove that quota.
     pub(in crate::machine) fn setter_of_raised(&self, it: &QueueQuota<'_>) -> Option<Setter> {
         let QuotaRow { quota: old, setter, .. } =
             &self.quotas[self.find_quota(it.namespace).ok()?];
@@ -209,7 +213,7 @@ impl Queues {
     ) -> Result<(), Code> {
         let after = |before: Setter| before.followed_by(registry.setter(it.call), registry.level());
         let requested = (!it.quota.is_empty())
-            .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_fit()));
+            .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_valid()));
         match (self.find_quota(it.namespace), requested) {
             _ if it.namespace.contains(&b'/') => return Err(Code::BadMessage),
             (_, Some(None)) => return Err(Code::PolicyUnfit),

@@ -26,7 +26,8 @@ pub(super) struct MessageFilter<'a> {
 }
 
 impl Queues {
-    /// Returns a page of matching messages, and the id at which to continue (0 at the end).
+    /// Returns a page of matching messages, and the message id at which the next page starts (0 if this page is the
+    /// last).
     pub(super) fn choose(
         &self,
         queue: u32,
@@ -50,7 +51,7 @@ impl Queues {
         (chosen, 0)
     }
 
-    /// The group that a message is in, or that a dead letter was in.
+    /// Returns the name of a message's group. For a dead letter, returns the name of its former group.
     pub(super) fn group_name(&self, message: &QueueMessage) -> &[u8] {
         match message.handle.group {
             NIL => self.extras(message).map_or(&[], |extras| &extras.group),
@@ -134,14 +135,15 @@ impl Queues {
         self.requeue(registry, message, delay_ms);
     }
 
-    /// Every message of every queue.
+    /// Iterates over all messages in all queues.
     pub(super) fn all_messages(&self) -> impl Iterator<Item = QueueMessage> {
         self.queues.iter().flat_map(move |(slot, row)| {
             row.backlog.from(0).map(move |it| self.message_of(slot, it))
         })
     }
 
-    /// Removes the messages of sealed pages for whose bodies `has` is false. Returns their number.
+    /// Removes the messages whose bodies are missing from sealed pages, and returns their count. `has` reports whether
+    /// a body is available.
     pub(in crate::machine) fn remove_bodiless(
         &mut self,
         registry: &mut SessionRegistry,
@@ -164,8 +166,8 @@ impl Queues {
         self.record_event(registry, message, Event::Removed, 0);
     }
 
-    /// Moves a dead letter back to the live queue as a new message. No capacity is checked, because the dead letter was
-    /// already counted.
+    /// Moves a dead letter back to the live queue as a new message. Capacity is not checked, because dead letters
+    /// already count towards the queue's size and its namespace's quota.
     fn redrive(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let live =
             self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
@@ -173,7 +175,8 @@ impl Queues {
         self.unlink(registry, message);
         let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
-        // Only a message that was dead-lettered below level 14 can find that its group has moved away.
+        // The message rejoins its group, unless the group has moved to another partition. Such a move is possible only
+        // if the shard's feature level was below 14 when the message was dead-lettered.
         let joins = !name.is_empty()
             && (keeps_group
                 || !self.is_unmigrated_key(live, &name)

@@ -2,7 +2,7 @@
 //!
 //! | below | behaviour |
 //! |---|---|
-//! | [`Level::BOUNDED`] | An ack or a nack first ends the consumer's session, if that has expired (`apply/compat.rs`). |
+//! | `Level::BOUNDED_WORK` | An ack or a nack first ends the consumer's session, if that has expired (`apply/compat.rs`). |
 //! | [`Level::TOPICS`] | There are no pages: a message's payload is *inline*, in its row. Failures are not recorded. |
 //! | [`Level::TOPIC_INCARNATIONS`] | A topic has no coordinator. Clients carry its policy to each partition. |
 
@@ -20,13 +20,14 @@ use wire::Code;
 use wire::message::{QueueAck, QueueConfigure, QueueNack, QueuePush};
 use wire::queues::{Body, Draft, Event, Policy, PolicyAction, SubQueue};
 
-/// The bytes that an inline message is charged in addition to its payload.
+/// The overhead, in bytes, that each inline message counts towards the size limit in addition to its payload.
 const INLINE_OVERHEAD_BYTES: u64 = 128;
 
-// ---- Below `BOUNDED` ----
+// ---- Below `BOUNDED_WORK` ----
 
 impl Queues {
-    /// The session of a delivery in flight, if the session has expired and the delivery has not.
+    /// Returns the slot of the session that holds in-flight message `id`, if that session has expired but the
+    /// visibility timeout has not.
     #[cold]
     pub(in crate::machine) fn outlived(
         &self,
@@ -43,7 +44,7 @@ impl Queues {
     }
 }
 
-// ---- Below `TOPICS` ----
+// ---- Feature levels below `TOPICS` ----
 
 impl Queues {
     /// Appends an inline message. Returns its id.
@@ -83,11 +84,12 @@ impl Queues {
         {
             return Err(Code::QueueFull);
         }
-        // Each push of a batch may create a different queue.
+        // Each push of a batch may create a different queue, so require room for one new queue per push.
         if queue.is_some() { Ok(()) } else { self.validate_queues(pushed.count) }
     }
 
-    /// Acknowledges a delivery, and serves no waiter.
+    /// Acknowledges a delivery in a shard whose feature level is below `Level::TOPICS`. Unlike at later levels, waiting
+    /// consumers are not served afterwards.
     #[cold]
     pub(super) fn ack_inline(
         &mut self,
@@ -101,7 +103,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Returns a message to its queue, and serves waiters only if it has no delay.
+    /// Returns a message to its queue. Waiting consumers are served only if the message has no delay.
     #[cold]
     pub(super) fn nack_inline(
         &mut self,
@@ -119,17 +121,18 @@ impl Queues {
 }
 
 impl MessageHandle {
-    /// The handle of an inline message.
+    /// Creates the handle of an inline message.
     pub(super) fn inline(id: u64, priority: u8, payload: &[u8]) -> MessageHandle {
         let packed = MessageHandle::pack(Draft::of(payload).body(id).bytes(), priority);
         MessageHandle { id, body: BodyAt::INLINE, pushed: Elapsed::ZERO, group: NIL, packed }
     }
 }
 
-// ---- Below `TOPIC_INCARNATIONS` ----
+// ---- Feature levels below `TOPIC_INCARNATIONS` ----
 
 impl Queues {
-    /// Sets or removes the policy of one partition, without involving the others. Returns the policy's version.
+    /// Sets or removes one partition's policy without coordinating with the topic's other partitions. Returns the
+    /// policy's version.
     #[cold]
     pub(super) fn configure_uncoordinated(
         &mut self,
@@ -162,10 +165,11 @@ impl Queues {
         Ok(version)
     }
 
-    /// The policy that a client carries to a partition other than 0, whose slot is `found`.
+    /// Decodes and validates the policy that a client copies to a partition other than 0. `found` is that partition's
+    /// slot, if it exists.
     fn adopted_policy(&self, it: &QueueConfigure<'_>, found: Option<u32>) -> Result<Policy, Code> {
         let policy = decode_policy(it.policy)?;
-        // The name may belong to a partition of another topic.
+        // The queue's name may already belong to a partition of another topic, so refuse to change its partition index.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != it.partition)
             || !(1..policy.partitions).contains(&it.partition)

@@ -1,4 +1,4 @@
-//! Dropping the queues that a split has given to another shard.
+//! Drops the queues that a split has moved to another shard.
 
 use super::{LabelKey, Queues};
 use crate::machine::context::{ApplyContext, Found};
@@ -8,22 +8,23 @@ use wire::limits::LABEL_BYTES_MAX;
 use wire::queues::SubQueue;
 
 impl Queues {
-    /// The exclusive upper bound of the queue table's slots.
+    /// Returns the number of slots in the queue table. Every slot index is below it.
     pub(in crate::machine) fn slots(&self) -> u32 {
         self.queues.slots()
     }
 
-    /// The exclusive upper bound of the message group table's slots.
+    /// Returns the number of slots in the message group table. Every slot index is below it.
     pub(in crate::machine) fn group_slots(&self) -> u32 {
         self.groups.slots()
     }
 
-    /// The exclusive upper bound of the memo table's slots.
+    /// Returns the number of slots in the memo table (deduplication ids and reader offsets). Every slot index is below
+    /// it.
     pub(in crate::machine) fn memo_slots(&self) -> u32 {
         self.memos.slots()
     }
 
-    /// The queue in a slot.
+    /// The name and total message count of the queue in a slot; `None` if the slot is empty.
     pub(in crate::machine) fn queue_at(&self, slot: u32) -> Option<Found<'_>> {
         let name = &self.queues.get(slot)?.name;
         Some(Found {
@@ -32,25 +33,27 @@ impl Queues {
         })
     }
 
-    /// The message group in a slot, under the name of its queue.
+    /// Returns the identity of the message group in a slot: `name` is the queue's name, and `label` is the group's.
     pub(in crate::machine) fn group_at(&self, slot: u32) -> Option<Found<'_>> {
         let group = self.groups.get(slot)?;
         Some(Found { label: group.name(), ..Found::named(&self.queues[group.queue].name) })
     }
 
-    /// The memo in a slot, under the name of its queue. Its label begins with its kind.
+    /// Returns the identity of the `Memo` in a slot: `name` is the queue's name, and `label` is the memo's kind byte
+    /// followed by the memo's own label.
     pub(in crate::machine) fn memo_at(&self, slot: u32) -> Option<Found<'_>> {
         let memo = self.memos.get(slot)?;
         let label = &memo.key[LabelKey::LABEL_AT - 1..];
         Some(Found { label, ..Found::named(&self.queues[memo.queue].name) })
     }
 
-    /// The slots of the queues with this name.
+    /// The slots of the live, dead-letter and retained sub-queues with this name.
     pub(in crate::machine) fn sub_queues_of(&self, name: &[u8]) -> [Option<u32>; 3] {
         [SubQueue::Live, SubQueue::Dead, SubQueue::Kept].map(|side| self.find(name, side))
     }
 
-    /// The slot of a queue's first waiter. Every replica picks the same call.
+    /// The slot of a queue's first waiter, with ordinary waiters before overflow waiters. This order is the same on
+    /// every replica.
     pub(in crate::machine) fn first_waiter(
         &self,
         registry: &SessionRegistry,
@@ -60,13 +63,14 @@ impl Queues {
         registry.waitlist_slots(&row.waitlist).chain(registry.waitlist_slots(&row.overflow)).next()
     }
 
-    /// Drops the creations, growths and deletions of topics that now belong to the other shard, which continues them.
+    /// Drops the pending creations, growths and deletions of topics that a split has moved to another shard. That shard
+    /// continues them.
     pub(in crate::machine) fn drop_foreign_changes(&mut self, registry: &SessionRegistry) {
         self.changes.retain(|topic, _| registry.owns(topic));
     }
 
-    /// Drops a queue's schedules and messages within the step budget, and then its policy. The queue's row is removed
-    /// with its last memo or group.
+    /// Drops as many of a queue's schedules and messages as the step budget allows, and then the queue's policy. The
+    /// queue's row remains until all of its `Memo`s and message groups have been removed.
     pub(in crate::machine) fn drop_queue(
         &mut self,
         registry: &mut SessionRegistry,
@@ -91,7 +95,7 @@ impl Queues {
         }
     }
 
-    /// Ends a message group's pause, so that the group is removed with its last message.
+    /// Ends any pause of a message group, so that the group is removed as soon as it has no messages.
     pub(in crate::machine) fn drop_group(
         &mut self,
         registry: &mut SessionRegistry,
@@ -107,7 +111,7 @@ impl Queues {
         }
     }
 
-    /// Drops a memo, whose label is that of [`Queues::memo_at`].
+    /// Drops a `Memo`. The label must be in the form that [`Queues::memo_at`] returns.
     pub(in crate::machine) fn drop_memo(
         &mut self,
         registry: &mut SessionRegistry,

@@ -23,17 +23,18 @@ use wire::queues::{Draft, Event, Unique};
 
 /// The row of a message group that has messages or is paused.
 pub(super) struct MessageGroup {
-    /// A [`LabelKey`].
+    /// The table key: the queue's slot and the group's name, encoded as a [`LabelKey`].
     key: SmallBytes,
     pub(super) queue: u32,
     pub(super) group_state: GroupState,
-    /// The ids of the group's ready messages, and of the delayed ones that block it.
+    /// The ids of the group's ready messages, and of the delayed messages that block the group.
     pub(super) pending: Sorted<u64>,
     pub(super) messages: u64,
     pub(super) in_flight: u64,
-    /// The group's key in its queue's `turns`, while it is listed there.
+    /// The group's key in `Queue::turns`, the round-robin order. `None` if the group is not listed there.
     pub(super) listed: Option<(u8, u64)>,
-    /// A moving average of the group's dwell time, in microseconds. Not replicated state.
+    /// A moving average of the time that the group's messages wait for their first delivery, in microseconds. Not
+    /// replicated state.
     pub(super) dwell_us: u64,
 }
 
@@ -47,14 +48,16 @@ pub(super) struct GroupState {
     pub(super) served: u8,
     pub(super) in_flight_max: u32,
     pub(super) is_unique: bool,
-    /// True if the group has moved to another partition, and this row has only its redriven dead letters. They keep
-    /// their order, but do not keep the group's new messages in this partition.
+    /// True if the group has moved to another partition, and this row contains only dead letters that were redriven
+    /// here. Those messages are still delivered in order, but the group's new messages go to the other partition.
     pub(super) is_detached: bool,
     /// The id of the last message that was pushed to the group.
     pub(super) last: u64,
-    /// The group's messages up to this id are to be dead-lettered, because one of its messages was.
+    /// When one message's dead-lettering extends to its whole group, the group's messages up to this id must be
+    /// dead-lettered too.
     pub(super) dead_letter_through: u64,
-    /// The deadline of the group's timer. The group delivers nothing until it fires. [`Elapsed::MAX`] = not paused.
+    /// The time until which the group's deliveries are paused, or [`Elapsed::MAX`] if they are not. A timer ends the
+    /// pause.
     pub(super) paused_until: Elapsed,
 }
 
@@ -81,7 +84,7 @@ impl Queues {
         if name.is_empty() { None } else { self.groups.find(LabelKey::new(queue, 0, name).get()) }
     }
 
-    /// Finds or creates a message group. The caller must add a message to a new group.
+    /// Finds or creates a message group. If the group is new, the caller must add a message to it.
     pub(super) fn group(&mut self, registry: &mut SessionRegistry, queue: u32, name: &[u8]) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
             let (number, in_flight_max) =
@@ -153,13 +156,14 @@ impl Queues {
         Some(self.message(row.queue, id)).filter(|head| self.state(head) == MessageState::Ready)
     }
 
-    /// The key that a group should have in its queue's `turns`; `None` if it cannot deliver.
+    /// Returns a group's key in its queue's `turns`: its first message's priority and its round-robin position. Returns
+    /// `None` if the group cannot deliver a message.
     pub(super) fn turn_of(&self, group: u32) -> Option<(u8, u64)> {
         let row = Some(&self.groups[group]).filter(|row| row.has_room())?;
         Some((self.group_head(group)?.handle.priority(), row.group_state.turn))
     }
 
-    /// Updates a group's entry in its queue's `turns` after a change, and removes the group if it is unused.
+    /// Updates a changed group's position in its queue's round-robin order, and removes the group if it is unused.
     pub(super) fn refresh_group(&mut self, group: u32) {
         let listed = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
@@ -185,8 +189,8 @@ impl Queues {
         }
     }
 
-    /// Counts a delivery for round-robin. A group that has used up its weight goes last. The ungrouped messages of each
-    /// priority act as one group of weight 1.
+    /// Counts a delivery towards its group's round-robin turn. After as many deliveries as its weight, a group moves to
+    /// the back of the order. The ungrouped messages of each priority act as one group of weight 1.
     pub(super) fn take_turn(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let (queue, group) = (message.queue, message.handle.group);
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
@@ -219,7 +223,8 @@ impl Queues {
         self.pause_group(registry, group, registry.clock());
     }
 
-    /// Restarts the dead-lettering of a group when a message returns that was in flight or delayed at the time.
+    /// Called when message `id` returns to its group. If the whole group was dead-lettered while this message was in
+    /// flight or delayed, restarts the group's timer so that this message is dead-lettered too.
     pub(super) fn resume_dead_lettering(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,4 +1,4 @@
-//! Checks of the queues' invariants, and their rows in sorted order, for tests and the simulator.
+//! Helpers for tests and the simulator that check the queues' invariants and list their rows in sorted order.
 
 use super::bodies::BodyAt;
 use super::capacity::{GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, MESSAGE_ROW_BYTES, SCHEDULE_BYTES};
@@ -116,7 +116,8 @@ impl Queues {
         );
     }
 
-    /// The bytes of a queue's rows and of its bodies, summed over its sub-queues.
+    /// Returns the memory of a queue's rows and the size of its message bodies, in bytes, each summed over its
+    /// sub-queues.
     pub(in crate::machine) fn has(&self, name: &[u8]) -> (u64, u64) {
         let queue = self.queues.find(name);
         (
@@ -162,7 +163,7 @@ impl Queues {
         );
     }
 
-    /// Appends every row of a table, sorted by its bytes.
+    /// Appends the snapshot rows of a table, in bytewise order.
     pub(in crate::machine) fn put_sorted(
         &self,
         registry: &SessionRegistry,

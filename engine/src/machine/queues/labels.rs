@@ -20,9 +20,9 @@ pub(super) enum MemoKind {
     Position = 1,
 }
 
-/// A record that maps a label to a message id until it expires.
+/// An expiring record that maps a label (a deduplication id or a reader's name) to a message id.
 pub(super) struct Memo {
-    /// A [`LabelKey`].
+    /// The table key: the queue's slot, the memo's kind and its label, encoded as a [`LabelKey`].
     pub(super) key: SmallBytes,
     pub(super) queue: u32,
     pub(super) number: u64,
@@ -38,7 +38,7 @@ impl Row for Memo {
 }
 
 impl Queues {
-    /// The message id stored under a label. An expired memo is ignored even if its timer is late.
+    /// Returns the message id stored under a label. An expired record is ignored, even if its timer has not fired yet.
     pub(super) fn recall(
         &self,
         now: Elapsed,
@@ -53,8 +53,8 @@ impl Queues {
         (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
     }
 
-    /// Invalidates a queue's memos when its topic is deleted. There may be millions, so the rows stay until their
-    /// timers fire.
+    /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There may be millions, so
+    /// their rows stay until their timers fire.
     pub(super) fn void_memos(&mut self, registry: &SessionRegistry, queue: u32) {
         if self.queues[queue].memos > 0 {
             self.save_queue(queue);
@@ -132,7 +132,7 @@ impl Queues {
         row.memos += u64::from(number > row.voided);
     }
 
-    /// Removes a memo. Returns its queue's slot.
+    /// Removes a memo (a stored deduplication id or reader offset). Returns the slot of its queue.
     pub(super) fn forget(&mut self, registry: &mut SessionRegistry, slot: u32) -> u32 {
         self.save_memo(slot);
         let memo = self.memos.remove(slot);

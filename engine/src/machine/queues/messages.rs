@@ -14,7 +14,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::queues::Stage;
 
-/// The width of a message id, which leaves room for a priority in the same `u64`.
+/// The width of a message id in bits, which leaves room for a priority in the same `u64`.
 pub(super) const ID_BITS: u32 = 56;
 
 /// A message's entry in its queue's backlog. Most messages need nothing else in the state machine.
@@ -74,14 +74,14 @@ pub(super) struct MessageExtras {
     /// The end of the message's time to live.
     pub(super) expires: Option<Elapsed>,
     pub(super) failures: u32,
-    /// True if a delivery timed out or lost its consumer. The message may have caused that.
+    /// True if a delivery timed out or its consumer was lost, which suggests that this may be a poison message.
     pub(super) is_suspect: bool,
     /// The most recent failures, as encoded `Failure` rows.
     pub(super) history: Vec<u8>,
     pub(super) tag: Box<[u8]>,
-    /// For a dead letter, the name of its former group.
+    /// For a dead letter, the name of the message group to which it belonged.
     pub(super) group: Box<[u8]>,
-    /// For a dead letter, true if it prevents its group from moving to another partition.
+    /// True if the message is a dead letter that prevents its message group from moving to another partition.
     pub(super) keeps_group: bool,
     /// The payload, if it is not stored in a page.
     pub(super) inline: Box<[u8]>,
@@ -91,13 +91,14 @@ pub(super) struct MessageExtras {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MessageState {
     Ready,
-    /// Delivered and not yet acknowledged. `is_sole` is true if it was neither prefetched nor delivered with others.
+    /// Delivered and not yet acknowledged. `is_sole` is true if the message was neither prefetched nor delivered with
+    /// other messages.
     InFlight {
         session: u32,
         deadline: Elapsed,
         is_sole: bool,
     },
-    /// Not deliverable before `deadline`. With `blocks`, the later messages of its group wait too.
+    /// The message is not deliverable before `deadline`. If `blocks` is set, the later messages of its group wait too.
     Delayed {
         deadline: Elapsed,
         blocks: bool,
@@ -126,7 +127,8 @@ impl MessageRow {
         self.extras.as_ref().and_then(|extras| extras.expires).unwrap_or(Elapsed::MAX)
     }
 
-    /// The deadline of the message's timer: on the shard's clock while in flight, otherwise on the expiry clock.
+    /// Returns the deadline of the message's timer. An in-flight message's deadline is on the shard's clock. Any other
+    /// deadline is on the expiry clock, which also counts outages.
     #[inline]
     pub(super) fn due(&self) -> Elapsed {
         match self.state {
@@ -186,7 +188,8 @@ impl Queues {
         self.message_rows[message.message_row?].extras.as_deref()
     }
 
-    /// Finds or creates the row of an unlinked message.
+    /// Returns a message's `MessageRow`, and creates the row if necessary. The message must be unlinked, that is,
+    /// outside its queue's counts and delivery order.
     #[inline]
     pub(super) fn message_row(&mut self, message: &mut QueueMessage) -> &mut MessageRow {
         let QueueMessage { queue, handle, .. } = *message;
@@ -203,7 +206,8 @@ impl Queues {
         &mut self.message_rows.rows_mut()[slot]
     }
 
-    /// Adds a message to its queue. The caller links it.
+    /// Adds a message to its queue's backlog. The caller must then call `link`, which adds it to the counts and the
+    /// delivery order.
     #[inline(always)]
     pub(super) fn insert(&mut self, queue: u32, handle: MessageHandle) -> QueueMessage {
         assert!(handle.id >> ID_BITS == 0, "2^56 numbers are never used up");
@@ -212,13 +216,13 @@ impl Queues {
         QueueMessage { queue, handle, message_row: None }
     }
 
-    /// Takes a message that is not linked out of its queue. Its body stays in use.
+    /// Removes an unlinked message from its queue, without releasing the message's body.
     #[inline(always)]
     pub(super) fn take(&mut self, message: &QueueMessage) -> Option<Box<MessageExtras>> {
         let QueueMessage { queue, handle, message_row } = *message;
         self.queues.rows_mut()[queue].backlog.remove(handle.id);
         self.count(queue, &handle, -1);
-        // The group's next message may now be deliverable.
+        // Refresh the group's round-robin entry, because its next message may now be deliverable.
         if handle.group != NIL {
             self.refresh_group(handle.group);
         }
@@ -227,14 +231,16 @@ impl Queues {
         message_row.extras.inspect(|extras| self.count_dead(queue, extras, -1))
     }
 
-    /// Deletes an unlinked message, and releases its body.
+    /// Deletes a message and releases its body. The message must already be unlinked from its queue's counts and
+    /// delivery order.
     #[inline(always)]
     pub(super) fn discard(&mut self, message: &QueueMessage) {
         self.take(message);
         self.bodies.release(message.handle.body, message.handle.bytes());
     }
 
-    /// Appends a message that was taken from another sub-queue of the same partition, as ready. Returns its new id.
+    /// Appends a message taken from another sub-queue of the same partition, and makes it ready for delivery. Returns
+    /// its new id.
     pub(super) fn append(
         &mut self,
         registry: &mut SessionRegistry,
@@ -253,7 +259,8 @@ impl Queues {
         handle.id
     }
 
-    /// Changes the priority of an unlinked message.
+    /// Changes a message's priority. The message must be unlinked, that is, outside its queue's counts and delivery
+    /// order.
     pub(super) fn prioritize(&mut self, message: &mut QueueMessage, priority: u8) {
         message.handle.packed = MessageHandle::pack(message.handle.bytes() as usize, priority);
         let backlog = &mut self.queues.rows_mut()[message.queue].backlog;
@@ -264,7 +271,7 @@ impl Queues {
         }
     }
 
-    /// Updates sizes, memory and quota usage for a message that is added (1) or removed (-1).
+    /// Updates sizes, memory and quota usage for a message. `by` is 1 if the message is added, and -1 if it is removed.
     #[inline(always)]
     fn count(&mut self, queue: u32, handle: &MessageHandle, by: i64) {
         let (row, bytes) = (&mut self.queues.rows_mut()[queue], by * i64::from(handle.bytes()));
@@ -309,7 +316,8 @@ impl Queues {
         }
     }
 
-    /// Undoes [`Queues::link`] before a message changes, and saves the message for the running snapshot.
+    /// Undoes [`Queues::link`] before a message changes. Also saves the message's current state for any snapshot in
+    /// progress.
     #[inline(always)]
     pub(super) fn unlink(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         self.save_message(registry, message);
@@ -327,7 +335,7 @@ impl Queues {
         self.place(message, state, -1);
     }
 
-    /// Adds a message to its queue's counts and delivery order (1), or removes it (-1).
+    /// Adds a message to its queue's counts and delivery order if `by` is 1, or removes it if `by` is -1.
     #[inline(always)]
     fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
         let (row, handle) = (&mut *self.queues.rows_mut()[message.queue], &message.handle);

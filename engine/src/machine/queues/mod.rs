@@ -96,24 +96,24 @@ pub(super) struct Queues {
     room: QueueRoom,
     /// The memory that the rows of all queues use, in bytes. `room` limits it.
     memory: u64,
-    /// Limits from the cluster's settings: on plain queues, and on the waiters of one queue.
+    /// The maximum number of plain queues, and of waiters per queue. Both come from the cluster's settings.
     queues_max: usize,
     waiters_max: usize,
     /// Message counts over all queues, indexed by [`SubQueue`].
     counts: [Counts; 3],
-    /// The number of partitions, and of those halted by their circuit breaker or dead-letter limit.
+    /// The number of topic partitions. `halted` counts those stopped by their circuit breaker or dead-letter limit.
     partitions: usize,
     halted: u64,
-    /// How many partitions are managed ([`Partition::is_managed`]).
+    /// The number of partitions that a topic coordinator manages ([`Partition::is_managed`]).
     managed: usize,
-    /// The creations, growths and deletions that this shard coordinates, by topic.
+    /// Maps a topic's name to its pending creation, growth or deletion, for the topics that this shard coordinates.
     changes: BTreeMap<Box<[u8]>, Change>,
-    /// The slots of partitions that have control messages to send, by [`Partition::due`] and number.
+    /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control messages to send.
     due_partitions: BTreeMap<(Elapsed, u64), u32>,
     /// Metrics over all queues, including removed ones. Not replicated state.
     totals: Totals,
     transitions: Transitions,
-    /// True while a batch of writes is applied, which was validated as a whole beforehand.
+    /// True while a batch of writes is being applied. The batch has already been validated as a whole.
     is_batch: bool,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses the same queue.
     last: u32,
@@ -147,9 +147,10 @@ struct Queue {
     backlog: Sorted<MessageHandle>,
     /// The ready messages that have no group, by priority and id.
     ungrouped: Sorted<u64>,
-    /// The message groups that can deliver, by priority and round-robin turn.
+    /// Maps (priority, round-robin turn) to the slot of each message group that can deliver.
     turns: BTreeMap<(u8, u64), u32>,
-    /// The round-robin turn of the ungrouped messages at each priority. Without an entry they go first.
+    /// Maps a priority to the round-robin turn of its ungrouped messages. If a priority is absent, its ungrouped
+    /// messages are served before any group.
     ungrouped_turns: BTreeMap<u8, u64>,
     /// The number of ready messages at each priority.
     depths: Vec<(u8, u64)>,
@@ -162,17 +163,17 @@ struct Queue {
     waitlist: Waitlist,
     /// Waiting overflow consumers, which are served only while `waitlist` is empty.
     overflow: Waitlist,
-    /// Set only in the live sub-queue of a partition.
+    /// The topic partition's policy and state. Set only in the partition's live sub-queue.
     partition: Option<Box<Partition>>,
-    /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Set in each of them.
+    /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Each of the three stores the same array.
     sub_queues: Option<[u32; 3]>,
     /// The index of the namespace's quota in [`Queues::quotas`].
     quota: Option<usize>,
     /// True while the queue accepts no message or schedule, because a change of its topic is in progress.
     is_held: bool,
-    /// Memos up to this number are void, because they belong to a deleted topic.
+    /// The highest `Memo` number that is void. Memos up to this number belong to a deleted topic, and are ignored.
     voided: u64,
-    /// The number of the queue's memos that are not void.
+    /// The number of the queue's memos (records that map a label to a message id), excluding those of a deleted topic.
     memos: u64,
     /// Metrics. Not replicated state.
     totals: Totals,
@@ -292,7 +293,7 @@ impl Queues {
         &self.bodies
     }
 
-    /// The page events that the shard has not collected yet.
+    /// Returns the page events that the shard has not collected yet. Pages store message bodies.
     #[inline]
     pub(super) fn page_events(&mut self) -> &mut Vec<PageEvent> {
         &mut self.bodies.events
@@ -348,7 +349,7 @@ impl Queues {
             QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
-            // `apply/proxied.rs` unwraps these two.
+            // `apply/proxied.rs` unwraps the first two kinds. The others are reads, which are never proposed.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
             | QueueRequest::QueueShow(_)
@@ -389,7 +390,8 @@ impl Queues {
         }
     }
 
-    /// Starts a batch of writes that were validated together. None is then refused because of an earlier one's effects.
+    /// Starts a batch of writes that were validated together. No write of the batch is then refused because of the
+    /// effects of an earlier write.
     pub(super) fn begin_batch(&mut self) {
         assert!(!self.is_batch, "batches do not nest");
         self.is_batch = true;
@@ -411,7 +413,8 @@ impl Queues {
         self.advance(registry, queue, context);
     }
 
-    /// Handles the timer of a group, partition or memo.
+    /// Handles the timer of a message group, a partition, or a memo (an expiring record that maps a label to a message
+    /// id).
     pub(super) fn on_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -437,7 +440,7 @@ impl Queues {
         self.queues.find_at(&self.probe(name, side), name)
     }
 
-    /// Like [`Queues::find`], but first tries the queue of the previous call.
+    /// Like [`Queues::find`], but first tries the queue that the previous call used.
     ///
     /// # Errors
     /// The probe with which to insert the queue, if it does not exist.
@@ -450,7 +453,8 @@ impl Queues {
         Ok(self.last)
     }
 
-    /// Checks that `more` queues can be created. Managed partitions have their own limit.
+    /// Checks that the queue limit allows `more` additional queues. Partitions that a topic coordinator manages have
+    /// their own limit.
     #[inline]
     fn validate_queues(&self, more: usize) -> Result<(), Code> {
         if self.plain_queues() + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
@@ -461,7 +465,8 @@ impl Queues {
         self.queues.len() - SubQueue::ALL.len() * self.managed
     }
 
-    /// Checks that another partition can be created. Partitions that are already reserved may exceed the limit.
+    /// Checks that another partition can be created. Reservations are not counted, so partitions that were reserved
+    /// earlier may take the shard past the limit when they are created.
     fn validate_partition(&self) -> Result<(), Code> {
         if self.partitions < SHARD_PARTITIONS_MAX { Ok(()) } else { Err(Code::StateFull) }
     }

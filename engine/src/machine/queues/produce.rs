@@ -16,17 +16,20 @@ use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{QueuePush, QueueSend, QueueSendKeyed};
 use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 
-/// The routing of a keyed batch.
+/// The routing key that the messages of a `QueueSendKeyed` batch share.
 pub(super) struct BatchKey<'a> {
     prefix: &'a [u8],
     key: &'a [u8],
-    /// The partition accepted the batch's first message before this request. If it lacks one of the others, that attempt was made
-    /// below level 15, and routed each message by its own id.
+    /// True if this request is a retry: the partition had already accepted the batch's first message.
+    ///
+    /// If the partition lacks another message of the batch, the earlier attempt was made below feature level 15, where
+    /// each message was routed by its own id. That message may be in another partition, so it is reported as `Moved`
+    /// and not queued here.
     is_retry: bool,
 }
 
 impl Queues {
-    /// Appends a message whose only option is its priority. Returns its id.
+    /// Appends a message with the given priority and default options. Returns its id.
     pub(super) fn push(
         &mut self,
         registry: &mut SessionRegistry,
@@ -72,7 +75,8 @@ impl Queues {
             return Err(Code::BadMessage);
         }
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
-        // A batch that an earlier attempt spread over the partitions must not be queued again.
+        // Detect a retry by the batch's key. An earlier attempt may have spread the messages over several partitions,
+        // and they must not be queued again.
         let is_retry = self.queues.find(name).and_then(recall).is_some();
         let batch = Some(&BatchKey { prefix, key, is_retry });
         self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
@@ -124,15 +128,16 @@ impl Queues {
             return Err(Code::BadMessage);
         }
         let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
-        // The sender chose the partition by a policy that this one lacks, or by that of a deleted topic.
+        // Refuse the send if it was routed by a policy version that this partition does not have yet, or by the policy
+        // of a deleted topic.
         if send.version > partition.map_or(0, |it| it.version)
             || partition.is_some_and(|it| it.is_newer_than(send.version))
         {
             return Err(Code::TopicBehind);
         }
         self.validate_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
-            // Only messages that would be queued need capacity. So a retrying producer learns that its messages were
-            // accepted, even if the queue is full.
+            // The whole send does not fit. Check again, counting only the messages that would really be queued. A
+            // producer that retries then learns that its messages were already accepted, even if the queue is full.
             let (queue, mut needed) = (queue.ok_or(full)?, before);
             let mut remembers = false;
             for draft in Draft::each(send.drafts).flatten() {
@@ -171,8 +176,8 @@ impl Queues {
         })
     }
 
-    /// The status that a message would get, and the id of the message that it duplicates, conflicts with or replaces (0
-    /// if none).
+    /// Returns the status that sending `draft` would have, without queuing it. Also returns the id of the existing
+    /// message that `draft` duplicates, conflicts with or replaces, or 0 if there is none.
     #[inline]
     fn send_status(
         &self,
@@ -204,7 +209,7 @@ impl Queues {
         }
     }
 
-    /// True if a group must stay in this partition, because it still has messages or dead letters here.
+    /// True if a message group must stay in this partition, because the group still has messages or dead letters here.
     pub(super) fn must_keep_group(&self, queue: u32, group: &[u8]) -> bool {
         let row = self.find_group(queue, group).map(|slot| &self.groups[slot]);
         let partition = self.queues[queue].partition.as_ref();
@@ -212,7 +217,8 @@ impl Queues {
             || partition.is_some_and(|it| it.dead.groups.contains_key(group))
     }
 
-    /// The message that a unique message conflicts with: the last of its group, if that has never been delivered.
+    /// Returns the message that a unique message conflicts with: the last message of its group, provided that message
+    /// has never been delivered.
     fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No {
             return None;
@@ -298,15 +304,15 @@ impl MessageExtras {
     }
 }
 
-/// The key that decides whether a message belongs to a partition.
+/// Returns the routing key, which determines a message's partition.
 #[inline]
 fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] {
     let batch = batch.filter(|it| draft.follows_batch_key(it.prefix));
     batch.map_or(draft.key(), |it| it.key)
 }
 
-/// True if a coalesced message's deduplication id is recorded. The id then maps to the message that absorbed it, so a
-/// retry queues nothing even after that message is gone.
+/// True if `draft`'s deduplication id must be recorded when the draft is coalesced into an existing message. The id
+/// then maps to that existing message, so a retry queues nothing even after the message is gone.
 fn remembers_coalesced(registry: &SessionRegistry, draft: &Draft<'_>) -> bool {
     registry.level() >= Level::GATEWAYS && !draft.dedup.is_empty()
 }

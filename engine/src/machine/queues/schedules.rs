@@ -53,15 +53,15 @@ impl ScheduleTick {
 /// A shard's schedules.
 pub(super) struct Schedules {
     pub(super) table: Table<Scheduled>,
-    /// Slots, by next tick and number.
+    /// Maps (time of the next tick, schedule number) to a slot in `table`.
     by_tick: BTreeMap<(u64, u64), u32>,
-    /// Slots, by queue and number.
+    /// Maps (queue, schedule number) to a slot in `table`.
     by_queue: BTreeMap<(u32, u64), u32>,
 }
 
 /// A schedule's row.
 pub(super) struct Scheduled {
-    /// A [`LabelKey`].
+    /// The table key: the queue's slot and the schedule's name, encoded as a [`LabelKey`].
     key: SmallBytes,
     pub(super) queue: u32,
     pub(super) number: u64,
@@ -87,7 +87,7 @@ impl Schedules {
         Schedules { table: Table::new(secret), by_tick: BTreeMap::new(), by_queue: BTreeMap::new() }
     }
 
-    /// The schedules of a queue whose number is at least `from`.
+    /// A queue's schedules, starting at schedule number `from`.
     pub(super) fn of(&self, queue: u32, from: u64) -> impl Iterator<Item = &Scheduled> {
         self.by_queue.range((queue, from)..=(queue, u64::MAX)).map(|(_, slot)| &self.table[*slot])
     }

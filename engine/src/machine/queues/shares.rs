@@ -30,7 +30,8 @@ impl Queues {
         }
     }
 
-    /// Continues to count the part of a table whose names a tenant may use.
+    /// Continues an incremental count of a tenant's usage of a table. A row counts as the tenant's if `rights` permits
+    /// access to the row's name.
     pub(in crate::machine) fn count_of(
         &self,
         table: SharedTable,
@@ -63,7 +64,8 @@ impl Queues {
         }
     }
 
-    /// Reports what a request would add. Its memory is a minimum, because messages are not decoded here.
+    /// Calls `add` with the amount by which a request would grow each shared table. The amount of memory is a lower
+    /// bound, because messages are not decoded here.
     pub(in crate::machine) fn growth(
         &self,
         request: &QueueRequest<'_>,
@@ -106,7 +108,8 @@ impl Queues {
         }
     }
 
-    /// All new partitions count in the coordinator's shard, because the other shards do not know the principal.
+    /// Calls `add` with the table growth that a topic change would cause. All new partitions are charged in the
+    /// coordinator's shard, because the other shards do not know the principal.
     fn topic_growth(&self, it: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
         if self.changes.contains_key(it.name) {
             return;

@@ -32,7 +32,7 @@ pub struct MessageView<'a> {
 }
 
 impl Queues {
-    /// The view of a message, if this delivery of it is still in flight.
+    /// Returns a view of a message, if the given delivery of that message is still in flight.
     #[inline(always)]
     pub(in crate::machine) fn view_delivery(
         &self,
@@ -212,8 +212,8 @@ impl Queues {
         (cursor, out)
     }
 
-    /// A page of per-consumer counts of a queue's messages in flight. Each page covers a range of the shard's message
-    /// rows.
+    /// One page of a report that counts a queue's messages in flight for each consumer. A page counts only the messages
+    /// in one range of the shard's `message_rows`, so a consumer can appear on several pages.
     fn consumers(
         &self,
         registry: &SessionRegistry,
@@ -237,7 +237,7 @@ impl Queues {
         page
     }
 
-    /// A page of a queue's groups that have messages.
+    /// Lists one page of a queue's non-empty message groups.
     fn message_groups(&self, queue: u32, cursor: u64, at: ReadAt) -> ListPage {
         let slots = if self.queues[queue].groups > 0 { self.groups.slots() } else { 0 };
         ListPage::read(cursor, at.tenure, slots, &TALLY_LIMITS, |slot, out| {
@@ -306,9 +306,10 @@ impl Queues {
     }
 }
 
-/// The cursor and the rows of a page of tallies.
+/// Returns the cursor and the encoded `Tally` rows of a page. A leading `Tally::NONE` signals that the list has
+/// restarted.
 fn tallied(page: ListPage) -> (u64, Vec<u8>) {
     assert!(page.rows.len() < VALUE_BYTES_MAX, "a page fits an answer");
-    let again = if page.restarted == 1 { Tally::NONE.to_bytes() } else { Vec::new() };
-    (page.cursor, [again, page.rows].concat())
+    let restart_row = if page.restarted == 1 { Tally::NONE.to_bytes() } else { Vec::new() };
+    (page.cursor, [restart_row, page.rows].concat())
 }

@@ -11,11 +11,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::queues::{Event, Row, Transition};
 
-/// The low bits of a cursor, which number the transitions within one entry. The high bits are the entry's index, so
-/// cursors are the same on every replica.
+/// The number of low bits in a trace cursor that count the transitions within one log entry. The high bits are the
+/// entry's index, so cursors are the same on every replica.
 const NTH_BITS: u32 = 16;
 
-/// The last transitions of a shard's messages.
+/// A sample of the recent state transitions of a shard's messages.
 #[derive(Default)]
 pub(super) struct Transitions {
     /// The index of the entry that is being applied, as last given to [`Queues::set_index`].
@@ -53,7 +53,7 @@ impl Queues {
         self.transitions.index = index;
     }
 
-    /// Counts a message's event in the metrics, and traces it if the queue is a partition.
+    /// Counts a message's event in the metrics. If the queue is a topic partition, also traces the event.
     #[inline(always)]
     pub(super) fn record_event(
         &mut self,
@@ -111,7 +111,8 @@ impl Queues {
         });
     }
 
-    /// The public owner number of the session that has a message in flight; 0 if it is not in flight.
+    /// Returns the owner number (the public form of a session id) of the message's current consumer, or 0 if the
+    /// message is not in flight.
     pub(super) fn consumer(&self, registry: &SessionRegistry, message: &QueueMessage) -> u64 {
         match self.state(message) {
             MessageState::InFlight { session, .. } => {
@@ -121,7 +122,7 @@ impl Queues {
         }
     }
 
-    /// Records the dwell time of a first delivery, or counts a redelivery.
+    /// On a first delivery, records how long the message was in its queue. On a later one, counts a redelivery.
     #[inline(always)]
     pub(super) fn note_dwell(
         &mut self,
@@ -140,7 +141,8 @@ impl Queues {
         }
     }
 
-    /// Writes a partition's transitions, starting at the cursor `from`. Returns the next cursor.
+    /// Encodes the traced state transitions of a partition's messages, starting at the cursor `from`. Returns the next
+    /// cursor.
     pub(super) fn put_transitions(
         &self,
         queue: u32,

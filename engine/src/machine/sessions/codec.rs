@@ -61,7 +61,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Writes the clock, the counter, the near-cache lease and the downtime.
+    /// Writes the registry's part of the snapshot header: the clock, the `issued` counter, the near-cache lease with
+    /// its holders, and the downtime.
     pub(in crate::machine) fn put_head(&self, out: &mut Vec<u8>) {
         out.put_u64(self.clock.0);
         out.put_u64(self.issued);
@@ -108,7 +109,7 @@ impl SessionRegistry {
 // ---- The sessions' rows ----
 
 impl SessionRegistry {
-    /// How many sessions have a row.
+    /// The number of session rows, including those of ended sessions.
     pub(in crate::machine) fn session_rows(&self) -> usize {
         self.sessions.table.len()
     }
@@ -131,7 +132,8 @@ impl SessionRegistry {
         })
     }
 
-    /// Saves a session for the running snapshot. Must be called before the session or one of its calls changes.
+    /// Saves a session's current state for the snapshot in progress. Must be called before the session or one of its
+    /// calls changes.
     #[inline]
     pub(in crate::machine) fn save_session(&mut self, slot: u32) {
         if self.sessions.table.owes(slot) {
@@ -203,7 +205,8 @@ impl SessionRegistry {
         Ok(Part::Last)
     }
 
-    /// Resolves the session slot of the gateway's call, if a wait that was read from a snapshot has one.
+    /// Completes a wait that was read from a snapshot. If a gateway's call is attached to the wait, looks up the
+    /// gateway's session id and stores its slot.
     pub(in crate::machine) fn find_caller_of(&self, wait: &mut Wait) -> Result<(), Corrupt> {
         if let Some(caller) = wait.proxy.as_mut().and_then(|proxy| proxy.caller.as_mut()) {
             caller.session = self.read_owner(caller.id)?;
@@ -238,7 +241,7 @@ impl SessionRegistry {
         }
     }
 
-    /// The slot of a session that a snapshot row refers to.
+    /// Looks up the slot of a session that a snapshot row refers to. The snapshot is corrupt if the session is unknown.
     pub(in crate::machine) fn read_owner(&self, id: SessionId) -> Result<u32, Corrupt> {
         self.sessions.table.find(&id).ok_or(Corrupt::Malformed)
     }
@@ -283,7 +286,8 @@ pub(super) fn put_session(
         }
     }
     let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
-    // A gateway's waiting call is written with its owner.
+    // Skip the calls that this session makes as a gateway and that are still waiting. They are written in the row of
+    // the owner that they act for.
     let is_proxied = |call_state: &CallState| matches!(call_state, CallState::Waiting(it) if waiters.rows[*it].wait.proxy.is_some());
     let calls = calls.filter(|(_, call_state)| !is_proxied(call_state));
     put_count(out, calls.clone().count());

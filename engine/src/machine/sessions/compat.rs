@@ -11,10 +11,10 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
-/// The ids of the sessions that ended last.
+/// The ids of the most recently ended sessions.
 #[derive(Default)]
 pub(super) struct EndedIds {
-    /// Oldest first.
+    /// The ids in the order in which their sessions ended.
     order: VecDeque<SessionId>,
     set: BTreeSet<SessionId>,
 }
@@ -38,13 +38,14 @@ impl EndedIds {
 }
 
 impl SessionRegistry {
-    /// Everything that a session owns, ordered by number.
+    /// Returns every object that a session owns, ordered by fence, ticket or message id.
     #[cold]
     pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<(u64, Owned)> {
         self.sessions.table[session].owned.all()
     }
 
-    /// Removes a session that owns nothing, and remembers its id.
+    /// Removes an ended session, and adds its id to the list of ended sessions. The session must no longer own
+    /// anything.
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
         assert!(self.level < Level::BOUNDED_WORK, "at newer levels an ended session keeps its row");
@@ -55,7 +56,8 @@ impl SessionRegistry {
         self.sessions.ended.remember(session.id);
     }
 
-    /// Turns the remembered ids into rows that expire by time. Called when the shard reaches `BOUNDED_WORK`.
+    /// Converts the remembered ids of ended sessions into rows that expire after a time. Called when the shard reaches
+    /// feature level `BOUNDED_WORK`.
     #[cold]
     pub(super) fn remember_by_time(&mut self) {
         for id in core::mem::take(&mut self.sessions.ended).order {
@@ -68,7 +70,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Appends the remembered ids to a snapshot's head. There are none after version 3.
+    /// Appends the ids of ended sessions to a snapshot's header. Snapshot formats after version 3 have no such ids.
     #[cold]
     pub(in crate::machine) fn put_ended(&self, out: &mut Vec<u8>) {
         self.sessions.ended.order.iter().for_each(|id| out.put(&id.0));

@@ -1,14 +1,17 @@
 //! Bounds the receipts that a session remembers for its receive calls.
 //!
-//! One waiting receive keeps up to 16,384 later outcomes in the window, each with up to 256 receipts. A repeated receive is answered
-//! only with the deliveries that are still in flight. Once none is, the receipts can be dropped without changing any answer.
+//! A session forgets its calls in order. While one receive is waiting, the session therefore keeps the outcomes of up
+//! to 16,384 later calls, each with up to 256 receipts. A retried receive is answered only with the deliveries that are
+//! still in flight. So once all deliveries of a receive have ended, its receipts can be dropped without changing any
+//! answer.
 
 use super::SessionRegistry;
 use super::window::CallState;
 use crate::machine::Outcome;
 use wire::queues::Receipt;
 
-/// The age, in later calls, at which an outcome is first checked. It is checked again each time its age doubles.
+/// The number of later calls after which a receive's outcome is first checked for ended deliveries. It is checked again
+/// each time that number doubles.
 const FIRST_CHECK_AGE: usize = 256;
 
 impl SessionRegistry {

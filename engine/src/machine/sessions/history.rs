@@ -20,11 +20,11 @@ use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use wire::locks::history::{self, Activity, Deadlock, EndReason, GrantOrWait};
 use wire::message::{HistoryReport, LockJournal, LockMode, LockPast};
-use wire::past::{Activity, Deadlock, EndReason, Forced, GrantOrWait};
 use wire::{Code, Detail, detail};
 
-/// The lengths to which a row truncates a lock's name and a note.
+/// The maximum bytes of a lock's name and of a note in a history row. Longer ones are truncated.
 const NAME_BYTES: usize = 39;
 const NOTE_BYTES: usize = 47;
 
@@ -32,11 +32,11 @@ const NOTE_BYTES: usize = 47;
 pub(super) struct LockHistory {
     /// The time at which the first row was written.
     begun: Elapsed,
-    /// All ring buffers, concatenated. Allocated with the first row.
+    /// All ring buffers, concatenated. They are allocated when the first row is written.
     rows: Vec<HistoryRow>,
-    /// The hash key of the lock table, so that a lock's cached hash identifies it here too.
+    /// The lock table's hash key. Using the same key lets the history reuse each lock's cached hash.
     secret: Secret,
-    /// How many rows were written to each ring.
+    /// The total number of rows ever written to each ring buffer.
     written: [u64; LOCK_HISTORY_RINGS],
     deadlocks: VecDeque<(Elapsed, Detail<'static>)>,
     taken: VecDeque<Revocation>,
@@ -45,7 +45,7 @@ pub(super) struct LockHistory {
     waited: DurationTotals,
 }
 
-/// A finished grant or wait.
+/// A history record of a lock grant or lock wait that has ended.
 #[derive(Clone, Copy)]
 struct HistoryRow {
     /// The hash of the lock's name.
@@ -74,14 +74,14 @@ struct Text<const N: usize> {
 struct Revocation {
     at: Elapsed,
     fence: u64,
-    /// The holder's session; `None` if the lock was only closed by a minimum hold.
+    /// The holder's session; `None` if the lock had no holder, and was only waiting for a minimum hold time to end.
     from: Option<SessionId>,
     by: SessionId,
     name: Box<[u8]>,
     reason: Box<[u8]>,
 }
 
-/// A grant or wait that is ending, as passed to the history.
+/// The details of an ending lock grant or wait, to be recorded in the lock history.
 pub(in crate::machine) struct HistoryEvent<'a> {
     pub(in crate::machine) lock: &'a [u8],
     /// The hash of the lock's name, if the caller has it.
@@ -128,7 +128,7 @@ impl LockHistory {
         }
     }
 
-    /// Advances a lock's ring, and returns the row to overwrite.
+    /// Advances the ring buffer that stores this lock's history, and returns the row to overwrite.
     fn next_row(&mut self, lock: u64, now: Elapsed) -> &mut HistoryRow {
         if self.rows.is_empty() {
             self.begun = now;
@@ -146,7 +146,7 @@ impl LockHistory {
         Probe::of(self.secret.hash(name)).number()
     }
 
-    /// The rows of a ring, newest first.
+    /// Iterates over the history rows in ring buffer number `ring`, newest first.
     fn ring(&self, ring: usize) -> impl Iterator<Item = &HistoryRow> {
         let written = self.written[ring];
         let kept = written.min(LOCK_HISTORY_ROWS as u64);
@@ -154,7 +154,8 @@ impl LockHistory {
         places.map(move |place| &self.rows[ring * LOCK_HISTORY_ROWS + place])
     }
 
-    /// The time since which a ring's history is complete.
+    /// Returns the start of the period that a ring buffer fully covers. Earlier rows were overwritten or never
+    /// recorded.
     fn complete_since(&self, ring: usize) -> Elapsed {
         match self.written[ring] > LOCK_HISTORY_ROWS as u64 {
             true => self.ring(ring).last().map_or(self.begun, |oldest| oldest.until),
@@ -332,10 +333,10 @@ impl SessionRegistry {
                 let [owner, by] = [it.from, Some(it.by)]
                     .map(|it| it.map_or(0, |session| detail::owner(session.0)));
                 let (name, reason) = (&it.name[..], &it.reason[..]);
-                Forced { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
+                history::Revocation { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
             }),
         }
-        // A full ring covers only the time since its oldest row.
+        // Find how far back the report reaches. A full ring buffer covers only the time since its oldest row.
         let since = match asked.told {
             HistoryReport::Lock => history.complete_since(ring_of(lock)),
             HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {

@@ -1,4 +1,4 @@
-//! The index of what a session owns: grants by fence, waiters by ticket, and messages in flight by id.
+//! The index of a session's objects: lock grants by fencing token, waiters by ticket, and in-flight messages by id.
 
 use super::numbers::Numbers;
 use crate::machine::collections::slice::{Slice, free_map_slice};
@@ -6,9 +6,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// The flag that marks a packed slot as a waiter's. The limits keep slots far below this bit.
+/// The bit that marks a packed slot index as belonging to a waiter rather than a grant. The limits keep slot indexes
+/// far below this bit.
 const WAITER: u32 = 1 << 31;
-/// The most grants and waiters in [`Holdings::newer`].
+/// The maximum number of grants and waiters in [`Holdings::newer`].
 const NEWER_MAX: usize = 32;
 
 /// An object that a session owns. Grants and waiters are given by slot; a message is found by its id.
@@ -19,14 +20,14 @@ pub(in crate::machine) enum Owned {
     Message,
 }
 
-/// The objects that one session owns, by number.
+/// The grants, waiters and in-flight messages that one session owns, keyed by fence, ticket or message id.
 #[derive(Default)]
 pub(super) struct Holdings {
-    /// The slots of grants, and of waiters with the [`WAITER`] flag. Each is packed into four bytes, because there can
-    /// be millions.
+    /// Maps a fence to its grant's slot, and a ticket to its waiter's slot with the [`WAITER`] flag. Each value is
+    /// packed into four bytes, because there can be millions.
     older: BTreeMap<u64, u32>,
-    /// Like `older`, for the latest insertions. A briefly held lock then needs no search of everything that the session
-    /// holds.
+    /// The most recent insertions, in the same format as `older`. This map stays small, so a briefly held lock is added
+    /// and removed without searching the large `older` map.
     newer: BTreeMap<u64, u32>,
     messages: Numbers<()>,
 }
@@ -90,7 +91,7 @@ impl Holdings {
             .or_else(message)
     }
 
-    /// The object with the lowest number.
+    /// Returns the owned object with the lowest fence, ticket or message id.
     pub(super) fn first(&self) -> Option<(u64, Owned)> {
         let firsts = [&self.older, &self.newer].into_iter().filter_map(BTreeMap::first_key_value);
         let slots = firsts.map(|(number, it)| (*number, unpack(*it)));
@@ -98,7 +99,7 @@ impl Holdings {
         slots.chain(message).min_by_key(|(number, _)| *number)
     }
 
-    /// The first `most` grants and waiters after a number, in order.
+    /// Up to `most` grants and waiters whose fence or ticket is above `number`, in ascending order.
     pub(super) fn after(&self, number: u64, most: usize) -> Vec<(u64, Owned)> {
         let later = (Bound::Excluded(number), Bound::Unbounded);
         let slots = self.older.range(later).take(most).chain(self.newer.range(later));
@@ -108,7 +109,7 @@ impl Holdings {
         found
     }
 
-    /// All objects, ordered by number.
+    /// Returns all owned objects, ordered by fence, ticket or message id.
     pub(super) fn all(&self) -> Vec<(u64, Owned)> {
         let slots = self.older.iter().chain(&self.newer).map(|(number, it)| (*number, unpack(*it)));
         let messages = self.messages.iter().map(|((), id)| (id, Owned::Message));

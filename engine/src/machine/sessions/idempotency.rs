@@ -36,21 +36,22 @@ use wire::bytes::{Put, array_at};
 use wire::limits::IDEMPOTENCY_MS;
 
 const BATCH_RECORDS: u32 = 1024;
-/// How long a batch takes new records, in milliseconds.
+/// The time for which a batch accepts new records, in milliseconds.
 const BATCH_OPEN_MS: u32 = 10_000;
 const INDEX_TABLES: usize = 1024;
-/// The records that are dropped for one step of an entry's budget.
+/// The number of dropped records that count as one step of a log entry's work budget.
 const RECORDS_PER_STEP: usize = 4;
 
-/// The first 120 bits of an idempotency key, which leave a byte of a record for its flag.
+/// The first 120 bits of an idempotency key. The truncation leaves a byte of each `Record` for its `is_other` flag.
 type Key = [u8; 15];
 
 /// A shard's idempotency records.
 pub(super) struct Records {
     batches: Table<Batch>,
-    /// The slot of each principal's batch with the highest number.
+    /// Maps each principal to the slot of its newest batch.
     newest: BTreeMap<PrincipalId, u32>,
-    /// Each record's batch slot times [`BATCH_RECORDS`], plus its position. Empty while there is no record.
+    /// A hash index from key to record location: the batch's slot times [`BATCH_RECORDS`], plus the position in the
+    /// batch. Empty while there is no record.
     index: Vec<HashTable<u32>>,
     len: usize,
     secret: Secret,
@@ -61,13 +62,13 @@ struct Batch {
     deadline: Elapsed,
     principal: PrincipalId,
     records: Vec<Record>,
-    /// The outcomes that are more than a token.
+    /// The outcomes that cannot be stored as a single token in `Record::value`.
     others: Vec<Outcome>,
 }
 
 struct Record {
     key: Key,
-    /// Whether `value` is a position in [`Batch::others`] instead of a token.
+    /// True if `value` is an index into [`Batch::others`]; false if it is the outcome's token.
     is_other: bool,
     value: u64,
 }
@@ -103,7 +104,7 @@ fn record_at(batches: &Table<Batch>, place: u32) -> &Record {
     &batches[place / BATCH_RECORDS].records[(place % BATCH_RECORDS) as usize]
 }
 
-/// The index table of a hash. A table uses the lowest and the highest bits itself.
+/// Selects the index table for a hash. Uses the middle bits, because each `HashTable` uses the lowest and highest bits.
 fn table_of(hash: u64) -> usize {
     (hash >> 32) as usize % INDEX_TABLES
 }
@@ -114,7 +115,7 @@ impl Records {
         Records { batches, newest, index: Vec::new(), len: 0, secret }
     }
 
-    /// The principal's own record of a key, or else the anonymous one.
+    /// The location of the principal's record for a key, or else of the anonymous principal's record.
     fn find(&self, principal: PrincipalId, key: &Key) -> Option<u32> {
         let hash = (!self.index.is_empty()).then(|| self.secret.hash(key))?;
         let find = |principal| {
@@ -147,7 +148,7 @@ impl Records {
         *len += 1;
     }
 
-    /// Saves a batch for a running snapshot, before it changes.
+    /// Saves a batch of records for the snapshot in progress. Call this before changing the batch.
     fn save_batch(&mut self, slot: u32, level: Level) {
         if self.batches.owes(slot) {
             let bytes = saved_row(|out| self.batches[slot].put(out, level));
@@ -157,7 +158,8 @@ impl Records {
 }
 
 impl SessionRegistry {
-    /// The outcome that is recorded under a key, as a principal sees it.
+    /// Returns the outcome that `principal` recorded under an idempotency key. Falls back to the anonymous principal's
+    /// record.
     pub(in crate::machine) fn recorded(
         &self,
         principal: PrincipalId,
@@ -168,7 +170,8 @@ impl SessionRegistry {
         Some(batches[place / BATCH_RECORDS].outcome(record_at(batches, place)))
     }
 
-    /// Whether new keys must be refused. Waits that have already begun may still add their records.
+    /// True if the shard has reached `IDEMPOTENCY_RECORDS_MAX`, so that requests with new idempotency keys must be
+    /// refused. Lock waits that have already begun may still add records beyond the limit.
     pub(in crate::machine) fn are_records_full(&self) -> bool {
         self.records.len >= IDEMPOTENCY_RECORDS_MAX
     }
@@ -177,7 +180,7 @@ impl SessionRegistry {
         Fill::of(self.records.len, IDEMPOTENCY_RECORDS_MAX)
     }
 
-    /// Continues to count a principal's records.
+    /// Continues an incremental count of a principal's idempotency records.
     pub(in crate::machine) fn count_records(&self, principal: PrincipalId, tally: Tally) -> Tally {
         tally.step(self.records.batches.slots(), |slot| {
             let batch = self.records.batches.get(slot).filter(|it| it.principal == principal)?;
@@ -185,7 +188,7 @@ impl SessionRegistry {
         })
     }
 
-    /// Records an outcome under a key, unless the key has one.
+    /// Records an outcome under an idempotency key, unless the key already has a record.
     pub(in crate::machine) fn record(
         &mut self,
         principal: PrincipalId,
@@ -223,7 +226,7 @@ impl SessionRegistry {
         slot
     }
 
-    /// Drops a batch whose timer has fired.
+    /// Drops a batch of idempotency records whose timer has fired.
     pub(in crate::machine) fn drop_records(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let records = &mut self.records;
         records.save_batch(slot, self.sessions.walk_level);
@@ -282,12 +285,12 @@ impl SessionRegistry {
         Ok(Part::Last)
     }
 
-    /// Frees some of the records. True if none is left.
+    /// Frees as many idempotency records as the work budget `slice` allows. Returns true if none is left.
     pub(in crate::machine) fn free_records_slice(&mut self, slice: &mut Slice) -> bool {
         self.records.batches.free_slice(slice, |_, _| true)
     }
 
-    /// Appends every batch, sorted by its bytes.
+    /// Appends the snapshot rows of all record batches, in bytewise order.
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn put_sorted_records(&self, out: &mut Vec<u8>) {
         use crate::machine::codec::{put_sorted, row};
@@ -295,7 +298,8 @@ impl SessionRegistry {
         put_sorted(out, batches.map(|(_, batch)| row(|out| batch.put(out, self.level))));
     }
 
-    /// Checks the index, and returns the number of timers.
+    /// Checks that the hash index matches the records. Returns the number of timers that the records need, one per
+    /// batch.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) fn verify_records(&self) -> usize {
         let records = &self.records;

@@ -1,4 +1,4 @@
-//! Checks of the registry's invariants, and its rows in sorted order, for tests and the simulator.
+//! Checks the session registry's invariants and lists its rows in sorted order, for tests and the simulator.
 
 use super::codec::put_session;
 use super::rows::SessionState;
@@ -10,17 +10,18 @@ use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 use wire::limits::WINDOW_REPLIES_MAX;
 
-/// Counts from the services' own checks, which must match the registry's.
+/// Totals that the locks, queues and cache count while checking their own invariants. `SessionRegistry::verify`
+/// compares them with the registry's totals.
 #[derive(Default)]
 pub(in crate::machine) struct Census {
     pub(in crate::machine) timers: usize,
     pub(in crate::machine) grants: usize,
-    /// Grants of transactions that are tracked for deadlock detection.
+    /// The number of grants of transactions that are tracked for deadlock detection.
     pub(in crate::machine) tracked: usize,
     pub(in crate::machine) messages: usize,
-    /// Waiters in all waitlists.
+    /// The number of waiters in all waitlists.
     pub(in crate::machine) waiters: usize,
-    /// Resources whose next waiter could be served.
+    /// The number of locks and queues whose next waiter could be served.
     pub(in crate::machine) unserved: usize,
 }
 
@@ -98,7 +99,8 @@ impl SessionRegistry {
         self.sessions.leases
     }
 
-    /// Checks a waiter that a session lists under a ticket. False if the session is only its gateway.
+    /// Checks a waiter that `session` lists under `ticket`. Returns false if `session` belongs to a gateway that waits
+    /// on another session's behalf.
     fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {
         let row = &self.waiters.rows[waiter];
         assert_eq!(row.ticket, ticket);
@@ -168,7 +170,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Appends every session, sorted by its bytes.
+    /// Appends the snapshot rows of all sessions, in bytewise order.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
         let rows = self.sessions.table.iter();
         let write =

@@ -16,17 +16,19 @@ use crate::time::Elapsed;
 use wire::Code;
 use wire::auth::PrincipalId;
 
-/// The kind of a lease. The numbers are those of the snapshot format.
+/// The kind of a lease. The discriminants are stored in snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum Lease {
     /// A lease that is removed as soon as it owns nothing.
     Plain = 2,
-    /// A lease whose caller may retry, so that it must last until it is released or expires.
+    /// A lease for a request with an idempotency key. Its caller may retry, so the lease lasts until it is released or
+    /// expires, even while it owns nothing.
     Keyed = 4,
 }
 
 impl Session {
-    /// Whether this is a lease that nobody needs. One that lost a lock by force stays, so that its holder can learn the reason.
+    /// True if this is a lease that owns nothing and can be removed. A live lease with a revoked grant is kept, so that
+    /// its holder can learn the reason.
     pub(super) fn is_unused_lease(&self) -> bool {
         let Some(lease) = self.lease.filter(|_| self.owned.is_empty()) else { return false };
         self.state == SessionState::Ended || (lease == Lease::Plain && self.taken.is_empty())
@@ -34,7 +36,7 @@ impl Session {
 }
 
 impl SessionRegistry {
-    /// Creates a lease under an id that has no live owner, and returns its slot.
+    /// Creates a lease and returns its slot in the session table. No live session or lease may already have `id`.
     pub(in crate::machine) fn create_lease(
         &mut self,
         id: SessionId,
@@ -42,7 +44,8 @@ impl SessionRegistry {
         lease: Lease,
         principal: PrincipalId,
     ) -> Result<u32, Code> {
-        // A late retry must not recreate a keyed lease that has ended.
+        // Creating a keyed lease leaves an idempotency record under its id. Check for that record, so that a late retry
+        // cannot recreate a lease that has ended.
         let is_used = self.recorded(principal, id.0).is_some();
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
@@ -64,7 +67,8 @@ impl SessionRegistry {
         Ok(slot)
     }
 
-    /// Makes an owner that is a lease outlast a wait that ends at `until`. Its caller has no token yet, so cannot renew it.
+    /// If `owner` is a lease, extends it to last a full lifetime beyond `until`, the end of its wait. The client cannot
+    /// renew the lease while it waits, because it has not received a token yet.
     pub(super) fn outlast_wait(&mut self, owner: u32, until: Elapsed) {
         let row = &self.sessions.table[owner];
         assert!(row.waits > 0, "it waits");
@@ -73,7 +77,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes the leases that the current entry left unused. No slot is reused before the entry's end.
+    /// Removes the leases that the current log entry left unused. This runs at the end of the entry, so that no slot is
+    /// reused while the entry is applied.
     #[inline]
     pub(in crate::machine) fn remove_unused_leases(&mut self) {
         while let Some(slot) = self.sessions.idle.pop() {

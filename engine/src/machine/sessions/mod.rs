@@ -63,7 +63,8 @@ use wire::auth::PrincipalId;
 use wire::layout::Range;
 use wire::{Code, Detail};
 
-/// State shared by locks, queues and the cache: sessions, waiters, timers, the clock and the counter.
+/// State shared by locks, queues and the cache: sessions, waiters, timers, the clock, and the counter that issues
+/// fences, versions and ids.
 pub(super) struct SessionRegistry {
     /// The highest timestamp of any applied entry.
     clock: Elapsed,
@@ -74,21 +75,24 @@ pub(super) struct SessionRegistry {
     sessions: Sessions,
     waiters: Waiters,
     records: Records,
-    /// Each principal's locks and waits, derived from the rows.
+    /// Each principal's usage of locks and waits. It is derived from the state machine's rows.
     usage: BTreeMap<PrincipalId, Usage>,
     transactions: Transactions,
     untracked_waits: UntrackedWaits,
-    /// The slots of the waits of transactions that are tracked for deadlock detection, by ticket.
+    /// Maps a ticket to its waiter's slot, for each transaction's wait that deadlock detection tracks.
     tracked_waits: BTreeMap<u64, u32>,
-    /// The latest time until which near caches may hold cached entries.
+    /// The time at which the last near-cache lease ends. Near caches may hold entries until then.
     near_cache_lease_until: Elapsed,
-    /// The sorted ids of the near caches that may hold entries. Empty means that any may.
+    /// The sorted ids of the near caches that may hold entries. An empty list means that every near cache must be
+    /// assumed to hold entries.
     near_caches: Box<[[u8; 16]]>,
-    /// Deferred jobs, which need more than one entry, by number.
+    /// Deferred jobs, which need more than one log entry. A job that cleans up an ended session is keyed by the
+    /// session's number, and a job that serves waiters by the next waiter's ticket.
     unfinished: BTreeMap<u64, DeferredJob>,
     /// The recent history of locks. Not replicated state.
     history: LockHistory,
-    /// The shard's range of names after a split, and whether the services still have rows outside it. Both are derived.
+    /// The range of names that the shard owns after a split. `has_foreign_rows` is true while the services still have
+    /// rows outside that range. Both fields are derived from other state.
     range: Option<Range>,
     has_foreign_rows: bool,
 }
@@ -122,14 +126,14 @@ impl SessionRegistry {
         self.clock
     }
 
-    /// Advances the clock to an entry's timestamp, unless that is earlier. Returns the new clock.
+    /// Advances the clock to an entry's timestamp, and returns the clock's new value. The clock never moves backward.
     #[inline]
     pub(super) fn advance_clock(&mut self, time: Elapsed) -> Elapsed {
         self.clock = self.clock.max(time);
         self.clock
     }
 
-    /// The clock of TTLs and delays: the shard's clock plus its outages.
+    /// The current time for TTLs and delays: the shard's clock plus the total duration of its outages.
     #[inline]
     pub(super) fn expiry_clock(&self) -> Elapsed {
         self.expiry_time(self.clock)
@@ -146,7 +150,7 @@ impl SessionRegistry {
         self.timers.expiries.group_time(deadline)
     }
 
-    /// The sum of the outages that were counted.
+    /// The total duration of the recorded outages.
     pub(super) fn downtime(&self) -> Duration {
         Duration::from_nanos(self.timers.expiries.downtime)
     }
@@ -161,7 +165,7 @@ impl SessionRegistry {
         assert!(self.expiry_clock() >= time, "the outage is counted");
     }
 
-    /// Whether any cache entry has a TTL.
+    /// True if any cache entry has a TTL.
     pub(super) fn has_expiring_keys(&self) -> bool {
         !self.timers.expiries.keys.is_empty()
     }
@@ -192,12 +196,13 @@ impl SessionRegistry {
         }
     }
 
-    /// The latest time until which near caches may hold cached entries.
+    /// Returns the time at which the last near-cache lease ends. Near caches may hold entries until then.
     pub(super) fn near_cache_lease_until(&self) -> Elapsed {
         self.near_cache_lease_until
     }
 
-    /// The sorted ids of the near caches that may hold entries. Empty means that any may.
+    /// The sorted ids of the near caches that may hold entries. An empty list means that every near cache must be
+    /// assumed to hold entries.
     pub(super) fn near_caches(&self) -> &[[u8; 16]] {
         &self.near_caches
     }
@@ -210,19 +215,19 @@ impl SessionRegistry {
         self.near_cache_lease_until = self.near_cache_lease_until.max(until);
     }
 
-    /// Issues the counter's next number.
+    /// Returns the next number of the shard's counter, for use as a fence, version, id, ticket or session number.
     #[inline]
     pub(super) fn issue(&mut self) -> u64 {
         self.issued = self.issued.checked_add(1).expect("2^64 numbers are never used up");
         self.issued
     }
 
-    /// The last number that was issued.
+    /// Returns the last number issued as a fencing token, version, id, ticket or session number.
     pub(super) fn issued(&self) -> u64 {
         self.issued
     }
 
-    /// Advances the counter to `issued`, so that all later numbers are higher.
+    /// Advances the shard's counter to `issued`, so that all later fences, versions and ids are higher.
     pub(super) fn skip_to(&mut self, issued: u64) {
         assert!(issued >= self.issued, "no number is issued twice");
         self.issued = issued;
@@ -230,19 +235,19 @@ impl SessionRegistry {
 
     // ---- Timers ----
 
-    /// Arms the timer of the object with this number. Does nothing for a deadline of [`Elapsed::MAX`].
+    /// Arms a timer for the object that `number` identifies. Does nothing for a deadline of [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms the timer of an object other than a session, message or cache entry, unless it has fired.
+    /// Disarms an object's timer if it has not fired yet. Do not use this for sessions, messages or cache entries.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);
     }
 
-    /// Disarms the timer of a TTL or a delay, unless it has fired.
+    /// Disarms the timer of a TTL or a delay, if the timer has not fired yet.
     #[inline]
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
@@ -250,13 +255,13 @@ impl SessionRegistry {
         }
     }
 
-    /// Disarms the visibility timer of a message in flight, unless it has fired.
+    /// Disarms the visibility timer of a message in flight, if the timer has not fired yet.
     #[inline]
     pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
         self.timers.disarm_message(deadline, id);
     }
 
-    /// Removes the first timer that is due at `now`, and returns it with its object's number.
+    /// Removes the first timer that is due at `now`. Returns the timer with the number that identifies its object.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         self.timers.take_due(now)
     }
@@ -267,7 +272,8 @@ impl SessionRegistry {
         self.timers.is_overdue(now)
     }
 
-    /// The earliest timer deadline, or at most the current clock while a deferred job is pending.
+    /// The time at which the next timer or deferred job is due; `None` if there is neither. A pending deferred job is
+    /// due immediately.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Elapsed> {
         let unfinished = (!self.unfinished.is_empty()).then_some(self.clock);

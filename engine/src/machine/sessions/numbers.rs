@@ -1,4 +1,5 @@
-//! Compact sets of issued numbers. Numbers that come and go together are adjacent, so 64 of them share one word as a bitmap.
+//! Compact sets of numbers from the shard's counter. Numbers that are inserted and removed together are usually
+//! consecutive, so 64 of them share one word as a bitmap.
 
 use crate::machine::collections::slice::{Slice, free_map_slice};
 use alloc::collections::BTreeMap;
@@ -8,7 +9,7 @@ const WORD_BITS: u64 = u64::BITS as u64;
 
 /// An ordered set of (key, number) pairs.
 pub(super) struct Numbers<K> {
-    /// Bitmaps, by key and the number that their lowest bit represents. No stored bitmap is 0.
+    /// Maps (key, first of 64 consecutive numbers) to a bitmap of those numbers. No stored bitmap is 0.
     words: BTreeMap<(K, u64), u64>,
     len: usize,
 }
@@ -19,7 +20,7 @@ impl<K> Default for Numbers<K> {
     }
 }
 
-/// The map key of a number's bitmap, and the number's bit in it.
+/// Returns the map key of the bitmap that covers `number`, and the mask of that number's bit.
 #[inline]
 fn place<K>(key: K, number: u64) -> ((K, u64), u64) {
     ((key, number - number % WORD_BITS), 1 << (number % WORD_BITS))
@@ -35,11 +36,11 @@ impl<K: Ord + Copy> Numbers<K> {
         self.words.get(&at).is_some_and(|word| word & bit != 0)
     }
 
-    /// Returns false if the number was already present.
+    /// Inserts the pair (`key`, `number`). Returns false if it was already present.
     #[inline]
     pub(super) fn insert(&mut self, key: K, number: u64) -> bool {
         let (at, bit) = place(key, number);
-        // New numbers usually belong in the last bitmap.
+        // Try the last bitmap before searching, because new numbers usually belong there.
         let word = match self.words.last_entry() {
             Some(last) if *last.key() == at => last.into_mut(),
             _ => self.words.entry(at).or_default(),
@@ -51,7 +52,7 @@ impl<K: Ord + Copy> Numbers<K> {
         is_new
     }
 
-    /// Returns false if the number was absent.
+    /// Removes the pair (`key`, `number`). Returns false if it was absent.
     #[inline]
     pub(super) fn remove(&mut self, key: K, number: u64) -> bool {
         let (at, bit) = place(key, number);
@@ -79,7 +80,8 @@ impl<K: Ord + Copy> Numbers<K> {
         })
     }
 
-    /// Frees as many bitmaps as `slice` allows, which leaves the set unusable. Returns true when none is left.
+    /// Frees as many bitmaps as the work budget `slice` allows. The set is unusable afterwards. Returns true when no
+    /// bitmap is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         free_map_slice(&mut self.words, slice)
     }

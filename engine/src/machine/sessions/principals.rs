@@ -12,20 +12,21 @@ use crate::share::Fill;
 use wire::Call;
 use wire::auth::PrincipalId;
 
-/// The counts that a principal's quota limits in one shard.
+/// A principal's resource usage in one shard, as counted against its quota.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Usage {
-    /// Grants, and waits for a grant.
+    /// The number of lock grants, plus the number of waits for a grant.
     pub locks: u32,
-    /// Waiting calls of any kind.
+    /// The number of waiting calls of any kind.
     pub waiters: u32,
 }
 
 impl Usage {
-    /// The usage of one grant.
+    /// The quota usage of one lock grant.
     pub(super) const GRANT: Usage = Usage { locks: 1, waiters: 0 };
 
-    /// The usage of one wait. An upgrade's lock is already counted as a grant.
+    /// The usage that one waiting call adds. Only an acquire also counts as a lock. An upgrade does not, because its
+    /// shared grant is already counted.
     pub(super) fn of_wait(ask: WaitRequest) -> Usage {
         Usage { locks: matches!(ask, WaitRequest::Lock { .. }).into(), waiters: 1 }
     }
@@ -61,23 +62,24 @@ impl SessionRegistry {
         }
     }
 
-    /// Whether the id has a row, live or ended, that belongs to another principal.
+    /// True if the session `id`, live or ended, belongs to a principal that is neither `principal` nor anonymous.
     pub(in crate::machine) fn is_foreign(&self, id: SessionId, principal: PrincipalId) -> bool {
         let owner = self.sessions.table.find(&id).map(|slot| self.principal(slot));
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// The locks and waits of a principal's sessions and leases.
+    /// Returns the number of locks and waiters that belong to a principal's sessions and leases.
     pub(in crate::machine) fn usage(&self, principal: PrincipalId) -> Usage {
         self.usage.get(&principal).copied().unwrap_or_default()
     }
 
-    /// The principal of a call that sets a quota or a budget.
+    /// Returns the principal that made `call`, to record who set a quota or a budget.
     pub(in crate::machine) fn setter(&self, call: Call) -> Setter {
         self.principal_of(SessionId(call.session)).map_or(Setter::OTHERS, Setter)
     }
 
-    /// Whether a call lets its session forget an earlier one in the same window.
+    /// True if applying `call` lets its session forget an earlier call, because `call.answered_below` confirms the
+    /// reply to the oldest call in the same window.
     pub(in crate::machine) fn frees_call(&self, call: Call) -> bool {
         let session =
             self.find_caller(SessionId(call.session)).map(|slot| &self.sessions.table[slot]);
@@ -85,7 +87,7 @@ impl SessionRegistry {
         oldest.is_some_and(|(sequence, _)| *sequence < call.answered_below)
     }
 
-    /// The usage and capacity of one of the session limits.
+    /// Returns the current usage and the capacity of `table`, one of the tables that all sessions share.
     pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
         let (rows, leases) = (self.sessions.table.len(), self.sessions.leases);
         match table {
@@ -97,7 +99,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Continues to count a principal's usage of one of the session limits.
+    /// Scans the next part of the session table, and adds the principal's usage of `table` to the running count
+    /// `tally`.
     pub(in crate::machine) fn count(
         &self,
         table: SharedTable,
@@ -121,7 +124,8 @@ impl SessionRegistry {
     #[inline(never)]
     pub(super) fn add_usage(&mut self, principal: PrincipalId, usage: Usage) {
         assert!(principal != PrincipalId::ANONYMOUS, "unowned sessions have no quota");
-        // A lookup takes half the instructions of `entry`, and only a principal's first use misses.
+        // Use `get_mut`, which takes half the instructions of `entry`. The extra `insert` is needed only on a
+        // principal's first use.
         match self.usage.get_mut(&principal) {
             Some(used) => used.add(usage),
             None => _ = self.usage.insert(principal, usage),
@@ -133,7 +137,7 @@ impl SessionRegistry {
         self.usage.get_mut(&principal).expect("it was added").subtract(usage);
     }
 
-    /// Compares the counts with the rows.
+    /// Recounts each principal's usage from the rows, and checks it against the stored counts.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) fn verify_usage(&self) {
         let mut counted = alloc::collections::BTreeMap::<_, Usage>::new();

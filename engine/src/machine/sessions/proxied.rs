@@ -21,17 +21,17 @@ use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
 
-/// The gateway's part of a wait.
+/// The additional state of a wait that a gateway began on behalf of an owner.
 pub(in crate::machine) struct Proxy {
     pub(in crate::machine) key: [u8; 16],
-    /// Whether the grant leaves an idempotency record.
+    /// True if an idempotency record is written when the lock is granted.
     pub(in crate::machine) is_recorded: bool,
-    /// How long the wait keeps its place without a call.
+    /// The time for which the wait stays in its waitlist while no call is attached, in milliseconds.
     pub(in crate::machine) keep_ms: u32,
     pub(super) caller: Option<Caller>,
 }
 
-/// A gateway's waiting call.
+/// A waiting call that a gateway made on behalf of its client.
 #[derive(Clone, Copy)]
 pub(super) struct Caller {
     pub(super) id: SessionId,
@@ -45,7 +45,7 @@ impl Proxy {
         Proxy { key, is_recorded, keep_ms, caller: None }
     }
 
-    /// Whether the wait outlasts its attached call.
+    /// True if a call is attached, and the wait will stay in its waitlist after that call ends.
     fn keeps_place(&self) -> bool {
         self.caller.is_some() && self.keep_ms > 0
     }
@@ -60,7 +60,7 @@ impl Waiters {
 }
 
 impl SessionRegistry {
-    /// The wait that a gateway began for an owner under a key.
+    /// The slot of the wait that a gateway began for an owner with this idempotency key.
     pub(in crate::machine) fn proxied_wait(&self, owner: u32, key: [u8; 16]) -> Option<u32> {
         self.waiters.proxied.get(&(owner, key)).copied()
     }
@@ -70,7 +70,8 @@ impl SessionRegistry {
         u64::from(self.sessions.table[owner].waits) >= wire::limits::WINDOW_WAITS_MAX
     }
 
-    /// Turns a wait that has just begun for its owner into a proxied one. A call must be attached next.
+    /// Marks a wait that has just begun as proxied, that is, made by a gateway for its owner. The gateway's call must
+    /// be attached next.
     pub(in crate::machine) fn make_proxied(&mut self, waiter: u32, proxy: Proxy) {
         let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
         let before = self.waiters.proxied.insert((wait.session, proxy.key), waiter);
@@ -78,7 +79,8 @@ impl SessionRegistry {
         (wait.sequence, wait.proxy) = (*ticket, Some(Box::new(proxy)));
     }
 
-    /// Attaches a call that waits for `wait_ms`. An earlier call is answered as if its time had run out.
+    /// Attaches a gateway's call to a wait for up to `wait_ms`. A previously attached call is answered as if it had
+    /// timed out.
     pub(in crate::machine) fn attach_call(
         &mut self,
         waiter: u32,
@@ -100,12 +102,14 @@ impl SessionRegistry {
         session.waits += 1;
     }
 
-    /// Whether a wait has an attached call, and outlasts it.
+    /// True if a wait has an attached call, and will stay in its waitlist after that call ends.
     pub(in crate::machine) fn keeps_place(&self, waiter: u32) -> bool {
         self.waiters.rows[waiter].wait.proxy.as_ref().is_some_and(|proxy| proxy.keeps_place())
     }
 
-    /// The time at which a grant to this wait would lapse, if the grant would be provisional.
+    /// The time at which a grant to this wait would lapse unless a gateway's poll claims it. Returns `None` if the
+    /// grant would need no claim: the wait is not proxied, a call is attached, or the feature level is below
+    /// `PROVISIONAL_GRANTS`.
     #[inline]
     pub(in crate::machine) fn provisional_until(&self, waiter: u32) -> Option<Elapsed> {
         let wait = &self.waiters.rows[waiter].wait;
@@ -116,7 +120,7 @@ impl SessionRegistry {
         proxy.caller.is_none() && self.level() >= Level::PROVISIONAL_GRANTS
     }
 
-    /// Answers the attached call, if there is one, and leaves the wait in its waitlist for `keep_ms`.
+    /// Answers the call attached to a proxied wait, if any. The wait itself stays in its waitlist for `keep_ms`.
     pub(in crate::machine) fn detach_call(
         &mut self,
         waiter: u32,
@@ -145,7 +149,8 @@ impl SessionRegistry {
         self.waiters.rows[waiter].wait.proxy.as_mut().expect("the wait is proxied")
     }
 
-    /// Saves the sessions that list a waiter for a running snapshot, before the waiter changes.
+    /// Saves the sessions of a waiter's owner and gateway for the running snapshot. Must be called before the waiter
+    /// changes.
     #[inline]
     pub(super) fn save_sessions_of(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
@@ -156,7 +161,9 @@ impl SessionRegistry {
         }
     }
 
-    /// The error for a live owner's proxied wait that has expired, even if its timer has not fired yet.
+    /// Checks a proxied wait against the clock, because its timer may be late. Returns `LockTimeout` if the wait has
+    /// expired, `SessionUnknown` if it ends because the gateway's session is over, and `None` if it is still valid. The
+    /// caller has already checked the owner's session.
     #[cold]
     pub(super) fn proxied_wait_is_over(
         &self,
@@ -188,15 +195,17 @@ impl SessionRegistry {
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
-        // The lease of a provisional grant keeps the deadline of its wait, so that it lasts until the next poll.
+        // Skip the lease renewal for a provisional grant. The owner's lease keeps the extended deadline that it had
+        // while waiting, so that it lasts until the gateway's next poll.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
         if self.is_session_over(owner, context.now) {
-            // `SessionUnknown` would tell the gateway that its own session has ended.
+            // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that its own session has
+            // ended.
             outcome = Outcome::refused(Code::OwnerUnknown);
         } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
             self.renew(owner);
         }
-        // A provisional grant is recorded by the poll that claims it.
+        // A provisional grant gets its idempotency record later, from the poll that claims it.
         let is_granted = matches!(outcome, Outcome::Done { .. }) && !is_provisional;
         if is_granted && proxy.is_recorded {
             self.record(self.principal(owner), proxy.key, &outcome);

@@ -1,4 +1,5 @@
-//! The registry's part in a split: the names that the services may show, and the renewal of sessions after the pause.
+//! The session registry's part in a shard split: tracking which names belong to this shard, and renewing sessions after
+//! the split has paused the shard.
 
 use super::SessionRegistry;
 use crate::time::Elapsed;
@@ -16,7 +17,7 @@ impl SessionRegistry {
         self.range
     }
 
-    /// Whether a name is the shard's.
+    /// True if a name belongs to this shard.
     #[inline]
     pub(in crate::machine) fn owns(&self, name: &[u8]) -> bool {
         self.range.is_none_or(|range| range.contains(name))
@@ -29,12 +30,13 @@ impl SessionRegistry {
         self.has_foreign_rows && !self.owns(name)
     }
 
-    /// A session's number.
+    /// The number that the shard's counter assigned to a session when it opened.
     pub(in crate::machine) fn session_number(&self, slot: u32) -> u64 {
         self.sessions.table[slot].number
     }
 
-    /// Moves the clock past a pause, in which no client could renew its session, and renews the sessions.
+    /// Advances the clock past a pause of the shard and renews the sessions, because no client could renew its own
+    /// during the pause.
     ///
     /// A session that expired before the pause stays expired, because its locks may have gone to others. A lease is not renewed, because
     /// its TTL is that of its lock.

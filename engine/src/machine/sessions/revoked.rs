@@ -1,7 +1,7 @@
-//! Revoked grants, remembered so that their holder can tell a revocation from other ways of losing a lock.
+//! Revoked lock grants, remembered so that their holder can distinguish a revocation from other ways of losing a lock.
 //!
-//! A session remembers its most recent ones for as long as it lives. It no longer owns them: a call with such a fence is refused, with
-//! the reason for the revocation.
+//! A session remembers its most recently revoked grants for as long as it lives. It no longer owns them: a call with
+//! such a grant's fencing token is refused, with the reason for the revocation.
 
 use super::SessionRegistry;
 use crate::limits::REVOKED_GRANTS_REMEMBERED_MAX;
@@ -13,7 +13,7 @@ use wire::{Code, Detail};
 /// A grant that was revoked from its session.
 pub(super) struct RevokedGrant {
     pub(super) fence: u64,
-    /// The reason that the revoking caller gave.
+    /// The reason given by the caller that revoked the grant.
     pub(super) reason: Box<[u8]>,
 }
 
@@ -30,8 +30,8 @@ impl SessionRegistry {
         assert!(taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
     }
 
-    /// Refuses a call whose session has no grant with this fence: with the reason if the grant was revoked, otherwise
-    /// with `code`.
+    /// Refuses a call whose session has no grant with this fencing token. If the grant was revoked, the refusal gives
+    /// the reason for the revocation. Otherwise it uses `code`.
     pub(in crate::machine) fn refused_under(
         &self,
         session: u32,

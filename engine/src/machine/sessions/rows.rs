@@ -1,6 +1,6 @@
-//! Session rows: what each session owns, the outcomes that it remembers, and its deadline.
+//! Session rows: each session's owned objects, stored call outcomes and deadline.
 //!
-//! `apply/sessions.rs` has the effects of a session's calls and of its end on the services.
+//! `apply/sessions.rs` updates the services when a session makes a call or ends.
 
 use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};
@@ -24,10 +24,10 @@ use wire::bytes::u64_at;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
 
-/// The number of recent callers that a shard remembers: one for each value of a byte.
+/// The number of slots in the lookup cache of recently used sessions, which is indexed by one byte of a hash.
 const RECENT: usize = 256;
 
-/// Every session, and the ids of those that ended last.
+/// A shard's live and recently ended sessions.
 pub(super) struct Sessions {
     /// Live sessions, and ended ones that are still remembered.
     pub(super) table: Table<Session>,
@@ -35,19 +35,22 @@ pub(super) struct Sessions {
     pub(super) ended_count: usize,
     /// The number of leases in `table`.
     pub(super) leases: usize,
-    /// The leases that may have become unused during the current entry.
+    /// The slots of the leases that may have become unused during the current log entry.
     pub(super) idle: Vec<u32>,
-    /// The number of separately numbered calls ([`Call::WAIT_WINDOW_START`]) that all sessions remember.
+    /// The total number of calls in all sessions' `Session::separate` windows.
     pub(super) separate: usize,
     /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
-    /// The slots of recent callers, by [`recent_place`]. A hit saves the keyed hash and two cache misses. Each is verified against
-    /// its row, so colliding ids only fall back to the table. They are cells, because a leader's read-only check of ownership is the
-    /// first to look a caller up, and would otherwise miss for each request until one is applied.
+    /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit saves the keyed hash
+    /// and two CPU cache misses. Each hit is verified against its row, so colliding ids only fall back to the table.
+    ///
+    /// The slots are `Cell`s so that the leader's read-only check of a session's principal can fill the cache. That
+    /// check runs before a request is proposed. If only applying a request filled the cache, the check would keep
+    /// missing until then.
     recent: Box<[Cell<u32>; RECENT]>,
-    /// Empty from [`Level::BOUNDED`] on.
+    /// The ids of recently ended sessions, at old feature levels. Empty from `Level::BOUNDED_WORK` on.
     pub(super) ended: EndedIds,
-    /// The feature level at the start of the running snapshot.
+    /// The feature level that was in effect when the snapshot in progress began.
     pub(super) walk_level: Level,
 }
 
@@ -58,15 +61,16 @@ pub(super) struct Session {
     pub(super) ttl_ms: u32,
     pub(super) state: SessionState,
     pub(super) lease: Option<Lease>,
-    /// The principal that may use it. Anybody may use the session of [`PrincipalId::ANONYMOUS`].
+    /// The principal that may use this session. Anybody may use a session of [`PrincipalId::ANONYMOUS`].
     pub(super) principal: PrincipalId,
     /// The time at which the session expires or, if it has ended, at which its row is removed.
     pub(super) deadline: Elapsed,
     pub(super) window: Window,
-    /// The window of separately numbered calls ([`Call::WAIT_WINDOW_START`]), allocated on first use.
+    /// The window for calls that may wait for a long time. They have their own sequence numbers, from
+    /// [`Call::WAIT_WINDOW_START`], and so are called separately numbered calls. Allocated on first use.
     pub(super) separate: Option<Box<Window>>,
     pub(super) owned: Holdings,
-    /// How many of `owned` are waiters.
+    /// The number of waiters in `owned`.
     pub(super) waits: u32,
     /// The session's recently revoked grants, oldest first.
     pub(super) taken: Vec<RevokedGrant>,
@@ -114,7 +118,7 @@ impl Session {
         self.state == SessionState::Ended || self.deadline <= now
     }
 
-    /// The window to which a call's sequence number belongs.
+    /// Returns the deduplication window for a call's sequence number, or `None` if that window is not allocated yet.
     #[inline]
     pub(super) fn window_of(&self, sequence: u64) -> Option<&Window> {
         if Call::is_in_wait_window(sequence) {
@@ -133,7 +137,7 @@ impl Session {
         }
     }
 
-    /// The number of separately numbered calls that the session remembers.
+    /// The number of calls in `separate`, the window for calls that may wait for a long time.
     pub(super) fn separate_count(&self) -> usize {
         self.separate.as_ref().map_or(0, |separate| separate.calls.len())
     }
@@ -154,7 +158,7 @@ impl Sessions {
         }
     }
 
-    /// The slot and row of a session that has not ended, if it is among the recent callers.
+    /// The slot and row of a session that has not ended, if it is in the `recent` lookup cache.
     #[inline]
     pub(super) fn find_recent(&self, id: SessionId) -> Option<(u32, &Session)> {
         let slot = self.recent[recent_place(id)].get();
@@ -168,7 +172,7 @@ impl Sessions {
     }
 }
 
-/// A session's index among the recent callers: the top byte of a multiplicative hash.
+/// A session's index in the `recent` lookup cache: the top byte of a multiplicative hash.
 #[inline]
 fn recent_place(id: SessionId) -> usize {
     let folded = u64_at(&id.0, 0) ^ u64_at(&id.0, 8);
@@ -194,13 +198,13 @@ impl SessionRegistry {
         self.sessions.table[slot].state == SessionState::Ended
     }
 
-    /// Whether a session waits for something.
+    /// True if a session has at least one waiter.
     #[inline]
     pub(in crate::machine) fn session_waits(&self, slot: u32) -> bool {
         self.sessions.table[slot].waits > 0
     }
 
-    /// How many grants and messages a session has.
+    /// The number of grants and in-flight messages that a session owns.
     pub(in crate::machine) fn held_by(&self, slot: u32) -> usize {
         self.sessions.table[slot].owned.len() - self.sessions.table[slot].waits as usize
     }
@@ -228,9 +232,9 @@ impl SessionRegistry {
         if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
-        // Below this level, an ended session whose last object was removed by another operation stays in the list of
-        // deferred jobs. A replica that loads a snapshot meanwhile lacks that job, and divides its step budget
-        // differently.
+        // If an ended session has just lost its last object, remove the deferred job that releases its objects. Levels
+        // below `LOCK_FIXES` leave the job listed. That is a defect: a replica that loads a snapshot meanwhile lacks
+        // the job, and so divides its step budget differently.
         if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
             self.note_ended(session);
         }
@@ -241,7 +245,7 @@ impl SessionRegistry {
         self.sessions.table[session].owned.get(number)
     }
 
-    /// The first `most` grants and waiters of a session after a number, in order.
+    /// Up to `most` of a session's grants and waiters whose fence or ticket is above `number`, in ascending order.
     pub(in crate::machine) fn owned_after(
         &self,
         session: u32,
@@ -279,13 +283,13 @@ impl SessionRegistry {
         live
     }
 
-    /// The slot of a session that has not ended, although its end may be due.
+    /// The slot of a session that has not been ended yet, even if its deadline has passed.
     pub(in crate::machine) fn find_session(&self, id: SessionId) -> Option<u32> {
         let slot = self.sessions.table.find(&id)?;
         (self.sessions.table[slot].state == SessionState::Live).then_some(slot)
     }
 
-    /// Like [`SessionRegistry::find_session`], but tries the recent callers first.
+    /// Like [`SessionRegistry::find_session`], but tries the cache of recently used sessions first.
     #[inline(always)]
     pub(in crate::machine) fn find_caller(&self, id: SessionId) -> Option<u32> {
         if let Some((slot, _)) = self.sessions.find_recent(id) {
@@ -294,7 +298,7 @@ impl SessionRegistry {
         self.find_new_caller(id)
     }
 
-    /// Looks a session up in the table, and adds it to the recent callers.
+    /// Looks a session up in the table, and adds it to the cache of recently used sessions.
     #[inline(never)]
     pub(super) fn find_new_caller(&self, id: SessionId) -> Option<u32> {
         let slot = self.find_session(id)?;
@@ -302,7 +306,7 @@ impl SessionRegistry {
         Some(slot)
     }
 
-    /// True if this id has a row, live or ended.
+    /// True if the session table has a row for this id, whether the session is live or has ended.
     pub(in crate::machine) fn remembers(&self, id: SessionId) -> bool {
         self.sessions.table.find(&id).is_some()
     }
@@ -318,14 +322,15 @@ impl SessionRegistry {
         millis(self.sessions.table[slot].ttl_ms)
     }
 
-    /// Opens a session. Its id must have no row.
+    /// Opens a session. The session table must not already contain its id.
     pub(in crate::machine) fn open(
         &mut self,
         id: SessionId,
         ttl_ms: u32,
         principal: PrincipalId,
     ) -> Outcome {
-        // Below level 15, a keyed write opens a session that is named by its key. It must not repeat a write that has a record.
+        // Below feature level 15, a write with an idempotency key opens a session whose id is that key. Refuse the
+        // session if the key has a record, or the write would be applied twice.
         let is_recorded = self.recorded(principal, id.0).is_some();
         if self.sessions.ended.contains(id) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
@@ -348,7 +353,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn renew(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         let deadline = self.clock + session_time(session.ttl_ms);
-        // A waiting lease already has a deadline beyond its wait.
+        // While a lease waits for a lock, its deadline is extended past the wait's end. Keep that extension.
         let is_extended = session.lease.is_some() && session.waits > 0;
         if !is_extended || deadline > session.deadline {
             self.set_deadline(slot, deadline);
@@ -372,8 +377,10 @@ impl SessionRegistry {
         self.sessions.expired += 1;
     }
 
-    /// Ends a session whose ordinary waiting calls have already ended. Releasing its objects and ending its other waits
-    /// is a deferred job, which may take several entries. The row stays, so that the id is refused.
+    /// Marks a session as ended. The caller must already have ended the waits in its ordinary call window.
+    ///
+    /// A deferred job, which may take several entries, then releases the session's objects and ends its separately
+    /// numbered and proxied waits. The row is kept for a while, so that later calls with this session id are refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
         let until = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
@@ -398,7 +405,8 @@ impl SessionRegistry {
         self.note_ended(slot);
     }
 
-    /// Updates an ended session's deferred job, which exists while the session still owns something.
+    /// Keeps a deferred cleanup job registered for an ended session while the session still owns objects, and removes
+    /// the job once it owns none.
     pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.state == SessionState::Ended, "the session has ended");
@@ -407,8 +415,8 @@ impl SessionRegistry {
         self.note_unfinished(before, if has { number } else { 0 }, DeferredJob::Session(slot));
     }
 
-    /// Updates a session's deferred job if the session has ended. Called when an object of it is loaded from a
-    /// snapshot.
+    /// Updates a session's deferred job if the session has ended. Called when an object that the session owns is loaded
+    /// from a snapshot.
     pub(in crate::machine) fn note_if_ended(&mut self, slot: u32) {
         if self.has_ended(slot) {
             self.note_ended(slot);
@@ -431,7 +439,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes the row of an ended session or of a lease. It owns nothing, and has no timer.
+    /// Removes the row of an ended session or of a lease. The session or lease must own nothing and have no timer.
     pub(super) fn remove_row(&mut self, slot: u32) {
         let row = self.sessions.table.remove(slot);
         assert!(row.owned.is_empty(), "nothing refers to a removed row");
@@ -445,11 +453,11 @@ impl SessionRegistry {
 
 // ---- Call deduplication ----
 
-/// The status of a call in its session's window.
+/// The status of a call in its session's deduplication window.
 pub(in crate::machine) enum CallStatus {
     /// The call is unknown, and must be applied.
     New,
-    /// The client has already confirmed that it got the reply.
+    /// The call is a late duplicate: the client has already confirmed that it received the reply.
     Stale,
     /// The call was applied, with this outcome.
     Done(Outcome),
@@ -458,8 +466,9 @@ pub(in crate::machine) enum CallStatus {
 }
 
 impl SessionRegistry {
-    /// Records that the client has the replies to its calls below `below`. Returns false if that was already known.
-    /// Otherwise the caller must remove those calls with [`SessionRegistry::take_answered`].
+    /// Records that the client has received the replies to all calls with sequence numbers less than `below`. Returns
+    /// true if this is new information. The caller must then remove those calls with
+    /// [`SessionRegistry::take_answered`].
     #[inline]
     pub(in crate::machine) fn on_answered(&mut self, slot: u32, below: u64) -> bool {
         if below <= self.sessions.table[slot].window.answered_below {
@@ -470,8 +479,8 @@ impl SessionRegistry {
         true
     }
 
-    /// Removes separately numbered calls below `below`. Stops at a waiting call, and returns its waiter for the caller
-    /// to cancel.
+    /// Removes the calls below `below` from the session's wait window, which has its own sequence numbers. Stops at a
+    /// call that is still waiting, and returns its waiter for the caller to cancel.
     pub(in crate::machine) fn take_answered_separate(
         &mut self,
         slot: u32,
@@ -487,14 +496,15 @@ impl SessionRegistry {
         None
     }
 
-    /// True if a session can remember another separately numbered call. One waiting call keeps all later calls in the
-    /// window, even answered ones.
+    /// True if neither the session nor the shard has reached its limit of calls in `Session::separate` windows.
+    /// Answered calls can count too: calls are removed in order, so one waiting call keeps all later calls in the
+    /// window.
     pub(in crate::machine) fn has_room_for_separate_call(&self, slot: u32) -> bool {
         let of_session = self.sessions.table[slot].separate_count() as u64;
         of_session < WINDOW_WAITS_MAX && self.sessions.separate < WAIT_CALLS_MAX
     }
 
-    /// The waiter of a session's call, if it waits.
+    /// Returns the waiter slot of a session's call, or `None` if the call is not waiting.
     pub(in crate::machine) fn waiter_of(&self, slot: u32, sequence: u64) -> Option<u32> {
         match self.sessions.table[slot].window_of(sequence)?.get(sequence)? {
             CallState::Waiting(waiter) => Some(*waiter),
@@ -515,7 +525,7 @@ impl SessionRegistry {
         None
     }
 
-    /// Looks a call up in its session's window.
+    /// Looks up a call in its session's deduplication window.
     #[inline(always)]
     pub(in crate::machine) fn recall(&self, slot: u32, sequence: u64) -> CallStatus {
         let session = &self.sessions.table[slot];
@@ -530,7 +540,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Stores a call in its session's window. The session must already be saved for any running snapshot.
+    /// Stores a call in its session's deduplication window. If a snapshot is in progress, the caller must first save
+    /// the session's row for that snapshot.
     #[inline(always)]
     pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
         self.sessions.separate += usize::from(Call::is_in_wait_window(sequence));
@@ -538,12 +549,13 @@ impl SessionRegistry {
     }
 }
 
-/// The time until which a session that ends `now` is remembered.
+/// Returns the time until which the row of a session that ends at `now` is retained.
 pub(super) fn retention_deadline(now: Elapsed) -> Elapsed {
     now + millis(SESSION_ENDED_MS)
 }
 
-/// How long a session lives after a renewal: its TTL, and the quarter by which renewals may lag.
+/// The time for which a session lives after a logged renewal: 1.25 times its TTL. The extra quarter is needed because
+/// the last logged renewal may lag that far behind the client's last heartbeat.
 pub(super) fn session_time(ttl_ms: u32) -> Duration {
     millis(ttl_ms) + millis(ttl_ms) / 4
 }

@@ -20,21 +20,21 @@ use alloc::collections::BTreeMap;
 pub(in crate::machine) enum Timer {
     /// A session ends.
     SessionEnd(u32),
-    /// A session that ended is forgotten.
+    /// The record of an ended session is deleted.
     SessionForget(u32),
     /// A batch of idempotency records is dropped.
     Records(u32),
     /// The lease of a lock's grant expires.
     LockLease(u32),
-    /// A closed lock's minimum hold time ends.
+    /// The minimum hold time of a lock ends, so the lock can be granted again.
     LockOpens(u32),
-    /// The wait for a lock or a message ends.
+    /// A wait for a lock or a message times out.
     Wait(u32),
     /// A message's visibility timeout ends. The timer's number is the message's id.
     Message,
     /// A message's delay or time to live ends, by the expiry clock. The timer's number is the message's id.
     MessageExpiry,
-    /// The timer of a message group, partition or memo.
+    /// A queue service timer that does not belong to a single message.
     Queue(QueueTimer, u32),
     /// A cache entry's time to live ends, by the expiry clock.
     EntryExpiry(u32),
@@ -59,7 +59,8 @@ pub(super) struct Timers {
     pub(super) messages: Numbers<Elapsed>,
     pub(super) others: BTreeMap<(Elapsed, u64), Timer>,
     pub(super) expiries: Expiries,
-    /// The earliest deadline of all, by the shard's clock. Cached, because every entry reads it at least once.
+    /// The earliest deadline of any timer, on the shard's clock. Cached, because every log entry reads it at least
+    /// once.
     earliest: Elapsed,
 }
 
@@ -67,9 +68,9 @@ pub(super) struct Timers {
 pub(super) struct Expiries {
     pub(super) keys: BTreeMap<(Elapsed, u64), u32>,
     pub(super) messages: Numbers<Elapsed>,
-    /// The lead of the expiry clock over the shard's clock, in nanoseconds.
+    /// The time by which the expiry clock is ahead of the shard's clock, in nanoseconds.
     pub(super) downtime: u64,
-    /// The earliest of these deadlines, by the shard's clock.
+    /// The earliest deadline in `keys` and `messages`, converted to the shard's clock.
     earliest: Elapsed,
 }
 
@@ -85,7 +86,7 @@ impl Default for Timers {
 }
 
 impl Expiries {
-    /// The deadline and the number of the first timer.
+    /// Returns the earliest timer's deadline, and the number of the object that the timer belongs to.
     fn first(&self) -> (Elapsed, u64) {
         let key = self.keys.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         key.min(self.messages.first().unwrap_or(NO_TIMER))
@@ -99,7 +100,8 @@ impl Expiries {
 }
 
 impl Timers {
-    /// Arms the timer of the object with this number. Does nothing for a deadline of [`Elapsed::MAX`].
+    /// Arms a timer, identified by `deadline` and its object's `number`. Does nothing for a deadline of
+    /// [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         if deadline == Elapsed::MAX {
@@ -129,7 +131,7 @@ impl Timers {
         self.earliest = self.earliest.min(expiries.earliest);
     }
 
-    /// Disarms and returns a timer on the expiry clock, unless it has fired.
+    /// Disarms and returns the expiry timer of a message or cache entry. Returns `None` if the timer has already fired.
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
         let timer = match self.expiries.messages.remove(deadline, number) {
             true => Timer::MessageExpiry,
@@ -141,7 +143,7 @@ impl Timers {
         Some(timer)
     }
 
-    /// Sets the lead of the expiry clock, and finds the earliest deadline again.
+    /// Sets the time by which the expiry clock is ahead of the shard's clock, and recomputes the earliest deadline.
     pub(super) fn set_downtime(&mut self, nanos: u64) {
         assert!(nanos >= self.expiries.downtime, "the expiry clock never goes back");
         self.expiries.downtime = nanos;
@@ -149,7 +151,8 @@ impl Timers {
         self.earliest = self.first().0.min(self.expiries.earliest);
     }
 
-    /// Disarms the timer of the object with this number, unless it has fired.
+    /// Disarms the timer identified by `deadline` and its object's `number`. Does nothing if the timer has already
+    /// fired.
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
             self.others.remove(&(deadline, number));
@@ -180,14 +183,15 @@ impl Timers {
         }
     }
 
-    /// The deadline and the number of the first timer on the shard's clock; [`Elapsed::MAX`] if there is none.
+    /// Returns the deadline and the object number of the earliest timer, ignoring those in `expiries`. The deadline is
+    /// [`Elapsed::MAX`] if there is no such timer.
     fn first(&self) -> (Elapsed, u64) {
         let session = self.sessions.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         let other = self.others.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         session.min(other).min(self.messages.first().unwrap_or(NO_TIMER))
     }
 
-    /// Removes the first timer that is due at `now`, and returns it with its object's number.
+    /// Removes the first timer that is due at `now`, and returns it with the number of the object that it belongs to.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         if !self.is_overdue(now) {
             return None;
@@ -220,7 +224,7 @@ impl Timers {
         true
     }
 
-    /// The earliest deadline.
+    /// Returns the earliest deadline of all armed timers, or `None` if no timer is armed.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Elapsed> {
         (self.earliest != Elapsed::MAX).then_some(self.earliest)

@@ -1,7 +1,7 @@
-//! The index of what each lock transaction holds and awaits in this shard, for deadlock detection.
+//! An index of the locks that each transaction holds and awaits in this shard, for deadlock detection.
 //!
-//! Only a transaction that may hold several locks has a row. One with a single lock cannot be in a cycle, and costs nothing here. The
-//! index is derived from the grants and waiters, and is in no snapshot.
+//! Only a transaction that may hold several locks has a row. A single-lock transaction cannot be in a cycle, and costs
+//! nothing here. The index is derived from the grants and waiters, so snapshots omit it.
 
 use super::SessionRegistry;
 use super::waiters::WaitRequest;
@@ -84,7 +84,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Adds a new wait to the index, if it belongs to a transaction.
+    /// Adds a new wait to the index of waits by transaction. Does nothing for a wait outside a transaction.
     #[inline]
     pub(super) fn note_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
         let Some(owner) = ask.owner(session) else { return };
@@ -98,7 +98,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes an ended wait from the index.
+    /// Removes an ended wait from the index of waits by transaction.
     #[inline]
     pub(super) fn note_wait_over(
         &mut self,
@@ -143,8 +143,8 @@ impl SessionRegistry {
         }
     }
 
-    /// True if a transaction has reached its limit of waits. Each new grant visits all of them, so the limit bounds
-    /// that work.
+    /// True if a transaction has `TRANSACTION_WAITS_MAX` waiting calls. Granting a lock to a transaction iterates over
+    /// all its waits, so the limit bounds the cost of a grant.
     pub(in crate::machine) fn is_at_wait_limit(&self, owner: Owner) -> bool {
         let (session, number) = owner.key();
         let untracked =
@@ -167,13 +167,13 @@ impl SessionRegistry {
         waits
     }
 
-    /// Whether a tracked transaction waits.
+    /// True if any transaction that is tracked for deadlock detection is waiting.
     #[inline]
     pub(in crate::machine) fn has_tracked_waits(&self) -> bool {
         !self.tracked_waits.is_empty()
     }
 
-    /// The ticket and slot of each wait of a tracked transaction that began after `ticket`, in order.
+    /// Iterates in order over the waits of tracked transactions that began after `ticket`, as (ticket, slot) pairs.
     #[inline]
     pub(in crate::machine) fn tracked_waits_after(
         &self,

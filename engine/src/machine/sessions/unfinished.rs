@@ -9,7 +9,7 @@
 use super::{Resource, SessionRegistry};
 use alloc::vec::Vec;
 
-/// A job that needs more than one entry's step budget.
+/// A job that needs more steps than one log entry may use, so it continues while later entries are applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum DeferredJob {
     /// Release the objects of the ended session in this slot.

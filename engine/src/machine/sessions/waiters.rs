@@ -36,13 +36,14 @@ pub(super) struct Waiters {
     pub(super) for_locks: u64,
     /// Waits that were read from a snapshot and are not in a waitlist yet, by ticket.
     pub(super) read: BTreeMap<u64, Wait>,
-    /// The waits that gateways began, by their owner's slot and their idempotency key.
+    /// Maps (owner's slot, idempotency key) to the slot of a wait that a gateway began.
     pub(super) proxied: BTreeMap<(u32, [u8; 16]), u32>,
 }
 
 /// A call that waits.
 pub(in crate::machine) struct Waiter {
-    /// The waiter's number from the counter, which also orders the waitlist.
+    /// A number from the shard's counter. It increases in arrival order, and determines the waiter's position in the
+    /// waitlist.
     pub(in crate::machine) ticket: u64,
     pub(in crate::machine) resource: Resource,
     pub(in crate::machine) wait: Wait,
@@ -56,13 +57,15 @@ pub(in crate::machine) struct Wait {
     pub(in crate::machine) sequence: u64,
     pub(in crate::machine) deadline: Elapsed,
     pub(in crate::machine) ask: WaitRequest,
-    /// The resource's name.
+    /// The name of the awaited lock or queue.
     pub(in crate::machine) name: SmallBytes,
     /// The caller's free-text note, for diagnosis.
     pub(in crate::machine) note: SmallBytes,
-    /// The start of the wait; [`Elapsed::ZERO`] if it began below [`Level::LOCKS`](crate::level::Level::LOCKS).
+    /// The time at which the wait began, or [`Elapsed::ZERO`] if the feature level was below `Level::EXTENDED_LOCKS`
+    /// then.
     pub(in crate::machine) since: Elapsed,
-    /// Present if a gateway began it. `session` is then the owner, and `sequence` is the ticket.
+    /// The gateway's state, if a gateway began this wait. `session` is then the owner's slot, and `sequence` is the
+    /// waiter's ticket.
     pub(in crate::machine) proxy: Option<Box<Proxy>>,
 }
 
@@ -70,9 +73,9 @@ pub(in crate::machine) struct Wait {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Claim {
     pub(in crate::machine) mode: LockMode,
-    /// How long the grant lasts; 0 = as long as the session.
+    /// The duration of the grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
     pub(in crate::machine) lease_ms: u32,
-    /// The minimum time, from the grant, during which no other owner gets the lock.
+    /// The minimum time for which no other owner gets the lock, counted from the grant.
     pub(in crate::machine) hold_min_ms: u32,
     /// The number of semaphore permits to take.
     pub(in crate::machine) weight: u32,
@@ -141,7 +144,7 @@ impl WaitRequest {
         }
     }
 
-    /// The owner of this request when `session` makes it; `None` unless it is for a lock.
+    /// Returns the lock owner, which is `session` plus this request's transaction. Returns `None` for a queue request.
     pub(in crate::machine) fn owner(self, session: u32) -> Option<Owner> {
         match self {
             WaitRequest::Lock { transaction, .. } | WaitRequest::Upgrade { transaction } => {
@@ -167,13 +170,13 @@ pub(in crate::machine) enum Resource {
     Queue(u32),
 }
 
-/// The wait queue of one lock or queue.
+/// The list of calls waiting on one lock or one message queue.
 #[derive(Clone, Copy)]
 #[repr(C, packed(4))]
 pub(in crate::machine) struct Waitlist {
     /// The waiters, in ticket order.
     pub(super) list: List,
-    /// The first waiter's ticket while serving it is a deferred job, or else 0.
+    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job; otherwise 0.
     unserved: u64,
 }
 
@@ -189,7 +192,7 @@ impl Waitlist {
         self.list.len()
     }
 
-    /// The first waiter's ticket while serving it is a deferred job, or else 0.
+    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job; otherwise 0.
     #[inline]
     pub(in crate::machine) fn unserved(&self) -> u64 {
         self.unserved
@@ -224,7 +227,7 @@ impl SessionRegistry {
         waitlist.list.iter(&self.waiters.rows)
     }
 
-    /// The exclusive upper bound of the waiters' slots.
+    /// Returns a number that is greater than every waiter's slot index.
     pub(in crate::machine) fn waiter_slots(&self) -> u32 {
         u32::try_from(self.waiters.rows.slots()).expect("limits keep rows under 2^32")
     }
@@ -234,12 +237,12 @@ impl SessionRegistry {
         self.waiters.rows.get(slot)
     }
 
-    /// Whether some call waits.
+    /// True if any call is waiting for a lock or a message.
     pub(in crate::machine) fn has_waiters(&self) -> bool {
         self.waiters.rows.len() > 0
     }
 
-    /// How many calls wait for a lock.
+    /// The number of calls that are waiting for locks.
     pub(in crate::machine) fn lock_waiters(&self) -> u64 {
         self.waiters.for_locks
     }
@@ -258,7 +261,8 @@ impl SessionRegistry {
         waiters
     }
 
-    /// The slots of a session's waiting calls in ticket order, without the separately numbered calls.
+    /// Returns the slots of a session's waiting calls, in ticket order. Calls that are numbered outside the session's
+    /// main window are excluded.
     pub(in crate::machine) fn waits_of(&self, session: u32) -> Vec<u32> {
         let session = &self.sessions.table[session];
         if session.waits == 0 {
@@ -359,20 +363,21 @@ impl SessionRegistry {
             self.sessions.separate -= 1;
             self.note_ended(caller);
         } else if sequence >= window.answered_below {
-            // A cancelled call is out of the window already.
+            // Store the outcome for retries. A call below `answered_below` is skipped, because it was cancelled and has
+            // already left the window.
             window.set(sequence, CallState::Outcome(outcome.clone()));
         }
         context.wakes.push(Wake { session: id, sequence, outcome });
     }
 
-    /// The error for a wait whose deadline has passed.
+    /// Returns the error code for a wait whose deadline has passed.
     pub(in crate::machine) fn timeout(&self, slot: u32, now: Elapsed) -> Code {
         let wait = &self.waiters.rows[slot].wait;
         assert!(wait.deadline <= now, "a wait never ends early");
         wait.ask.timeout()
     }
 
-    /// The error for a waiter whose wait or session has expired, even if the timer has not fired yet.
+    /// Returns the error to send to a waiter if its wait or session has expired, even if the timer has not fired yet.
     pub(in crate::machine) fn wait_is_over(&self, slot: u32, now: Elapsed) -> Option<Code> {
         let wait = &self.waiters.rows[slot].wait;
         if self.sessions.table[wait.session].is_over(now) {
@@ -395,8 +400,8 @@ impl SessionRegistry {
         Some(&self.waiters.rows[waitlist.list.first()?])
     }
 
-    /// The slot of the next waiter to serve, after refusing any expired ones before it. `None` if there is none or the
-    /// step budget has run out.
+    /// Refuses the expired waiters at the front of the waitlist, and returns the slot of the first remaining waiter.
+    /// Returns `None` if no waiter remains or the step budget has run out.
     #[inline]
     pub(in crate::machine) fn next_waiter(
         &mut self,
@@ -421,8 +426,8 @@ impl SessionRegistry {
         None
     }
 
-    /// Updates a resource's deferred job. `unserved` is the first waiter's ticket if that waiter could be served, or
-    /// else 0.
+    /// Schedules or cancels the deferred job that serves the waiters of a lock or queue. `unserved` is the first
+    /// waiter's ticket if that waiter could be served, or 0 to cancel the job.
     pub(in crate::machine) fn update_unserved(
         &mut self,
         waitlist: &mut Waitlist,

@@ -1,14 +1,14 @@
 //! A session's call window: the outcomes that its client may ask for again.
 //!
 //! A window holds the calls at or above its `answered_below`: at most [`WINDOW_REPLIES_MAX`] ordinary calls, and [`WINDOW_WAITS_MAX`]
-//! calls that are numbered separately because they may wait for long ([`Call::WAIT_WINDOW_START`](wire::Call::APART)).
+//! calls that are numbered separately because they may wait for long ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
 
 use crate::machine::Outcome;
 use alloc::collections::VecDeque;
 use wire::Call;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
-/// The outcomes that a session's client may ask for again.
+/// The stored outcomes of a session's recent calls, kept so that a retried call gets the same reply.
 #[derive(Default)]
 pub(super) struct Window {
     pub(super) answered_below: u64,
@@ -20,14 +20,14 @@ pub(super) struct Window {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum CallState {
     Outcome(Outcome),
-    /// The call is waiting; this is its waiter's slot.
+    /// The call is waiting. The value is the slot of its waiter.
     Waiting(u32),
 }
 
 impl Window {
     #[inline]
     fn find(&self, sequence: u64) -> Result<usize, usize> {
-        // Calls usually arrive in order, so check the end first.
+        // Calls usually arrive in sequence order, so compare with the last call before searching.
         match self.calls.back() {
             None => Err(0),
             Some((last, _)) if *last < sequence => Err(self.calls.len()),
@@ -54,8 +54,9 @@ impl Window {
         assert!(self.calls.len() as u64 <= most, "the window is bounded");
     }
 
-    /// Removes the first call if it is below `below`. `answered_below` advances only past removed calls, so that a
-    /// later entry can remove the rest.
+    /// Removes and returns the oldest call if its sequence number is below `below`. `answered_below` never advances
+    /// past a call that is still in the window, so the caller can stop early and remove the remaining calls in a later
+    /// entry.
     pub(super) fn take_below(&mut self, below: u64) -> Option<CallState> {
         let next = self.calls.front().map_or(u64::MAX, |(sequence, _)| *sequence);
         self.answered_below = self.answered_below.max(below.min(next));
@@ -73,7 +74,7 @@ impl Window {
         }
     }
 
-    /// Removes the first call if it is below `answered_below`.
+    /// Removes and returns the oldest call if its sequence number is below `answered_below`.
     pub(super) fn take_answered(&mut self) -> Option<CallState> {
         let (sequence, _) = self.calls.front()?;
         if *sequence >= self.answered_below {

@@ -13,24 +13,25 @@
 use crate::machine::{ApplyContext, Corrupt, Machine, MachineConfig};
 use alloc::vec::Vec;
 
-/// The safety margin between the highest number that the old cluster can have issued and the restored counter.
+/// The safety margin by which a restored token counter exceeds the highest token that the old cluster can have issued.
 pub const TOKENS_SKIPPED: u64 = 1 << 32;
 
-/// The limit on a restored counter, which leaves headroom in the 56 bits of a message id.
+/// The maximum starting value of a restored token counter. It leaves headroom in the 56 bits of a message id.
 const TOKENS_BEGUN_MAX: u64 = 1 << 55;
 
 /// The times of a backup and of its restore, as Unix time in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
-    /// The start of the backup.
+    /// The time at which the backup started.
     pub taken_us: u64,
     /// The time of the restore.
     pub now_us: u64,
 }
 
 impl Times {
-    /// A number above any that the old cluster can have issued by now, given that its counter was `issued` at the
-    /// backup. If the clock went back, the backup's time counts as now. Returns `None` if the result is too large.
+    /// Returns a number above every token that the old cluster can have issued by now. `issued` is that cluster's token
+    /// counter at the backup. If the current time is earlier than the backup's, the backup's time is used instead.
+    /// Returns `None` if the result is too large.
     fn above(self, issued: u64) -> Option<u64> {
         let now_us = self.now_us.max(self.taken_us);
         let since = issued.checked_add(now_us - self.taken_us)?;
@@ -47,8 +48,8 @@ impl Machine {
         Machine::restore_from(config, config, bytes)
     }
 
-    /// Loads a snapshot that was written under `origin` into a new cluster with `config`. All sessions end, and the
-    /// counter is raised above every number that can have been issued.
+    /// Loads a snapshot that was written with the configuration `origin` into a new cluster with `config`. All sessions
+    /// end, and the token counter is raised above every token that the old cluster can have issued.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.

@@ -52,10 +52,11 @@ use alloc::vec::Vec;
 use wire::bytes::Put;
 
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"TCSM");
-/// Size of the checksum at the end.
+/// The size of the checksum at the end of a snapshot, in bytes.
 pub const TAIL_BYTES: usize = 4;
 
-/// Links one loaded row into its order, and reports whether more remain.
+/// A function that links one loaded row into its ordered structure, such as a wait queue or the eviction order, and
+/// reports whether more rows remain.
 type Order = fn(&mut Machine) -> Result<SliceProgress, Corrupt>;
 
 /// The snapshot operations of one table.
@@ -66,19 +67,19 @@ pub(super) struct Section {
     queues: Option<QueueTable>,
     /// Counts the rows.
     rows: fn(&Machine) -> usize,
-    /// Begins a walk over the rows as they are now.
+    /// Begins an incremental scan that yields the rows as they are at this moment.
     begin: fn(&mut Machine),
-    /// Continues the walk for one slice.
+    /// Continues the scan of the rows until the work budget is used up.
     walk: fn(&mut Machine, &mut Slice, &mut Vec<u8>) -> SliceProgress,
     /// Reads a row, or a part of one.
     pub(super) read: fn(&mut Machine, &mut RowReader<'_>) -> Result<Part, Corrupt>,
-    /// Links loaded rows into their order, after all tables have been read.
+    /// Rebuilds ordered structures, such as wait queues, from the loaded rows after all tables have been read.
     pub(super) order: Option<Order>,
-    /// Frees a slice of the table. Returns true once nothing is left.
+    /// Frees as much of the table as the work budget allows. Returns true once nothing is left.
     pub(super) free_slice: fn(&mut Machine, &mut Slice) -> bool,
 }
 
-/// One of the queues' tables.
+/// Builds the `Section` for one of the queue service's tables.
 macro_rules! of_queues {
     ($table:ident, $since:ident) => {
         Section {
@@ -190,15 +191,15 @@ impl Machine {
         while self.snapshot_slice(Slice::WHOLE, out) == SliceProgress::More {}
     }
 
-    // ---- In slices ----
+    // ---- Writing a snapshot in slices ----
 
     /// Begins a snapshot of the state as it is now, and appends its first bytes.
     pub fn snapshot_begin(&mut self, out: &mut Vec<u8>) {
         self.begin_with(&[], out);
     }
 
-    /// Begins a snapshot that seeds a child or a follower. It includes the recent cache changes, so that watches can
-    /// continue there.
+    /// Begins a snapshot that initializes a follower or the new shard of a split. It includes the recent cache changes,
+    /// so that watches can continue on that replica.
     pub fn seed_begin(&mut self, out: &mut Vec<u8>) {
         self.begin_with(&self.cache.recent_changes(), out);
     }
@@ -255,7 +256,7 @@ impl Machine {
     }
 }
 
-/// The version of a snapshot at a level.
+/// The snapshot format version that is written at a feature level.
 fn version(level: Level) -> u32 {
     match level {
         level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,

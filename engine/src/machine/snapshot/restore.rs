@@ -15,22 +15,23 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Reader, u32_at};
 
-/// Size of the magic and the version.
+/// The size of the magic and the format version at the start of a snapshot, in bytes.
 const OPENING_BYTES: usize = 8;
 /// The size of the pieces in which a snapshot that is already in memory is loaded.
 const FEED_BYTES: usize = 1 << 20;
 
-/// Verifies a snapshot that arrives in pieces against the checksum in its last bytes.
+/// Verifies a snapshot's trailing checksum while the snapshot arrives in pieces.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Checksum {
     sum: u32,
-    /// The last bytes so far. They are not yet in `sum`, because they may be the stored checksum.
+    /// The most recently received bytes. They are not yet in `sum`, because they may be the snapshot's trailing
+    /// checksum.
     last: [u8; TAIL_BYTES],
     count: usize,
 }
 
 impl Checksum {
-    /// Adds the next piece.
+    /// Adds the next piece of the snapshot to the checksum.
     pub fn add(&mut self, piece: &[u8]) {
         let Some(body) = piece.len().checked_sub(TAIL_BYTES) else {
             return piece.iter().for_each(|byte| self.push(*byte));
@@ -68,7 +69,7 @@ pub struct Restore {
     next: RestoreStep,
     /// The snapshot's format version.
     version: u32,
-    /// Rows of each of [`SECTIONS`] that are still to come.
+    /// The number of rows still to be read, for each of [`SECTIONS`].
     left: [u32; SECTIONS.len()],
 }
 
@@ -77,30 +78,30 @@ pub struct Restore {
 enum RestoreStep {
     Opening,
     Head,
-    /// The ended session ids in the head, of which `bytes` bytes remain.
+    /// Read the ended session ids in the header, of which `bytes` bytes remain.
     Ended {
         bytes: usize,
     },
-    /// A row of one of [`SECTIONS`].
+    /// Read the next row of one of [`SECTIONS`].
     Row {
         section: usize,
     },
-    /// The remaining `bytes` of a partly read row.
+    /// Read the remaining `bytes` of a partly read row.
     Rest {
         section: usize,
         bytes: usize,
     },
-    /// Rows of one of [`SECTIONS`] are put in their order.
+    /// Rebuild the ordered structures, such as wait queues, of one of [`SECTIONS`].
     Order {
         section: usize,
     },
     End,
 }
 
-/// The state of a restore after one slice.
+/// The progress of a restore after one bounded slice of work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restored {
-    /// There is more to do.
+    /// The restore has more work to do.
     More,
     /// The restore needs the next piece of input.
     NeedsInput,
@@ -109,7 +110,8 @@ pub enum Restored {
 }
 
 impl Machine {
-    /// Loads a snapshot that was written under `origin` into a state machine with `config`.
+    /// Loads a snapshot into a new state machine that uses `config`. `origin` is the configuration of the state machine
+    /// that wrote the snapshot.
     pub(in crate::machine) fn restore_from(
         origin: MachineConfig,
         config: MachineConfig,
@@ -131,7 +133,8 @@ impl Machine {
         restore.finish()
     }
 
-    /// A machine with only the head of a snapshot: its level, its range and its split, but no rows.
+    /// Loads only a snapshot's header. The returned state machine has the feature level, range and split state, but no
+    /// rows.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -153,7 +156,8 @@ impl Machine {
         if empty { SliceProgress::Done } else { SliceProgress::More }
     }
 
-    /// Appends the loaded wait with the lowest ticket to its wait queue.
+    /// Takes the next wait that was read from the snapshot, in ticket order, and appends it to its lock's or queue's
+    /// waitlist.
     pub(in crate::machine) fn order_wait(&mut self) -> Result<SliceProgress, Corrupt> {
         let Some((ticket, mut wait)) = self.registry.take_read_wait() else {
             return Ok(SliceProgress::Done);
@@ -191,10 +195,10 @@ impl Restore {
         self.fed.extend_from_slice(piece);
     }
 
-    /// Loads one slice of the buffered input.
+    /// Loads buffered input until the input or the work budget `slice` runs out.
     ///
     /// # Errors
-    /// [`Corrupt`], after which the restore cannot continue.
+    /// [`Corrupt`] if the snapshot is invalid. The restore cannot continue after that.
     pub fn slice(&mut self, mut slice: Slice) -> Result<Restored, Corrupt> {
         while self.next != RestoreStep::End {
             let Some(bytes) = self.step()? else { return Ok(Restored::NeedsInput) };
@@ -250,7 +254,7 @@ impl Restore {
         if whole { Ok(*self.machine) } else { Err(Corrupt::Malformed) }
     }
 
-    /// Consumes the next row and returns its range in the buffer, if all of it has arrived.
+    /// Consumes the next row and returns its range in the buffer. Returns `None` until the whole row has arrived.
     fn whole_row(&mut self) -> Option<core::ops::Range<usize>> {
         let rest = &self.fed[self.at..];
         let length = Reader::new(rest).u32().ok()? as usize;
@@ -305,7 +309,8 @@ impl Restore {
         Ok(Some(row.len() - bytes))
     }
 
-    /// Reads one ended session id from the remaining `bytes`. Returns the number of bytes read.
+    /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns the number of bytes
+    /// read.
     fn read_ended(&mut self, bytes: usize) -> Result<usize, Corrupt> {
         let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
         self.machine.registry.read_ended(&mut from)?;
@@ -335,7 +340,8 @@ impl Restore {
     }
 }
 
-/// The ordering step of the first table from `section` on that needs one.
+/// The `Order` step for the first table, at index `section` or later, that has ordered structures to rebuild. Returns
+/// `End` if there is no such table.
 fn order(section: usize) -> RestoreStep {
     let ordered = |section: &usize| SECTIONS[*section].order.is_some();
     match (section..SECTIONS.len()).find(ordered) {

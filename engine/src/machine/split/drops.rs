@@ -1,4 +1,4 @@
-//! Finding and dropping the foreign rows of a shard that was split.
+//! Finding and dropping a shard's *foreign* rows: those whose names a split has moved to another shard.
 //!
 //! Rows lie in different slots on each replica, and no entry may search a whole table. So the leader walks the tables, a slice at a
 //! time, and names what it finds in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
@@ -21,20 +21,21 @@ use wire::bytes::{Put, Reader};
 use wire::cache::put_key;
 use wire::{Code, Kind};
 
-/// The operations of a split on one table.
+/// The functions that scan one table after a split, and drop its foreign rows: those that now belong to another shard.
 struct Table {
-    /// The phase in which its foreign rows are dropped.
+    /// The split phase in which this table's foreign rows are dropped.
     phase: Phase,
-    /// The number of its slots.
+    /// Returns the exclusive upper bound of the table's slots.
     slots: fn(&Machine) -> u32,
-    /// The row in a slot.
+    /// Identifies the row in a slot, if the slot is in use.
     row: fn(&Machine, u32) -> Option<Found<'_>>,
-    /// Drops the row with a name and a label, or as much of it as the remaining steps allow.
+    /// Drops the row identified by the given name and label, or as much of the row as the remaining step budget allows.
     drop: fn(&mut Machine, &[u8], &[u8], &mut ApplyContext<'_>),
 }
 
-/// The tables, indexed by their numbers in an entry. Memos and groups keep their queue's row alive, so they are listed
-/// separately.
+/// The tables that can have foreign rows, that is, rows that belong to another shard after a split. A `SPLIT_DROP`
+/// entry identifies a table by its index here. Memos (such as deduplication ids) and message groups are listed
+/// separately from queues, because they must be dropped before their queue's row.
 const TABLES: [Table; 7] = [
     Table {
         phase: Phase::Clearing,
@@ -80,20 +81,20 @@ const TABLES: [Table; 7] = [
     },
 ];
 
-/// The position of a leader's walk for foreign rows.
+/// The position of a leader's scan for rows that a split has moved to another shard.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SplitCursor {
-    /// The modulus and the phase in which the walk began. The walk restarts if either changes.
+    /// The modulus of the shard's range, and its split phase, when the scan began. The scan restarts if either changes.
     begun: (u32, Phase),
     table: usize,
     slot: u32,
-    /// Whether this pass has found a row.
+    /// True if the current pass over the tables has found a row to drop.
     has_found: bool,
 }
 
 impl Machine {
-    /// Continues a leader's walk by one slice. Returns the kind of the entry to propose next, and puts its payload into `payload`.
-    /// `None`: the slice has found nothing, or the shard has no foreign rows.
+    /// Continues the leader's scan for foreign rows by one slice. Returns the kind of the entry to propose next, and
+    /// writes its payload to `payload`. Returns `None` if the slice found nothing, or the shard has no foreign rows.
     pub fn next_split_entry(
         &self,
         cursor: &mut SplitCursor,
@@ -113,7 +114,9 @@ impl Machine {
         }
     }
 
-    /// Appends the next foreign rows of the cursor's phase. True if a whole pass has ended without any.
+    /// Scans a bounded number of slots for rows that now belong to another shard, and appends those rows to `payload`.
+    /// Only the tables for the current split phase are scanned. Returns true once a complete pass has found no such
+    /// row.
     fn find_foreign(&self, cursor: &mut SplitCursor, payload: &mut Vec<u8>) -> bool {
         assert!(payload.is_empty(), "each slice fills its own entry");
         assert!(
@@ -133,7 +136,7 @@ impl Machine {
                     payload.put_u8(cursor.table as u8);
                     put_key(payload, row.name);
                     put_key(payload, row.label);
-                    // The cursor stays at a row that this entry cannot finish.
+                    // If this log entry has too few steps left to drop the whole row, the cursor stays at the row.
                     let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
                     steps_left = left;
                 }
@@ -145,7 +148,8 @@ impl Machine {
         !core::mem::take(&mut cursor.has_found)
     }
 
-    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Nobody is woken: the calls that waited go on waiting in the other half.
+    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Dropped waiters get no reply, because their calls keep waiting
+    /// in the other shard of the split.
     pub(super) fn drop_named(&mut self, payload: &[u8]) {
         assert!(self.has_foreign_rows(), "rows are dropped only while clearing or sweeping");
         self.drop_rows(self.phase(), payload);
@@ -168,7 +172,7 @@ impl Machine {
         self.registry.remove_unused_leases();
     }
 
-    /// Drops every foreign row at once, for a restore.
+    /// Drops all rows that belong to other shards in one step, for a restore.
     pub(super) fn drop_all_foreign(&mut self) {
         assert!(self.registry.range().is_some(), "the range to keep is set first");
         self.queues.drop_foreign_changes(&self.registry);
@@ -182,7 +186,7 @@ impl Machine {
         }
     }
 
-    /// Ends the waits for the lock and the queues of a name, and serves nobody.
+    /// Ends all waits for the lock and the queues with this name, without granting or delivering anything.
     fn drop_waits(&mut self, name: &[u8], context: &mut ApplyContext<'_>) {
         let lock = self.locks.find(name).map(Resource::Lock);
         let queues =
@@ -199,7 +203,7 @@ impl Machine {
         }
     }
 
-    /// Checks that no foreign row remains which an earlier phase should have dropped.
+    /// Checks that no row owned by another shard remains after the split phase that should have dropped it.
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn verify_range(&self) {
         let is_done = |table: &&Table| match self.phase() {

@@ -42,7 +42,7 @@ use wire::{Code, Kind, Request};
 /// The point in a shard's log at which it was split.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
-    /// The parent's range before the split.
+    /// The parent shard's range of names before the split.
     pub range: Range,
     /// The index of the [`SPLIT`](kind::SPLIT) entry.
     pub index: u64,
@@ -61,7 +61,7 @@ impl Cut {
         out.put(members);
     }
 
-    /// Reads the payload of the entry at `index`.
+    /// Decodes the payload of the `SPLIT` entry at log index `index`. Returns `None` if it is malformed.
     pub fn decode(index: u64, payload: &[u8]) -> Option<Cut> {
         let mut from = Reader::new(payload);
         let (range, epoch) = (read_range(&mut from)?, from.u64().ok()?);
@@ -69,7 +69,7 @@ impl Cut {
     }
 }
 
-/// The payload of a [`SHARD_RANGE`](kind::SHARD_RANGE) entry.
+/// Encodes the payload of a [`SHARD_RANGE`](kind::SHARD_RANGE) entry.
 pub fn range_payload(shard: u32, bootstrap_shards: u32) -> Vec<u8> {
     [u32_bytes(shard), u32_bytes(bootstrap_shards)].concat()
 }
@@ -79,44 +79,46 @@ fn read_range(from: &mut Reader<'_>) -> Option<Range> {
     (shard < modulus && modulus <= SHARDS_MAX).then_some(Range { shard, modulus })
 }
 
-/// The progress of a shard's split. The numbers are those of the snapshot format.
+/// The phase of a shard's split. The variants' numeric values are stored in snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Phase {
     /// No split is in progress.
     #[default]
     Serving = 0,
-    /// The state is that of the cut.
+    /// The shard ignores ordinary entries, so its state stays as it was at the `SPLIT` entry.
     Frozen = 1,
-    /// The shard has its half of the range, and does not serve yet.
+    /// The shard has taken its half of the range, and does not serve requests yet.
     Clearing = 2,
-    /// The shard serves, and still has foreign rows.
+    /// The shard serves requests, while it drops the rows that now belong to the other shard.
     Sweeping = 3,
 }
 
 impl Phase {
-    /// Its name in a status report.
+    /// The phase's name in a status report.
     pub fn name(self) -> &'static str {
         ["serving", "frozen", "clearing", "sweeping"][self as usize]
     }
 }
 
-/// A shard's place in its cluster.
+/// A shard's range of names, split progress and settings.
 #[derive(Default)]
 pub(super) struct SplitState {
-    /// Unknown before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry. Until then the shard owns every name that it is sent.
+    /// The shard's range of names. `None` before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry; until then the shard
+    /// accepts every name.
     range: Option<Range>,
     /// The cluster's number of shards at its bootstrap or restore; 0 while the range is unknown.
     bootstrap_shards: u32,
     phase: Phase,
-    /// The latest cut, in both halves.
+    /// The log position of the latest split. Both the parent and the child store it.
     cut: Option<Cut>,
-    /// The last number that was issued before that cut; 0 = there was no cut.
+    /// The last fencing token, version or id that the shard had issued at its latest split; 0 if there was no split.
     issued_at_cut: u64,
     settings: ShardSettings,
 }
 
 impl Machine {
-    /// The shard's names, once its log has recorded them. A frozen shard still has those of both halves.
+    /// The shard's range of names, once its log has recorded it. A frozen shard still has the whole range from before
+    /// the split.
     pub fn range(&self) -> Option<Range> {
         self.split.range
     }
@@ -127,17 +129,18 @@ impl Machine {
         self.split.phase
     }
 
-    /// The latest split of which this shard is a half.
+    /// The latest split in which this shard was the parent or the child.
     pub fn cut(&self) -> Option<&Cut> {
         self.split.cut.as_ref()
     }
 
-    /// The layout that the cluster has reached at least, if this shard is a half of a split.
+    /// The cluster's shard layout just after this shard's latest split, if there was one. Other shards may have split
+    /// since.
     pub fn layout(&self) -> Option<Layout> {
         self.cut().map(|cut| cut.range.layout_after_split())
     }
 
-    /// The number of times that the range has been halved since bootstrap.
+    /// The number of times that splits have halved the shard's range of names since bootstrap.
     pub fn halvings(&self) -> u32 {
         self.range().map_or(0, |range| (range.modulus / self.split.bootstrap_shards).ilog2())
     }
@@ -149,7 +152,7 @@ impl Machine {
         can_double && self.phase() == Phase::Serving && !self.outbox.is_waiting()
     }
 
-    /// Whether the shard refuses all requests for now.
+    /// True while a split makes the shard refuse all requests.
     #[inline]
     pub fn is_paused(&self) -> bool {
         matches!(self.split.phase, Phase::Frozen | Phase::Clearing)
@@ -161,7 +164,8 @@ impl Machine {
         self.registry.owns(name)
     }
 
-    /// Whether a live session was opened before the shard's latest cut. It may then hold names that the other half has.
+    /// True if a live session was opened before the shard's latest split. The session may then own locks or messages in
+    /// the other shard of that split.
     pub fn has_outlived_split(&self, session: SessionId) -> bool {
         let number = |slot| self.registry.session_number(slot);
         self.split.cut.is_some()
@@ -172,7 +176,7 @@ impl Machine {
                 .is_some_and(|number| number <= self.split.issued_at_cut)
     }
 
-    /// Whether a read must be refused as `busy`: the shard is paused, or has given the name away.
+    /// True if a read must be refused as `busy`: the shard is paused, or a split has moved the name to another shard.
     #[inline]
     pub fn refuses(&self, ask: ReadAsk<'_>) -> bool {
         self.split.cut.is_some() && self.refuses_after_cut(ask)
@@ -187,8 +191,8 @@ impl Machine {
         self.is_paused() || name.is_some_and(|name| !self.owns(name))
     }
 
-    /// True if a write must be refused because its name is foreign. Checking the outer name suffices, because nested
-    /// writes share its hash tag.
+    /// True if a write must be refused because a split has moved its name to another shard. Only the request's own name
+    /// is checked, because any writes nested in the request have the same hash tag.
     #[inline]
     pub(super) fn refuses_write(&self, request: &Request<'_>) -> bool {
         self.split.cut.is_some() && self.is_for_foreign_name(request)
@@ -199,12 +203,14 @@ impl Machine {
         request.name().is_some_and(|name| !self.owns(name))
     }
 
-    /// The number of shards at bootstrap, by which cross-shard messages are addressed, if the log has recorded it.
+    /// The cluster's number of shards at bootstrap, which is used to address cross-shard messages. `None` until the
+    /// shard has applied its `SHARD_RANGE` entry.
     pub(super) fn bootstrap_shards(&self) -> Option<u32> {
         self.range().map(|_| self.split.bootstrap_shards)
     }
 
-    /// The child that took a foreign name from this shard. It may have given the name to a child of its own since.
+    /// The child shard to which a split of this shard moved `name`. A later split of that child may have moved the name
+    /// again.
     pub(super) fn child_owning(&self, name: &[u8]) -> Option<u32> {
         let range = self.range().filter(|_| !self.owns(name))?;
         let moduli = core::iter::successors(Some(self.split.bootstrap_shards), |it| Some(2 * it));
@@ -213,7 +219,8 @@ impl Machine {
         owners.find(|shard| *shard > range.shard)
     }
 
-    /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry. Only the first has an effect.
+    /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry, which records the shard's range of names. Only the first
+    /// such entry has an effect.
     pub(super) fn learn_range(&mut self, payload: &[u8]) {
         if let Some(range) =
             read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
@@ -223,7 +230,8 @@ impl Machine {
         }
     }
 
-    /// Applies a [`SPLIT`](kind::SPLIT) entry.
+    /// Applies a [`SPLIT`](kind::SPLIT) entry, which freezes the shard. The entry takes effect only if it names the
+    /// shard's current range and the shard may split.
     pub(super) fn freeze(&mut self, payload: &[u8]) {
         let cut = Cut::decode(self.queues.index(), payload);
         if cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range()) && self.may_split() {
@@ -232,7 +240,8 @@ impl Machine {
         }
     }
 
-    /// Applies any entry while the shard is paused.
+    /// Handles an entry while the shard is paused: applies split steps, refuses client requests with `Busy`, and
+    /// ignores all other entries.
     #[cold]
     pub(super) fn apply_paused(&mut self, time: Elapsed, kind: Kind, payload: &[u8]) -> Applied {
         assert!(self.is_paused(), "a serving shard applies its entries in full");
@@ -255,7 +264,8 @@ impl Machine {
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
             return;
         };
-        // The child numbers its cross-shard messages from 1, as receivers expect of a new sender.
+        // In the child shard, discard the sequence numbers inherited from the parent. Receivers expect a new sender to
+        // number its messages from 1.
         if half.shard != whole.shard {
             self.outbox.clear();
         }
@@ -299,9 +309,10 @@ impl Machine {
         matches!(self.phase(), Phase::Clearing | Phase::Sweeping)
     }
 
-    /// Turns a [restored](Machine::from_backup) state into that of the new cluster's shard with this `range`.
-    /// `initial_range` is the old shard's range unless its log has recorded one. Like a shard that was just
-    /// bootstrapped, the new one has no recorded range and no settings.
+    /// Turns a [restored](Machine::from_backup) state into that of the new cluster's shard with this `range`, and drops
+    /// the rows outside `range`. If the backed-up shard never recorded its own range, `initial_range` is assumed.
+    ///
+    /// Like a shard that was just bootstrapped, the new shard has no recorded range and no settings.
     ///
     /// # Errors
     /// [`Corrupt::Split`] if the state lacks some names of the range.

@@ -1,4 +1,5 @@
-//! The cluster settings that decide the outcome of entries, and so reach a shard through its own log.
+//! The cluster settings that affect the outcome of log entries. All replicas must switch to new values at the same
+//! entry, so each shard receives them through its own log.
 
 use super::Machine;
 use crate::limits::{
@@ -11,15 +12,15 @@ use wire::bytes::{Put, Reader};
 /// removes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShardSettings {
-    /// Orders the settings: a shard takes only newer ones than it has.
+    /// The version of the settings. A shard accepts only settings with a higher version than its current ones.
     pub version: u64,
     /// The cache budget of all shards together, in bytes. The default is the budget at bootstrap.
     pub cache_total_bytes: u64,
-    /// The most locks in a shard.
+    /// The maximum number of locks in a shard.
     pub locks_max: u32,
-    /// The most plain queues in a shard.
+    /// The maximum number of plain queues in a shard.
     pub queues_max: u32,
-    /// The most waiters on one lock or queue.
+    /// The maximum number of waiters on one lock or queue.
     pub waiters_max: u32,
 }
 
@@ -49,12 +50,13 @@ impl ShardSettings {
 }
 
 impl Machine {
-    /// The version of the shard's settings; 0 = it has the defaults.
+    /// Returns the version of the shard's settings, or 0 if the shard uses the defaults.
     pub fn settings_version(&self) -> u64 {
         self.split.settings.version
     }
 
-    /// The shard's cache budget, in bytes: its range's share of the cluster's. It may use twice that until its split has ended.
+    /// The shard's cache budget, in bytes: a share of the cluster's budget in proportion to the shard's range. During a
+    /// split, the shard may use twice as much until it has dropped the other half's entries.
     pub fn cache_bytes_max(&self) -> u64 {
         let Some(range) = self.range() else { return self.config.cache_bytes_max };
         match self.split.settings.cache_total_bytes {
@@ -65,7 +67,8 @@ impl Machine {
         }
     }
 
-    /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A shard's share is unknown without its range.
+    /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. The entry is ignored while the shard's
+    /// range is unknown, because the cache budget depends on the range.
     pub(in crate::machine) fn take_settings(&mut self, payload: &[u8]) {
         let newer =
             ShardSettings::decode(payload).filter(|it| it.version > self.settings_version());
@@ -75,7 +78,8 @@ impl Machine {
         }
     }
 
-    /// Hands the budget and the limits to the services.
+    /// Passes the current settings on: the budget to the cache, and the limits on rows and waiters to the locks and
+    /// queues.
     pub(super) fn enforce_settings(&mut self) {
         assert!(
             self.range().is_some() || self.split.settings == ShardSettings::default(),

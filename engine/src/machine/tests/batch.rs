@@ -43,7 +43,7 @@ fn check(key: &'static str, expect: Expect, version: u64) -> Request<'static> {
     CacheCheck { call: CALL, version, expect, key: key.as_bytes() }.into()
 }
 
-/// The refusal of a batch because of its write at index `place`.
+/// Builds the result of a batch that was refused because of the write at index `place`.
 fn refused_at(code: Code, place: u16, version: u64) -> Applied {
     let detail = Some(Box::new(Detail::InBatch { place, version }));
     Applied::Done(Outcome::Refused { code, detail })
@@ -110,7 +110,8 @@ fn entries_that_are_written_together_evict_others_and_never_each_other() {
     for key in ["{t}a", "{t}b", "{t}c"] {
         token(kit.put(1, key, b"1"));
     }
-    // The oldest entry is incremented before the batch's put can evict it.
+    // The cache is full, and "{t}a" is its oldest entry. The batch also increments "{t}a", so its put must evict "{t}b"
+    // instead.
     let count = CacheIncrement { call: CALL, by: 1, ttl_ms: 0, key: b"{t}a" };
     assert_eq!(apply_batch(&mut kit, "{t}", [put("{t}d", b"1"), count.into()]), done(0));
     assert_eq!(kit.get(b"{t}a").expect("it is there").1, b"2");
@@ -137,7 +138,7 @@ fn a_lock_that_is_lost_keeps_the_whole_batch_from_being_written() {
     assert_eq!(kit.machine.status().cache_entries, 2);
 }
 
-/// A random write, valid or not, to a key or message that no other write of its batch names.
+/// Generates a random write, valid or not, to a key or message that no other write in the batch uses.
 fn draw(rng: &mut Random, at: usize, popped: &[(u64, u32)]) -> Request<'static> {
     const KEYS: [&[u8]; 6] = [b"{t}0", b"{t}1", b"{t}2", b"{t}3", b"{t}4", b"{t}5"];
     const QUEUES: [&[u8]; 2] = [b"{t}q", b"{t}r"];

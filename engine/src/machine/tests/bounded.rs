@@ -1,4 +1,5 @@
-//! Tests that the work of one entry is bounded from [`Level::BOUNDED_WORK`] on. They count steps, not time.
+//! Tests that applying one log entry takes bounded work at feature level [`Level::BOUNDED_WORK`] and above. The tests
+//! count steps, not time.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -12,7 +13,8 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// The most steps for a request's entry: due work, the request itself, and the waits of the last session that it ends.
+/// The maximum number of steps for a request's log entry. It is the sum of the budget for due timers and deferred jobs,
+/// the budget for the request, and an allowance for the waits of the last session that the entry ends.
 const ENTRY: u32 = STEPS_PER_ENTRY_MAX + STEPS_PER_CALL_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 const TICK: u32 = STEPS_PER_TICK_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 
@@ -291,7 +293,7 @@ fn a_snapshot_that_was_begun_below_the_level_stays_one_that_older_builds_read() 
 
 // ---- Requests that arrive while deferred work is pending ----
 
-/// An acquire by a transaction that may hold several locks.
+/// Applies an acquire request from a transaction that may hold several locks.
 fn acquire_within(
     kit: &mut Kit,
     n: u32,
@@ -310,8 +312,9 @@ fn acquire_within(
 
 #[test]
 fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
-    // All locks of the two other sessions have waiters, so each entry releases only some of the first session's locks.
-    // For some counts in this range exactly one lock is left, which an acquire then takes over.
+    // Sessions 2 and 3 end together with session 1, and all their locks have waiters. They use part of each entry's
+    // step budget, so an entry releases only some of session 1's locks. For some values of `locks`, session 1 is left
+    // with exactly one lock, which session 4 then acquires.
     for locks in 170..190 {
         let mut kit = Kit::open_to(4);
         kit.verify = Verify::Never;
@@ -375,8 +378,8 @@ fn a_wait_queue_that_is_being_served_causes_no_deadlock() {
     }
     assert_eq!(acquire_within(&mut kit, last, 2, b"l", LockMode::Shared, 60_000), Applied::Waiting);
     assert_eq!(kit.release(1, "l", fence), done(0));
-    // Session 0 has the shared lock by now. The last session, which holds "m", is queued behind many waiters that are
-    // being admitted.
+    // Session 0 now shares "l", and asks for "m". The last session holds "m" and still waits for "l", but only because
+    // the waiters ahead of it take several entries to admit. This must not be reported as a deadlock.
     let wants = acquire_within(&mut kit, 0, 2, b"m", EXCLUSIVE, 60_000);
     assert_eq!(wants, Applied::Waiting);
     tick_until_idle(&mut kit);

@@ -1,4 +1,5 @@
-//! Calls on behalf of an owner: leases, proxied waits and idempotency records. Sessions 1 and 2 are gateways, and 3 and 4 owners.
+//! Tests of calls that a gateway makes on behalf of an owner: leases, proxied waits and idempotency records. Sessions 1
+//! and 2 are gateways, and sessions 3 and 4 are owners.
 
 use super::kit::{CONFIG, Kit, body, done, id, refusal_code, refused, token};
 use crate::level::Level;
@@ -16,7 +17,7 @@ use wire::{Call, Code, Request};
 
 const LOCK: &[u8] = b"lock";
 
-/// The variable parts of an acquire. The key also numbers a transaction that has a single lock.
+/// The parameters of a test acquire. For a single-lock transaction, `key` is also the transaction's number.
 #[derive(Clone, Copy)]
 struct Ask {
     owner: u8,
@@ -100,7 +101,7 @@ fn increment(kit: &mut Kit, gateway: u8, key: [u8; 16]) -> Applied {
     send(kit, gateway, CacheOnce { call, key, kind: kind.0, name, request })
 }
 
-/// The numbers of holders and waiters.
+/// Returns the test lock's holder count and waiter count.
 fn parties(kit: &Kit) -> (u32, u32) {
     let (kind, ask) = body(LockShow::KIND, |out| LockShow { name: LOCK }.encode(out));
     let View::Answer { body, .. } = kit.machine.ask(kind, &ask) else { panic!("it is shown") };
@@ -324,13 +325,14 @@ fn a_running_snapshot_shows_its_own_moment_and_a_restore_ends_every_lease() {
     assert_eq!(restored.registry.session_rows(), 4);
 }
 
-/// Three polling acquires: for a session, for a transaction and for a lease.
+/// Three acquires that keep their place in the waitlist between polls. Their owners are a session, a multi-lock
+/// transaction and a lease.
 fn tickets() -> [Ask; 3] {
     let ticket = Ask { wait_ms: 1_000, keep_ms: 5_000, ..by(4, 2) };
     [ticket, Ask { begun_ms: 7, ..ticket }, Ask { owner: 9, ttl_ms: 600_000, ..ticket }]
 }
 
-/// Grants the lock to a polling acquire just after its poll has timed out.
+/// Sets up a state in which a polling acquire was granted the lock just after its last poll timed out.
 fn granted_between_polls(level: Level, ticket: Ask) -> Kit {
     let mut kit = kit_at(level);
     let fence = token(acquire(&mut kit, 2, by(3, 1)));

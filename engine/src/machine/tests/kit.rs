@@ -30,7 +30,7 @@ pub struct Kit {
     pub machine: Machine,
     pub now: Elapsed,
     pub wakes: Vec<Wake>,
-    /// The last sequence of each session.
+    /// The sequence number of each session's last call.
     pub sequences: BTreeMap<u8, u64>,
     /// The value that calls send as `answered_below`.
     pub answered_below: u64,
@@ -71,7 +71,7 @@ pub fn delivered(applied: Applied) -> (u64, u32) {
     }
 }
 
-/// A kind, and the body that `encode` appends.
+/// Pairs a message kind with the body that `encode` writes.
 pub fn body(kind: Kind, encode: impl FnOnce(&mut Vec<u8>)) -> (Kind, Vec<u8>) {
     let mut body = Vec::new();
     encode(&mut body);
@@ -79,7 +79,7 @@ pub fn body(kind: Kind, encode: impl FnOnce(&mut Vec<u8>)) -> (Kind, Vec<u8>) {
 }
 
 impl Kit {
-    /// An empty machine at the newest feature level.
+    /// Creates an empty state machine at the newest feature level.
     pub fn new() -> Kit {
         Kit::with(CONFIG)
     }
@@ -88,7 +88,7 @@ impl Kit {
         Kit::at(Level::NEWEST, config)
     }
 
-    /// An empty machine at an earlier level, for a test of that level or of raising it.
+    /// Creates an empty state machine at the given feature level, for a test of that level or of an upgrade from it.
     pub fn at(level: Level, config: MachineConfig) -> Kit {
         let (now, wakes, sequences) = (Elapsed::ZERO, Vec::new(), BTreeMap::new());
         let (machine, verify) = (Machine::new(config), Verify::Always);
@@ -97,12 +97,12 @@ impl Kit {
         kit
     }
 
-    /// A machine in which sessions 1 to `sessions` are open.
+    /// Creates a state machine in which sessions 1 to `sessions` are open.
     pub fn open_to(sessions: u8) -> Kit {
         Kit::open_at(Level::NEWEST, sessions)
     }
 
-    /// Like [`Kit::open_to`], at an earlier level.
+    /// Like [`Kit::open_to`], but at the given feature level.
     pub fn open_at(level: Level, sessions: u8) -> Kit {
         let mut kit = Kit::at(level, CONFIG);
         for n in 1..=sessions {
@@ -126,12 +126,12 @@ impl Kit {
         applied
     }
 
-    /// Lets time pass, with nothing applied.
+    /// Advances the time without applying any entry.
     pub fn pass(&mut self, ms: u32) {
         self.now = self.now + millis(ms);
     }
 
-    /// Lets time pass, and ticks until nothing is due.
+    /// Advances the clock by `ms` milliseconds, and applies `TICK` entries until no timer is due.
     pub fn tick(&mut self, ms: u32) {
         self.pass(ms);
         self.apply(kind::TICK, &[]);
@@ -156,7 +156,7 @@ impl Kit {
         bytes
     }
 
-    /// The state's hash, computed in slices of `rows` rows.
+    /// Computes the state machine's hash incrementally, `rows` rows at a time.
     pub fn digest(&mut self, rows: usize) -> u64 {
         let mut digest = self.machine.digest_begin().expect("no snapshot is being made");
         let slice = crate::machine::Slice { rows, bytes: 100 * rows };
@@ -246,14 +246,14 @@ impl Kit {
         self.apply(LockRelease::KIND, &b)
     }
 
-    /// The next call of a session, whose kind and body `request` makes.
+    /// Applies the next call of session `n`. `request` builds the call's kind and body.
     pub fn call(&mut self, n: u8, request: impl FnOnce(Call) -> (Kind, Vec<u8>)) -> Applied {
         let (sequence, answered_below) = (self.next(n), self.answered_below);
         let (kind, body) = request(Call { session: id(n).0, sequence, answered_below });
         self.apply(kind, &body)
     }
 
-    /// The next call of session 1.
+    /// Applies `request` as the next call of session 1.
     pub fn ask<'a>(&mut self, request: impl Into<wire::Request<'a>>) -> Applied {
         let mut request = request.into();
         self.call(1, |call| {
@@ -321,7 +321,7 @@ impl Kit {
         self.put_if(n, key, value, 0, (0, 0))
     }
 
-    /// `expect` is the wire's `expect` and `version`.
+    /// Applies a conditional put. `expect` gives the request's `expect` and `version` fields.
     pub fn put_if(
         &mut self,
         n: u8,

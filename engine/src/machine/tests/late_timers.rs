@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use wire::Code;
 
-/// The session that keeps the timers busy.
+/// The session that writes the many expiring keys which delay other timers.
 const CROWD: u8 = 99;
 
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A grant, or a wait, as the clients saw it.
+/// A lock grant or a wait for a lock, as the clients observed it.
 #[derive(Clone, Debug)]
 struct Claim {
     name: u8,
@@ -57,7 +57,7 @@ struct Checker {
 }
 
 impl Checker {
-    /// Creates a state machine in which `crowd` keys expire after a millisecond.
+    /// Creates a checker whose state machine starts with `crowd` cache entries, each with a TTL of one millisecond.
     fn new(crowd: u64, level: Level) -> Checker {
         let mut kit =
             Kit::at(level, MachineConfig { cluster: 5, cache_bytes_max: 1 << 30, secret: SECRET });
@@ -80,7 +80,7 @@ impl Checker {
         self.session_ends[&session] > self.kit.now
     }
 
-    /// Forgets the claims that have expired, or whose sessions have.
+    /// Forgets the grants and waits that have expired, or whose sessions have expired.
     fn forget(&mut self) {
         let (now, ends) = (self.kit.now, &self.session_ends);
         let force = |claim: &Claim| claim.deadline > now && ends[&claim.session] > now;
@@ -194,8 +194,8 @@ impl Checker {
                 }
             }
             (Applied::Done(Outcome::Refused { code: Code::NotHolder, .. }), None) => {}
-            // This call may itself have expired a grant, so that the session's wait was granted just now, under a fence
-            // that it does not know.
+            // Applying the release may have expired another grant, and passed the lock to this session's waiting call.
+            // The release then has the wrong fence, because the checker has not seen the new grant yet.
             (Applied::Done(Outcome::Refused { code: Code::StaleFence, .. }), None) => {}
             (Applied::Done(Outcome::Refused { code: Code::SessionUnknown, .. }), None) => {
                 assert!(!self.lives(session));

@@ -79,7 +79,7 @@ fn sessions_that_ended_are_remembered_up_to_a_limit_and_none_is_opened_past_it()
     assert_eq!(open(&mut machine, SESSIONS_REMEMBERED_MAX), refused(Code::Busy));
     assert_eq!(open(&mut machine, 1), refused(Code::SessionUnknown), "each is remembered");
     assert_eq!(open(&mut machine, 0), done(0), "one that is open stays open");
-    // Once the oldest are forgotten there is room again.
+    // Once the oldest ended sessions are forgotten, a new session can be opened.
     let later = at(SESSION_ENDED_MS.into());
     machine.apply(later, kind::TICK, &[], &mut Vec::new());
     let mut b = Vec::new();

@@ -16,7 +16,7 @@ use wire::{Code, Detail};
 /// An operation in a random history. Sessions are numbers, names are digits, and times are milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub enum Op {
-    /// Acquires a lock for a transaction of the session; 0 = for the session itself.
+    /// Acquires a lock for the session's transaction number `by`, or for the session itself if `by` is 0.
     Acquire {
         name: u8,
         by: u8,
@@ -25,7 +25,7 @@ pub enum Op {
         lease: u64,
         ahead: u32,
     },
-    /// Releases the lock with a fence that was granted `back` grants ago.
+    /// Releases the lock, using the fencing token that was issued `back` grants ago.
     Release {
         name: u8,
         by: u8,
@@ -48,7 +48,7 @@ pub enum Op {
         wait: u64,
         visibility: u64,
     },
-    /// Acknowledges (or gives back, after a delay) the delivery `back` deliveries ago.
+    /// Acknowledges the delivery that was made `back` deliveries ago.
     Ack {
         name: u8,
         back: usize,
@@ -74,10 +74,10 @@ pub enum Op {
 
 const NEVER: u64 = u64::MAX;
 
-/// A session, and one of its transactions; 0 = the session itself.
+/// A session number and a transaction number. Transaction 0 means the session itself.
 type OwnerId = (u8, u8);
 
-/// The start time of transaction `by`. The last has 0, which declares that it holds at most one lock.
+/// The start time of transaction `by`. Transaction 3 has start time 0, which declares that it holds at most one lock.
 pub fn begun(by: u8) -> u64 {
     [0, 1_000, 2_000, 0][by as usize]
 }
@@ -140,11 +140,11 @@ pub struct Oracle {
     ended: BTreeSet<u8>,
     holds: BTreeMap<u8, Vec<Hold>>,
     lock_waits: BTreeMap<u8, Vec<Wait>>,
-    /// The owners that may have closed a deadlock cycle.
+    /// The lock owners that must be checked for deadlock, because they may have completed a wait-for cycle.
     suspects: Vec<OwnerId>,
     messages: Vec<Message>,
     pop_waits: BTreeMap<u8, Vec<Wait>>,
-    /// Name, version, deadline, size; the oldest version first.
+    /// The cache entries as (name, version, deadline, size), oldest version first.
     entries: Vec<(u8, u64, u64, usize)>,
     cache_bytes_max: u64,
     pub wakes: Vec<Wake>,
@@ -179,7 +179,8 @@ impl Oracle {
         self.issued
     }
 
-    /// Issues the change number for a removed cache entry, at the levels that support watches.
+    /// Consumes a sequence number for the removal of a cache entry. From `Level::CACHE_WATCHES` on, the real state
+    /// machine does the same, because watches need a number for each change.
     fn number_end(&mut self) {
         if self.level >= Level::CACHE_WATCHES {
             self.issue();
@@ -305,7 +306,8 @@ impl Oracle {
         self.advance(left);
     }
 
-    /// Serves the next waiters of each resource, in the order of the numbers.
+    /// Serves the waiters of each lock or queue in `left`. The resources are visited in order of their paired number: a
+    /// fencing token, ticket or message id.
     fn advance(&mut self, mut left: Vec<(u64, Left)>) {
         left.sort_unstable();
         for (_, left) in left {
@@ -325,13 +327,13 @@ impl Oracle {
         self.wakes.push(Wake { session: id(wait.session), sequence: wait.sequence, outcome });
     }
 
-    /// A refusal, with its detail at the levels that support details.
+    /// Builds a refusal. It includes `detail` only if the feature level supports error details.
     fn refused(&self, code: Code, detail: Option<Detail<'static>>) -> Outcome {
         let detail = detail.filter(|_| self.level >= Level::ERROR_DETAILS);
         Outcome::Refused { code, detail: detail.map(Box::new) }
     }
 
-    /// A refusal that names the lock's oldest holder.
+    /// Builds a refusal that names the lock's oldest holder.
     fn held(&self, name: u8, code: Code) -> Outcome {
         let oldest = self.holds.get(&name).into_iter().flatten().next();
         let mode = |hold: &Hold| match hold.exclusive {
@@ -342,7 +344,7 @@ impl Oracle {
         self.refused(code, oldest.map(holder))
     }
 
-    /// The refusal for a waiter whose session or wait has expired.
+    /// Returns the refusal for a waiter whose session or wait has expired, or `None` if neither has.
     fn over(&self, wait: &Wait, timeout: Code) -> Option<Outcome> {
         if self.sessions[&wait.session].deadline <= self.now {
             return Some(Outcome::refused(Code::SessionUnknown));

@@ -1,4 +1,4 @@
-//! An outage counts for TTLs and delays, and for nothing else.
+//! Tests that outage time counts towards TTLs and delays, and towards no other deadline.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -8,7 +8,7 @@ use wire::Code;
 use wire::bytes::u64_bytes;
 use wire::message::LockMode;
 
-/// A machine at the newest level with two sessions, ten seconds old.
+/// Creates a state machine at the newest feature level, with two sessions and its clock at ten seconds.
 fn kit() -> Kit {
     let mut kit = Kit::new();
     kit.tick(10_000);

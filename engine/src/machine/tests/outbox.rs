@@ -23,7 +23,7 @@ fn write(kit: &mut Kit, to: GroupId, message: &[u8]) -> Applied {
     kit.apply(kind::OUTBOX_SEND, &payload)
 }
 
-/// Applies an entry that delivers messages from `from`, numbered from `first`.
+/// Applies an entry that delivers outbox messages sent by the group `from`. Their numbers start at `first`.
 fn bring(kit: &mut Kit, from: GroupId, first: u64, messages: &[&[u8]]) {
     let mut payload = Vec::new();
     payload.put_u32(from.0);
@@ -116,7 +116,7 @@ fn a_snapshot_has_the_outbox_of_its_moment() {
 }
 
 #[test]
-fn below_its_level_there_is_no_message_and_snapshots_are_as_before() {
+fn below_its_level_there_is_no_outbox_and_snapshots_are_as_before() {
     let mut kit = Kit::at(Level::OLDEST, CONFIG);
     kit.raise(Level(3));
     assert_eq!(write(&mut kit, THERE, b"mail"), refused(Code::UnknownKind));
@@ -129,7 +129,7 @@ fn below_its_level_there_is_no_message_and_snapshots_are_as_before() {
     let mut after = Vec::new();
     newer.snapshot(&mut after);
     assert_eq!(after[4], 5, "the version");
-    assert_eq!(after.len(), before.len() + 4, "a count of no mail is all that is new");
+    assert_eq!(after.len(), before.len() + 4, "a count of zero messages is all that is new");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_snapshot_with_a_sequence_gap_is_refused() {
     write(&mut kit, THERE, b"two");
     let mut bytes = kit.snapshot();
     let at = bytes.windows(3).position(|window| window == b"two").expect("it is there");
-    // Corrupt the second message's sequence number, which precedes its length.
+    // Corrupt the second message's sequence number, which is stored just before the message's length.
     bytes[at - 12] = 7;
     let end = bytes.len() - 4;
     let sum = crc32c::crc32c(&bytes[..end]).to_le_bytes();

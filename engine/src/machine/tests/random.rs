@@ -1,5 +1,5 @@
-//! Random histories that compare the state machine with the reference model, with its own snapshots, and with a second
-//! instance.
+//! Randomized tests that compare the state machine with the reference model, with a second instance, and with copies
+//! restored from its own snapshots.
 
 use super::kit::*;
 use super::oracle::{Op, Oracle, begun};
@@ -10,10 +10,10 @@ use proptest::prelude::*;
 use wire::Code;
 use wire::message::{LockAcquireIn, LockConvert, LockMode};
 
-/// Only a few cache entries fit, so that eviction happens.
+/// A configuration in which only a few cache entries fit, so that eviction happens.
 const SMALL: MachineConfig = MachineConfig { cluster: 3, cache_bytes_max: 500, secret: SECRET };
 
-/// One step of a history.
+/// One step of a randomly generated test sequence.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     Pass {
@@ -38,7 +38,7 @@ pub enum Step {
     },
     /// Replaces the state machine with one restored from its snapshot.
     Restore,
-    /// Begins a snapshot, or writes the next slice of the running one.
+    /// Begins a snapshot, or writes the next `rows` rows of the snapshot in progress.
     Slice {
         rows: usize,
     },
@@ -82,7 +82,8 @@ fn step() -> impl Strategy<Value = Step> {
     let forget = prop_oneof![8 => Just(u64::MAX), 1 => 0..4u64];
     prop_oneof![
         6 => prop_oneof![0..20u32, 100..1_500u32].prop_map(|ms| Step::Pass { ms }),
-        // The reference model counts whole milliseconds, and a session lives a quarter longer than its TTL.
+        // Use TTLs that are multiples of 4 ms, because a session lives for 1.25 TTLs and the reference model counts
+        // whole milliseconds.
         3 => (1..9u8, 250..1_000u32)
             .prop_map(|(session, quarter_ms)| Step::Open { session, ttl_ms: 4 * quarter_ms }),
         1 => (1..9u8).prop_map(|session| Step::Close { session }),
@@ -94,14 +95,15 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The state machine under test, a second one that is never restored, and the reference model.
+/// The state machine under test, a second state machine that is never restored from a snapshot, and the reference
+/// model.
 pub struct Trio {
     kit: Kit,
     steady: Kit,
     pub oracle: Oracle,
-    /// The number of waits that ended as deadlock victims.
+    /// The number of lock waits that were rejected to break a deadlock.
     pub deadlocks: usize,
-    /// The expected bytes of the running snapshot, and the bytes written so far.
+    /// For the snapshot in progress: the bytes that it should produce, and the bytes written so far.
     sliced: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -179,7 +181,7 @@ impl Trio {
                 self.sliced = None;
                 let bytes = self.kit.snapshot();
                 assert_eq!(bytes, self.steady.snapshot(), "equal state gives equal bytes");
-                // Another process, with another secret.
+                // Restore with a different hash secret, as another process would.
                 let secret = Secret::new([bytes.len() as u8; 16]);
                 self.kit.machine = Machine::restore(MachineConfig { secret, ..SMALL }, &bytes)
                     .expect("it is a snapshot");
@@ -189,7 +191,8 @@ impl Trio {
         }
     }
 
-    /// Writes a slice. Checks that the finished snapshot has the state of the moment at which it began.
+    /// Begins an incremental snapshot, or writes its next `rows` rows. Checks that the finished snapshot has the state
+    /// from when it began.
     fn slice(&mut self, rows: usize) {
         let machine = &mut self.kit.machine;
         let Some((whole, mut bytes)) = self.sliced.take() else {
@@ -227,19 +230,22 @@ impl Trio {
         );
     }
 
-    /// The transaction to use: 0, the session itself, below the level that introduced transactions.
+    /// Returns the transaction number `by`, or 0 (the session itself) if the feature level does not support
+    /// transactions.
     fn by(&self, by: u8) -> u8 {
         if self.kit.machine.level() >= Level::TRANSACTIONS { by } else { 0 }
     }
 
-    /// The owner's current fence, or else the one that was granted `back` grants ago.
+    /// The fence to use in a request: the owner's current fence if `back` is 0 and it holds the lock, or else the fence
+    /// that was granted `back` grants ago.
     fn fence(&self, name: u8, who: (u8, u8), back: usize) -> usize {
         let nth_last = || self.oracle.fences.iter().rev().nth(back).copied();
         let own = self.oracle.fence(name, who).filter(|_| back == 0);
         own.or_else(nth_last).unwrap_or(0) as usize
     }
 
-    /// Resolves an operation's back-reference to a fence, a delivery's index or a version.
+    /// Replaces an operation's `back` field, which counts backwards through the history, with the fence, delivery index
+    /// or version that it refers to.
     fn concrete(&self, session: u8, op: Op) -> Op {
         let nth_last = |list: &[u64], back: usize| {
             let at = list.len().checked_sub(back + 1);
@@ -255,7 +261,7 @@ impl Trio {
                 Op::Release { name, by, back: self.fence(name, (session, by), back) }
             }
             Op::Convert { name, by, exclusive, wait, back } => match self.by(by) {
-                // Conversion needs a transaction, so release instead.
+                // Only a transaction can convert a lock. This caller has none, so generate a release instead.
                 0 => Op::Release { name, by: 0, back: self.fence(name, (session, 0), back) },
                 by => {
                     let back = self.fence(name, (session, by), back);
@@ -284,11 +290,11 @@ fn mode(exclusive: bool) -> LockMode {
     if exclusive { EXCLUSIVE } else { SHARED }
 }
 
-/// Sends a concrete operation to a machine.
+/// Applies `op` to a state machine. `Trio::concrete` must already have resolved the `back` field of `op`.
 fn call(kit: &mut Kit, n: u8, sequence: u64, op: Op, deliveries: &[(u64, u32)]) -> Applied {
     let ms = |time: u64| u32::try_from(time).expect("times are short");
     let delivery = |at: usize| deliveries.get(at).copied().unwrap_or((0, 0));
-    // The kit's helpers take the next sequence by themselves.
+    // The kit's helpers increment the sequence number, so set it to one less than `sequence`.
     let ahead = kit.sequences.insert(n, sequence - 1);
     let applied = match op {
         Op::Acquire { name, by: 0, exclusive, wait, lease, .. } => {

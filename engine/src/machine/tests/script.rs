@@ -18,7 +18,7 @@ use wire::{Call, Kind};
 
 type Failure = Box<dyn Error>;
 
-/// The action after each command.
+/// Selects whether the state machine is restored from a snapshot after each command of a script.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Between {
     Nothing,
@@ -119,14 +119,14 @@ impl Play {
         Ok(String::new())
     }
 
-    /// Runs a command that is a session's call.
+    /// Runs a script command that makes a call on behalf of a session.
     fn call(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let n: u8 = word(args)?.parse()?;
         let sequence = match number(args, "call")? {
             Some(sequence) => sequence,
             None => self.kit.next(n),
         };
-        // Calls below this number were answered, or are given up.
+        // `answered=N` declares that the client has received or abandoned all its calls below N.
         let answered_below = number(args, "answered")?.unwrap_or(0);
         let call = Call { session: id(n).0, sequence, answered_below };
         let mut body = Vec::new();
@@ -178,7 +178,7 @@ impl Play {
     }
 }
 
-/// A state machine at the newest level with the given cache budget.
+/// Creates a state machine at the newest feature level, with the given cache budget.
 fn machine(cache_bytes_max: u64) -> Kit {
     Kit::with(MachineConfig { cache_bytes_max, ..CONFIG })
 }
@@ -202,7 +202,7 @@ fn request(
                 LockAcquire { call, wait_ms, lease_ms, mode, name }.encode(body);
                 return Ok(LockAcquire::KIND);
             };
-            // Transactions begin in the order of their numbers.
+            // The start time defaults to the transaction's number, so a higher number means a younger transaction.
             let begun_ms = number(args, "begun")?.unwrap_or(transaction);
             let ahead_max = number(args, "ahead")?.unwrap_or(u32::MAX);
             let permits = number(args, "permits")?.unwrap_or(0);
@@ -327,8 +327,8 @@ fn play(between: Between) {
     }
 }
 
-/// Both modes run in one test. Otherwise, while outputs are regenerated, one could read a file that the other has just
-/// truncated.
+/// The runs with and without restores share one test, so that they are sequential. Otherwise, while outputs are
+/// regenerated, one run could read a script that the other has just truncated.
 #[test]
 fn every_script_plays_as_written_also_if_the_machine_is_restored_after_each_command() {
     play(Between::Nothing);

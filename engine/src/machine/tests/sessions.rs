@@ -136,7 +136,7 @@ fn the_end_of_a_session_gives_back_all_that_it_had() {
     assert_eq!(wakes.len(), 3);
 }
 
-/// An acquire for a transaction of its own.
+/// An exclusive acquire that waits up to 60 s. Each `number` gives a different transaction.
 fn acquire_for(number: u64) -> LockAcquireFor<'static> {
     LockAcquireFor {
         call: Call::NONE,
@@ -154,7 +154,8 @@ fn acquire_for(number: u64) -> LockAcquireFor<'static> {
     }
 }
 
-/// Acquires a lock with a separately numbered call.
+/// Makes session `n` acquire the lock `name`. The call has position `number` in the session's separate sequence range
+/// for waiting calls, which starts at `Call::WAIT_WINDOW_START`.
 fn acquire_separate(kit: &mut Kit, n: u8, number: u64, name: &str) -> Applied {
     let call =
         Call { session: id(n).0, sequence: Call::WAIT_WINDOW_START + number, answered_below: 0 };

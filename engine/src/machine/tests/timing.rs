@@ -29,7 +29,7 @@ impl Timer {
     }
 }
 
-/// Entries made beforehand, one nanosecond of the machine's clock apart.
+/// Log entries that are encoded before the measurement, and applied with timestamps one nanosecond apart.
 struct Script {
     bytes: Vec<u8>,
     entries: Vec<(Kind, usize, usize)>,
@@ -48,7 +48,7 @@ impl Script {
         self.entries.push((kind, start, self.bytes.len()));
     }
 
-    /// The session id, sequence number and `answered_below` for a session's next call.
+    /// Allocates a session's next sequence number. Returns the call's session id, sequence number and `answered_below`.
     fn call(&mut self, n: u64) -> ([u8; 16], u64, u64) {
         let n = 1 + n % SESSIONS;
         let sequence = &mut self.sequences[n as usize];
@@ -145,7 +145,7 @@ fn timing_of_locks() {
             if held > 0 {
                 script.run(&format!("acquire and keep, lease {lease_ms}"), &mut machine);
             }
-            // Fences are consecutive, so they can be predicted.
+            // Fencing tokens are consecutive, so they can be predicted.
             let mut fence = last_number(&machine);
             for chunk in 0..CALLS / SESSIONS {
                 for n in 0..SESSIONS {
@@ -173,7 +173,7 @@ fn timing_of_locks() {
     }
 }
 
-/// The number that the machine issued last, read off a snapshot.
+/// The last token (fence, version or message id) that the state machine issued, read from a snapshot's header.
 fn last_number(machine: &Machine) -> u64 {
     let mut bytes = Vec::new();
     machine.snapshot(&mut bytes);

@@ -58,7 +58,7 @@ pub enum Event {
     Installed { node: NodeId, run_id: u32, index: Index, term: Term },
 }
 
-/// The state that commands build: how many there were, and a digest of all of them in order.
+/// The test state machine: the number of applied entries, and a digest of all of them in order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Machine {
     pub applied: u64,
@@ -67,28 +67,28 @@ pub struct Machine {
 
 pub struct Node {
     pub id: NodeId,
-    /// The generation of the node's disk, from 1. A disk that was not an initial member must join the group.
+    /// Starts at 1, and increases each time the node's disk is wiped. It determines the replica's incarnation.
     pub disk_generation: u8,
     pub is_initial_member: bool,
     pub raft: Option<Raft>,
     pub disk: Disk,
     pub machine: Machine,
     pub paused_until: u64,
-    /// The number of starts. Events for an earlier run are dropped.
+    /// The number of times that this node has started. Events scheduled before its latest start are dropped.
     pub run_id: u32,
-    /// True while the disk completes no sync.
+    /// True while the disk is stalled, so that no sync completes.
     pub stalled: bool,
-    /// The range of this node's sync times, if it overrides the world's.
+    /// The range of this node's disk sync durations, if it overrides the cluster-wide range.
     pub sync: Option<(u64, u64)>,
     held: VecDeque<(u64, NodeId, Packet)>,
     incoming: Vec<u8>,
-    /// The snapshot that its followers get.
+    /// The bytes of the snapshot that this node sends to its followers.
     offered: Vec<u8>,
-    /// The rate by which the node's clock is faster than the world's, in parts per million.
+    /// How much faster the node's clock runs than the simulation's global time, in parts per million.
     pub skew: i64,
     woken_at: u64,
     pub reads: Vec<(Time, Index)>,
-    /// Snapshots whose record is not durable yet.
+    /// The WAL batch number, index and term of each snapshot whose record is not durable yet.
     made: Vec<(u64, Index, Term)>,
 }
 
@@ -115,7 +115,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub events: BTreeMap<(u64, u64), Event>,
     pub random: Random,
-    /// Links that are cut, from and to.
+    /// The links that are cut, as (sender, receiver).
     pub cut: Vec<(NodeId, NodeId)>,
     pub checker: Checker,
     pub trace: Trace,
@@ -129,16 +129,17 @@ pub struct Cluster {
 /// The observed history, against which each new event is checked.
 pub struct Checker {
     pub leaders: BTreeMap<Term, NodeId>,
-    /// Every entry ever written to a WAL: (index, term) to its checksum and the previous entry's term.
+    /// Maps the (index, term) of every entry ever written to a WAL to the entry's checksum and the previous entry's
+    /// term.
     entries: BTreeMap<(Index, Term), (u32, Term)>,
-    /// The committed entries: index to the entry's term and the term in which it was committed.
+    /// Maps each committed index to the entry's term and the term in which the entry was committed.
     pub committed: BTreeMap<Index, (Term, Term)>,
     pub applied: BTreeMap<u64, u64>,
     pub reads_by_lease: u64,
     pub reads_by_index: u64,
     pub snapshots_installed: u64,
     pub elections: u64,
-    /// Changes of members that were proposed.
+    /// The number of proposed membership changes.
     pub changes: u64,
     /// The newest committed configuration, with its index.
     pub members: (Index, Configuration),
@@ -167,7 +168,8 @@ impl Checker {
     }
 }
 
-/// The incarnation of a node's replica on the given generation of its disk.
+/// Derives a replica's incarnation from its node's id and `disk_generation`, which increases whenever the disk is
+/// wiped.
 fn incarnation(id: NodeId, disk_generation: u8) -> Incarnation {
     let mut bytes = [id.0 as u8; 16];
     bytes[0] = disk_generation;
@@ -179,7 +181,7 @@ impl Cluster {
         Cluster::with_spares(size, 0, seed, world)
     }
 
-    /// A group of `size` initial members, and `spares` nodes that may join it.
+    /// Creates a Raft group of `size` initial members, plus `spares` nodes that may join it.
     pub fn with_spares(size: u32, spares: u32, seed: u64, world: World) -> Cluster {
         let nodes = (1..=size + spares)
             .map(|id| Node {
@@ -253,7 +255,7 @@ impl Cluster {
         Time(u64::try_from(scaled).expect("time is positive") + u64::from(id.0) * 1_000 * MS)
     }
 
-    /// The world's time at which a node's clock reads `at`, or a little later.
+    /// Converts `at` from a node's clock to the simulation's global time, rounding up.
     fn world_time(&self, id: NodeId, at: Time) -> u64 {
         let node = &self.nodes[id.0 as usize - 1];
         let local = i128::from(at.0.saturating_sub(u64::from(id.0) * 1_000 * MS));
@@ -306,7 +308,7 @@ impl Cluster {
         assert!(node.raft.is_none(), "a node is started once");
         let restored = node.disk.restore(world.chunk_bytes);
         let snapshot = restored.snapshot_index();
-        // A snapshot file that the WAL does not refer to is incomplete.
+        // Delete the snapshot files that the WAL does not refer to, because they count as incomplete.
         node.disk.files.retain(|index, _| *index == snapshot);
         node.machine = Machine::default();
         if snapshot > Index::ZERO {
@@ -484,7 +486,7 @@ impl Cluster {
         }
     }
 
-    /// Applies what is committed.
+    /// Applies a node's newly committed entries.
     fn apply(&mut self, id: NodeId) {
         let node = &mut self.nodes[id.0 as usize - 1];
         let Some(raft) = &mut node.raft else { return };
@@ -553,7 +555,7 @@ impl Cluster {
         read
     }
 
-    /// Does the next event; false if there is none up to `until`.
+    /// Runs the next event. Returns false if none is due by `until`.
     pub fn next(&mut self, until: u64) -> bool {
         let Some(first) = self.events.first_entry().filter(|e| e.key().0 <= until) else {
             self.now = until;
@@ -599,7 +601,7 @@ impl Cluster {
 
     fn arrive(&mut self, id: NodeId, from: NodeId, packet: &Packet) {
         if packet.kind == wire::peer::Leave::KIND {
-            // The engine handles `Leave`, not Raft.
+            // Drop `Leave`, because it is handled by the engine, and these tests run only Raft.
             return;
         }
         let now = self.clock(id);

@@ -16,19 +16,19 @@ pub enum Record {
     Commit(Index),
 }
 
-/// The written records, of which a prefix is durable.
+/// A simulated disk with the WAL records written so far. Only the records up to the last sync are durable.
 #[derive(Default)]
 pub struct Disk {
     records: Vec<(u64, Record)>,
-    /// The batch that is being filled.
+    /// The number of the batch that is being filled.
     open: u64,
-    /// The last durable batch.
+    /// The number of the last durable batch.
     pub synced: u64,
-    /// The batch that is being synced.
+    /// The number of the batch that is being synced.
     pub syncing: Option<u64>,
-    /// Snapshot files: durable at once.
+    /// Maps each snapshot's index to its term and bytes. Snapshot files are durable as soon as they are written.
     pub files: BTreeMap<Index, (Term, Vec<u8>)>,
-    /// The durable entries after the snapshot: index to term.
+    /// The term of each durable entry after the snapshot, by index.
     shadow: BTreeMap<Index, Term>,
     shadow_base: Option<Index>,
 }
@@ -38,18 +38,18 @@ impl Disk {
         Disk { open: 1, ..Disk::default() }
     }
 
-    /// Appends a record, and returns its batch.
+    /// Appends a record, and returns the position of its batch.
     pub fn write(&mut self, record: Record) -> Position {
         self.records.push((self.open, record));
         Position(self.open)
     }
 
-    /// The batch whose sync makes everything written so far durable.
+    /// Returns the number of the last batch that has a record. Once that batch is synced, all records are durable.
     pub fn covers_all(&self) -> u64 {
         self.records.last().map_or(0, |(at, _)| *at)
     }
 
-    /// Begins to sync what was written, unless a sync is under way or nothing was.
+    /// Starts a sync of the written records. Returns false if a sync is in progress or there is nothing new to sync.
     pub fn begin_sync(&mut self) -> bool {
         if self.syncing.is_some() || self.covers_all() < self.open {
             return false;
@@ -82,12 +82,12 @@ impl Disk {
         Position(unit)
     }
 
-    /// Whether a power failure now would leave this entry here.
+    /// True if this entry would survive a power failure now.
     pub fn holds(&self, index: Index, term: Term) -> bool {
         Some(index) <= self.shadow_base || self.shadow.get(&index) == Some(&term)
     }
 
-    /// The power fails: what is not synced is gone.
+    /// Simulates a power failure, which discards all unsynced records.
     pub fn lose_power(&mut self) {
         self.syncing = None;
         self.records.retain(|(at, _)| *at <= self.synced);
@@ -118,7 +118,7 @@ impl Disk {
         self.files = self.files.split_off(&snapshot);
     }
 
-    /// Replays all records.
+    /// Rebuilds Raft's persistent state by replaying all WAL records.
     pub fn restore(&self, chunk_bytes: usize) -> PersistentState {
         let mut restored =
             PersistentState { log: Log::new(chunk_bytes), ..PersistentState::default() };
@@ -139,7 +139,7 @@ impl Disk {
                     Ok(())
                 }
             };
-            done.expect("the journal tells a story that holds together");
+            done.expect("the WAL is consistent");
         }
         restored.check().expect("nothing is missing");
         if let Some((_, bytes)) = self.files.get(&restored.snapshot_index()) {
@@ -149,7 +149,8 @@ impl Disk {
     }
 }
 
-/// Replays a truncation. The real WAL returns only live entries, but this disk returns every record.
+/// Replays a truncation. Only tests need this: the real WAL omits truncated entries from its replay, but the simulated
+/// disk returns every record.
 pub fn cut(restored: &mut PersistentState, from: Index) {
     assert!(from > restored.commit, "what is committed is never cut");
     restored.log.truncate(from);

@@ -1,4 +1,4 @@
-//! Compares a suspended replica with one that handles every message itself.
+//! Tests that a suspended (quiet) Raft replica behaves like an active replica that receives the same messages.
 
 use super::cluster::{Cluster, World};
 use crate::ids::NodeId;
@@ -8,7 +8,7 @@ use wire::peer::{Append, AppendReply};
 
 const BEAT: Duration = Duration::from_millis(50);
 
-/// Three idle replicas, the leader first, each with its own clock.
+/// Creates three idle replicas, each with its own clock. The leader is first.
 fn idle() -> Vec<(Raft, Time)> {
     let (mut cluster, ids) = (Cluster::new(3, 7, World::calm()), [1, 2, 3].map(NodeId));
     ids.iter().for_each(|id| cluster.start(*id));
@@ -19,7 +19,7 @@ fn idle() -> Vec<(Raft, Time)> {
     replicas
 }
 
-/// The one heartbeat that a leader sends to `to`.
+/// Returns the single heartbeat that `leader` sends to node `to`.
 fn heartbeat(leader: &mut Raft, now: Time, to: NodeId) -> Option<Append<'static>> {
     let mut out = Output::default();
     leader.on_tick(now, &mut out);
@@ -62,7 +62,7 @@ fn a_suspended_follower_behaves_like_an_active_one() {
         let mut out = Output::default();
         leads.on_message(then, id, Message::AppendReply(reply), &mut out);
     }
-    // Anything but a plain heartbeat must go to the replica itself.
+    // The suspended state handles only plain heartbeats. Any other message needs the full replica.
     let m = heartbeat(&mut leads, then + BEAT, id).expect("a beat");
     for other in [
         Append { term: m.term + 1, ..m },

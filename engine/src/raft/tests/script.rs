@@ -164,7 +164,7 @@ impl ScriptRunner {
         Ok(String::new())
     }
 
-    /// Expires a node's election timeout and stickiness period.
+    /// Makes a node campaign now, by expiring its election timeout and its leader stickiness period.
     fn campaign(&mut self, id: NodeId) {
         let now = self.cluster.clock(id);
         let raft = self.cluster.raft(id);
@@ -177,7 +177,7 @@ impl ScriptRunner {
         let cluster = &mut self.cluster;
         let mut incarnation = cluster.incarnation(node);
         if what == "retire" {
-            // Use whichever incarnation of the node is a member.
+            // Use the incarnation with which the node is listed in the group's configuration.
             let member = cluster.raft(at).configuration().member(node);
             incarnation = member.expect("it belongs to the group").incarnation;
         }
@@ -203,7 +203,7 @@ impl ScriptRunner {
         if gone { "gone for good".into() } else { "perhaps".into() }
     }
 
-    /// A replica that hears no leader asks a node whether it belongs to the group.
+    /// Makes the replica on `from`, which claims to be in `term`, ask node `at` whether it is still a member.
     fn query_membership(&mut self, at: NodeId, from: NodeId, term: u64) {
         let incarnation = self.cluster.incarnation(from);
         let m = peer::Stray { term, incarnation: incarnation.0 };

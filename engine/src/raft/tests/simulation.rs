@@ -43,9 +43,9 @@ fn world(random: u64) -> World {
 struct Simulation {
     cluster: Cluster,
     proposed: u64,
-    /// The generator for membership changes.
+    /// The random number generator for membership changes.
     movers: Random,
-    /// One step in this many may change the members; 0 = none.
+    /// Each step attempts a membership change with a probability of 1 / `changes_in`; 0 = never.
     changes_in: u64,
     /// The number of disks that were wiped.
     wiped: u64,
@@ -56,12 +56,12 @@ impl Simulation {
         let mut first = Cluster::new(1, seed, World::calm());
         let draw = first.random.draw();
         let size = [3, 3, 5, 1, 3, 5, 2][(draw >> 32) as usize % 7];
-        // Two thirds of the seeds change members, some of them busily.
+        // Two thirds of the seeds change the membership, and half of those do so frequently.
         let changes_in = [0, 40, 8][(seed % 3) as usize];
         let spares = if changes_in > 0 { SPARES } else { 0 };
         let mut cluster = Cluster::with_spares(size, spares, seed, world(draw % 972));
         for id in 1..=size + spares {
-            // Two clocks may be a few percent apart.
+            // Make each node's clock run up to 3 % fast or slow.
             let skew = cluster.between((0, 60_000)) as i64 - 30_000;
             cluster.node(NodeId(id)).skew = skew;
             if id <= size {
@@ -287,7 +287,7 @@ fn simulate(seed: u64) -> Simulation {
     simulation.rough(2500);
     simulation.calm();
     simulation.recovers(seed);
-    // Run a second round of faults on the state that the first has left.
+    // Run a second round of faults, starting from the state that the first round left.
     let rough = world(seed.wrapping_mul(31) % 972);
     simulation.cluster.world = rough;
     simulation.rough(1500);
@@ -319,7 +319,8 @@ fn nothing_committed_is_lost_and_all_is_well_after_the_faults() {
         assert!(checker.commit() > Index::ZERO);
     }
     if only.is_none() && count >= 300 {
-        // A simulation in which nothing happens proves nothing.
+        // Check that the runs exercised elections, snapshots, both read modes, commits and membership changes.
+        // Otherwise they would prove nothing.
         assert!(elections > 2 * count && installed > count / 3, "{elections} {installed}");
         assert!(by_lease > 10 * count && by_index > 10 * count, "{by_lease} {by_index}");
         assert!(committed > 100 * count, "{committed}");

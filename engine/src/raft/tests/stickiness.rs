@@ -1,4 +1,5 @@
-//! Leader stickiness: a replica honours the period in its log, even if its own timeout is shorter.
+//! Tests of leader stickiness: a replica refuses votes for the period recorded in its log, even if its own election
+//! timeout is shorter.
 
 use super::config;
 use crate::entry::{self, EntryHeader, kind};
@@ -30,7 +31,7 @@ fn restarted(agreed: Duration) -> Raft {
     Raft::new(config(GroupId(1), NodeId(1), INCARNATION, voters), restored, START)
 }
 
-/// True if the replica answers a vote request that arrives `after` its start.
+/// True if the replica answers a vote request that arrives when the replica has been running for the duration `after`.
 fn votes(raft: &mut Raft, after: Duration) -> bool {
     let mut out = Output::default();
     let vote = Vote {

@@ -24,12 +24,15 @@ use wire::auth::{
 use wire::request::Facts;
 use wire::{Code, Request};
 
-/// The connections that a session may have beyond its principal's quota. Two, because a broken one is not noticed at once.
+/// The number of connections that a session may have even when its principal's connection quota is used up. It is two
+/// so that a client can reconnect while the server has not yet noticed that the old connection is broken.
 const SESSION_CONNECTIONS: usize = 2;
-/// The readings of the wall clock after which an engine trusts its stored policy: 3 s, because a node reads it twice at its start.
+/// Limits how long a starting engine rejects credentials while it waits for the current access policy. After the node
+/// has reported the wall clock this many times, the engine uses its stored policy. Five reports take 3 s, because two
+/// of them are made at startup.
 const POLICY_WAIT_READINGS: u32 = 5;
 
-/// The position of a tenant in its engine.
+/// An index into an engine's table of tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TenantId(u32);
 
@@ -38,10 +41,12 @@ impl TenantId {
     pub const ANONYMOUS: TenantId = TenantId(0);
 }
 
-/// Says whether a principal is bound by [shares](crate::share), and by the limits that others have set.
+/// Says whether a principal is restricted to its [share](crate::share) of each shared resource, and must respect limits
+/// that other principals have set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// The principal is bound by them.
+    /// An ordinary principal. It is restricted to its share of each resource, and must respect limits that others have
+    /// set.
     Tenant,
     /// An administrator, or a client without a credential.
     Unrestricted,
@@ -50,42 +55,42 @@ pub enum Standing {
 /// A client's request to open a connection with a credential.
 #[derive(Clone, Copy)]
 pub struct Applicant<'a> {
-    /// Its credential.
+    /// The credential that the client presented.
     pub credential: &'a Credential,
-    /// The session that its hello names.
+    /// The session id in the client's `Hello`.
     pub session: SessionId,
-    /// The owner of that session, if a shard of this engine has it.
+    /// The principal that owns `session`, if a shard of this engine has that session.
     pub session_owner: Option<PrincipalId>,
 }
 
-/// The reason why a connection is not opened.
+/// The reason for rejecting a client's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
-    /// The engine's policy may be out of date.
+    /// The engine is still waiting for the current access policy, because its stored copy may be out of date.
     AwaitsPolicy,
     /// The credential is not valid.
     Credential(Code),
     /// The principal is at its quota of connections.
     Quota,
-    /// The principal is at its share of connections.
+    /// The principal has used up its share of the available connections.
     Share,
 }
 
-/// The principal of a write, with the quotas that a shard enforces; 0 = unlimited.
+/// The principal that sent a write, with its per-shard quotas. A quota of 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sender {
     /// The principal.
     pub principal: PrincipalId,
-    /// Says whether shares bind the principal.
+    /// Says whether the principal is restricted to a share of the shard's tables.
     pub standing: Standing,
-    /// Its quota of locks.
+    /// The maximum number of locks that the principal may hold in one shard.
     pub locks_max: u32,
-    /// Its quota of waiting calls.
+    /// The maximum number of waiting calls that the principal may have in one shard.
     pub waiters_max: u32,
 }
 
 impl Sender {
-    /// A client without a credential, for which a shard checks nothing.
+    /// The sender for a client without a credential. No quotas or shares apply to it.
     pub const ANONYMOUS: Sender = Sender {
         principal: PrincipalId::ANONYMOUS,
         standing: Standing::Unrestricted,
@@ -102,15 +107,15 @@ impl Sender {
 
 /// A principal that has connected to this engine.
 pub struct Tenant {
-    /// Its number.
+    /// The principal's id.
     pub principal: PrincipalId,
-    /// Its name.
+    /// The principal's name.
     pub name: String,
-    /// Its permissions.
+    /// The principal's permissions.
     pub rights: Rights,
     quota: Quota,
     rates: Rates,
-    /// Its open connections, except those of gateways.
+    /// The number of the principal's open connections, excluding those of gateways.
     connections: u32,
 }
 
@@ -127,7 +132,8 @@ struct Login {
 pub struct Lapsed {
     /// The connection.
     pub conn: ConnId,
-    /// The reason why its credential is no longer valid. `None`: it is valid, but its rights have shrunk.
+    /// The reason why the connection's credential is no longer valid, or `None` if the credential is valid but has lost
+    /// some rights.
     pub code: Option<Code>,
 }
 
@@ -135,22 +141,23 @@ pub struct Lapsed {
 pub struct Access {
     tenants: Vec<Tenant>,
     by_principal: BTreeMap<PrincipalId, TenantId>,
-    /// The positions of removed principals.
+    /// Reusable indexes in `tenants`, whose principals have been removed.
     vacant: Vec<TenantId>,
     logins: BTreeMap<ConnId, Login>,
-    /// No login expires before this time, in milliseconds since the Unix epoch.
+    /// A lower bound on the expiry times of all logins, in milliseconds since the Unix epoch.
     expiry_unix_ms: u64,
-    /// The counters of refusals.
+    /// The counts of refused connections and requests.
     pub counts: AccessStatus,
-    /// The slots for client connections of this engine's thread.
+    /// The used and total numbers of client connection slots on this engine's thread.
     pub slots: Fill,
-    /// The number of wall clock readings for which the engine still waits for the current policy.
+    /// The number of wall-clock reports that remain until the engine stops waiting for the current access policy.
+    /// Logins with a credential are rejected while it is above zero.
     pub policy_wait: u32,
     /// The recent clients without a credential.
     pub anonymous: AnonymousClients,
     /// The labels of the open connections that are listed in `anonymous`.
     labels: BTreeMap<ConnId, Label>,
-    /// A table whose shares are computed for a capacity that a test can fill.
+    /// For tests: a table, and the small capacity to assume for it when computing shares, so that a test can fill it.
     #[cfg(test)]
     pub small_table: Option<(crate::machine::SharedTable, u64)>,
 }
@@ -192,7 +199,7 @@ impl Tenant {
         has_shrunk
     }
 
-    /// The principal and the quotas that a shard enforces.
+    /// Returns this tenant's principal with its per-shard quotas.
     #[inline]
     pub fn sender(&self) -> Sender {
         let Quota { locks, waiters, .. } = self.quota;
@@ -204,7 +211,7 @@ impl Tenant {
         }
     }
 
-    /// Says whether shares bind this principal.
+    /// `Unrestricted` for a principal with full cluster administration rights, and `Tenant` for any other.
     #[inline]
     pub fn standing(&self) -> Standing {
         if self.rights.allows_all(Verb::ClusterAdmin) {
@@ -214,7 +221,7 @@ impl Tenant {
         }
     }
 
-    /// Checks a request, and all that it encloses, against the principal's rights.
+    /// Checks a request, and any requests nested in it, against the principal's rights.
     ///
     /// # Errors
     /// The first requirement that is not met.
@@ -225,7 +232,7 @@ impl Tenant {
 }
 
 impl Access {
-    /// The tenant at a position.
+    /// Returns the tenant with this id.
     #[inline]
     pub fn tenant(&self, id: TenantId) -> &Tenant {
         &self.tenants[id.0 as usize]
@@ -241,26 +248,27 @@ impl Access {
         u32::try_from(self.logins.len()).expect("connections are numbered by a u32")
     }
 
-    /// The token with which a connection was opened.
+    /// Returns the hash of the access token with which a connection authenticated, if it used one.
     pub fn token_of(&self, conn: ConnId) -> Option<TokenHash> {
         self.logins.get(&conn)?.credential.token()
     }
 
-    /// Whether a connection is a gateway's, and this is the session in which that gateway makes its own calls.
+    /// True if `conn` belongs to a gateway, and `session` is the session in which that gateway makes its own calls.
     pub fn is_gateway_session(&self, conn: ConnId, session: SessionId) -> bool {
         self.logins
             .get(&conn)
             .is_some_and(|it| it.session == session && !is_counted(&it.credential))
     }
 
-    /// Whether a connected principal is held to shares.
+    /// True if the principal has connected to this engine and is limited to a share of each shared table.
     pub fn is_tenant(&self, principal: PrincipalId) -> bool {
         self.by_principal
             .get(&principal)
             .is_some_and(|id| self.tenant(*id).standing() == Standing::Tenant)
     }
 
-    /// Lists the client of an open connection, if it has no credential.
+    /// Handles a client's announcement of its label. If the connection has no credential, adds the label to the list of
+    /// anonymous clients.
     pub(super) fn on_named(&mut self, conn: ConnId, label: Label) {
         if !self.logins.contains_key(&conn) && self.anonymous.open(&label) {
             self.labels.insert(conn, label);
@@ -288,7 +296,8 @@ impl Access {
         let tenant = &mut self.tenants[id.0 as usize];
         assert!(tenant.principal == principal, "a connection gets its own principal's rights");
         if is_counted(credential) {
-            // A failover moves clients to an engine at which their quota may be used up, and they must still renew their locks.
+            // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota. A failover can move
+            // clients to an engine at which their quota is used up, and they must still renew their locks.
             let of_session =
                 || self.logins.values().filter(|it| (it.tenant, it.session) == (id, session));
             let renews =
@@ -338,10 +347,10 @@ impl Access {
         }
     }
 
-    /// Charges a request to a tenant's rates. Returns whether its reply must be charged too.
+    /// Charges a request to a tenant's rate quotas. Returns whether the reply must be charged too.
     ///
     /// # Errors
-    /// The rate that is used up.
+    /// The rate quota that is exhausted.
     #[inline]
     pub fn admit(
         &mut self,
@@ -358,14 +367,16 @@ impl Access {
         rates.admit(now, facts, bytes).inspect(|_| rates.charge_list(now, request))
     }
 
-    /// Charges a reply to a tenant's rate of bytes.
+    /// Charges a reply's size to a tenant's bytes-per-second quota.
     pub(super) fn on_reply(&mut self, now: Time, id: TenantId, bytes: usize) {
         self.tenants[id.0 as usize].rates.on_reply(now, bytes);
     }
 
-    /// Applies a new policy. The caller must close the returned connections before any other one opens.
+    /// Applies a new access policy, and returns the connections to close. The caller must close them before it opens
+    /// any new connection.
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
-        // Each credential is looked up in its own principal, because there may be thousands of both.
+        // Check each credential against only its own principal's part of the policy, because there may be thousands of
+        // credentials and principals.
         let mut parts = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
@@ -403,7 +414,7 @@ impl Access {
     }
 }
 
-/// A policy that authenticates only the credentials of one principal.
+/// Extracts the part of `policy` that is needed to authenticate one principal.
 fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
     let mut part = Policy::default();
     part.principals.extend(policy.principal(principal).cloned());
@@ -413,7 +424,8 @@ fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
     part
 }
 
-/// True if a connection counts towards its principal's quota. A gateway applies that quota to its HTTP clients instead.
+/// True if a connection with this credential counts towards its principal's connection quota. A gateway's delegated
+/// connections do not, because the gateway applies the quota to its own HTTP clients.
 fn is_counted(credential: &Credential) -> bool {
     !matches!(credential, Credential::Delegated(_))
 }

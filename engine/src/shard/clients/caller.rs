@@ -1,20 +1,21 @@
-//! The sender of a request, and the id of a call.
+//! Types that identify a request's sender and a call.
 
 use super::timings::TimingState;
 use crate::ids::{ConnId, SessionId};
 use crate::time::Time;
 use wire::Kind;
 
-/// The destination of a reply, with the details of the request that the reply needs.
+/// The connection to reply to, and the request details that are needed to send the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
-    /// The connection that asked.
+    /// The connection on which the request arrived.
     pub conn: ConnId,
     /// The request's id.
     pub request: u64,
-    /// The size of the request's frame, in bytes. The reply returns this much credit to the connection.
+    /// The size of the request's frame, in bytes. The connection regains this much flow-control credit when the reply
+    /// is sent.
     pub bytes: u32,
-    /// The flags that its reply depends on.
+    /// Flags that affect how the reply is accounted for.
     pub flags: CallerFlags,
     /// The request's kind.
     pub kind: Kind,
@@ -24,25 +25,25 @@ pub struct Caller {
     pub timing_state: TimingState,
 }
 
-/// The flags of a request that its answer depends on. They share a byte, so that a [`Caller`] stays at 32 bytes.
+/// Per-request flags that are needed when the reply is sent. They share a byte, so that a [`Caller`] stays at 32 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallerFlags(u8);
 
 impl CallerFlags {
     /// No flag.
     pub const NONE: CallerFlags = CallerFlags(0);
-    /// The request uses the separate credit for requests that may wait for long.
+    /// The request counts against the separate flow control credit for long-waiting requests.
     pub const LONG_WAIT: CallerFlags = CallerFlags(1);
-    /// The size of its reply counts towards its principal's quota.
+    /// The size of the reply counts towards the principal's quota.
     pub const METERED: CallerFlags = CallerFlags(2);
-    /// Its outcome goes to the audit log.
+    /// The request's outcome goes to the audit log.
     pub const AUDITED: CallerFlags = CallerFlags(4);
-    /// Metered or audited.
+    /// A mask that matches requests with the `METERED` or the `AUDITED` flag.
     pub const OBSERVED: CallerFlags = CallerFlags(CallerFlags::METERED.0 | CallerFlags::AUDITED.0);
 }
 
 impl Caller {
-    /// Whether it has one of these flags.
+    /// True if any of `flags` is set.
     #[inline]
     pub fn has(&self, flags: CallerFlags) -> bool {
         self.flags.0 & flags.0 != 0
@@ -55,7 +56,7 @@ impl Caller {
         Caller { flags: CallerFlags(self.flags.0 | flags.0), ..self }
     }
 
-    /// A caller that has taken no credit, and whose reply counts in no metric.
+    /// Creates a caller that holds no flow control credit, and whose reply is excluded from metrics.
     pub fn of(conn: ConnId, request: u64) -> Caller {
         let (kind, since, timing_state) = (Kind(u16::MAX), Time::ZERO, TimingState::Untimed);
         Caller { conn, request, bytes: 0, flags: CallerFlags::NONE, kind, since, timing_state }
@@ -67,6 +68,6 @@ impl Caller {
 pub struct CallId {
     /// The session.
     pub session: SessionId,
-    /// The call's number.
+    /// The call's sequence number within the session.
     pub sequence: u64,
 }

@@ -28,10 +28,10 @@ use wire::request::Facts;
 
 /// The first protocol version in which an error may carry a detail.
 const DETAILS_FROM: u8 = 2;
-/// The minimum interval at which a session's calls to a shard count as heartbeats.
+/// The minimum interval at which a session's calls to a shard count as heartbeats, and so renew the session.
 const TOUCH_EVERY: Duration = Duration::from_millis(200);
-/// The number of slots in which a connection records when calls last counted as heartbeats. Sessions that collide in a
-/// slot only count more often than necessary.
+/// The size of each connection's hash table of `Touch` records. If two sessions collide in a slot, their calls count as
+/// heartbeats more often than necessary, which is harmless.
 const TOUCHES: usize = 1 << TOUCHES_BITS;
 const TOUCHES_BITS: u32 = 3;
 
@@ -40,9 +40,9 @@ const TOUCHES_BITS: u32 = 3;
 struct Conn {
     generation: u32,
     open: Open,
-    /// Frames that are not answered yet.
+    /// The credit in use by unanswered ordinary requests.
     unanswered: Unanswered,
-    /// Unanswered frames that may wait for long. They have separate credit.
+    /// The credit in use by unanswered requests that may wait for a long time. Such requests have a separate limit.
     unanswered_long_wait: Unanswered,
     /// The times at which calls last counted as heartbeats, by shard and session.
     touches: Box<[Touch; TOUCHES]>,
@@ -53,11 +53,11 @@ struct Conn {
     tenant: TenantId,
 }
 
-/// Frames that are not answered yet.
+/// The number and total size of a connection's unanswered request frames.
 #[derive(Clone, Copy, Default)]
 struct Unanswered {
     frames: u32,
-    /// The total size of the frames.
+    /// The total size of the unanswered request frames, in bytes.
     bytes: u64,
 }
 
@@ -105,15 +105,15 @@ pub struct Conns {
     open: u32,
     /// True if the unsent output of all connections together is over its limit.
     is_congested: bool,
-    /// The bytes of large replies sent in this loop iteration.
+    /// The total size of the large replies sent in this loop iteration, in bytes.
     answered: usize,
     /// Histograms of reply latency.
     pub(crate) latencies: Latencies,
     /// The time breakdown of slow and traced requests.
     pub(crate) timings: Timings,
-    /// The connections' principals.
+    /// The principal that each connection acts as.
     pub(crate) access: Access,
-    /// The audit events of their requests.
+    /// The audit events of the connections' requests.
     pub(crate) trail: AuditTrail,
     /// Each client's knowledge of the shard layout.
     pub(crate) followers: Followers,
@@ -169,7 +169,7 @@ impl Conns {
         Ok(())
     }
 
-    /// The principal of a connection. A closed one counts as anonymous, and is sent nothing.
+    /// Returns a connection's principal. A closed connection counts as anonymous, and is sent nothing.
     pub fn tenant_of(&self, id: ConnId) -> &Tenant {
         let conn = self.conns.get(id.index as usize).filter(|_| self.is_open(id));
         self.access.tenant(conn.map_or(TenantId::ANONYMOUS, |conn| conn.tenant))
@@ -183,7 +183,8 @@ impl Conns {
         }
     }
 
-    /// Whether a connection's principal may add a row to a table. `rows` has the number of rows of each connection.
+    /// True if a connection's principal may add a row to a table without exceeding its share. `rows` gives the number
+    /// of rows that each connection has in the table.
     pub fn is_within_share(
         &self,
         id: ConnId,
@@ -196,7 +197,8 @@ impl Conns {
             || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
-    /// Charges and audits the reply to a request with one of [`CallerFlags::OBSERVED`].
+    /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags require. Called for
+    /// requests that have a flag in [`CallerFlags::OBSERVED`].
     #[inline(never)]
     pub(super) fn observe(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
         if to.has(CallerFlags::AUDITED) {
@@ -213,7 +215,7 @@ impl Conns {
         self.get(id).is_some_and(|conn| conn.version >= DETAILS_FROM)
     }
 
-    /// The code that a caller understands in place of `code`.
+    /// Translates `code` into an error code that the caller's protocol version knows.
     pub fn code_for(&mut self, to: Caller, code: Code) -> Code {
         self.get(to.conn).map_or(code, |conn| code.for_client(conn.version, to.kind))
     }
@@ -254,7 +256,8 @@ impl Conns {
         (unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes), tenant)
     }
 
-    /// Returns the credit of a request that is being answered. False if the connection has closed.
+    /// Gives back the flow-control credit of a request that is being answered. Returns false if the connection has
+    /// closed.
     pub fn return_credit(&mut self, from: Caller) -> bool {
         let Some(conn) = self.get(from.conn) else { return false };
         let (bytes, unanswered) = (u64::from(from.bytes), conn.unanswered_of(from));
@@ -265,7 +268,8 @@ impl Conns {
         true
     }
 
-    /// Returns the credit of a request that will never be answered, and ends its audit and timing.
+    /// Gives back the flow-control credit of a request that will never be answered, and ends the request's audit and
+    /// timing records.
     pub fn abandon(&mut self, from: Caller) {
         self.return_credit(from);
         if from.has(CallerFlags::AUDITED) {
@@ -281,7 +285,7 @@ impl Conns {
         }
     }
 
-    /// Notes that a client has read its pending output. False if the connection has closed.
+    /// Records that a client has read its pending output. Returns false if the connection has closed.
     pub fn on_drained(&mut self, id: ConnId) -> bool {
         self.get(id).map(|conn| conn.is_full = false).is_some()
     }
@@ -296,7 +300,8 @@ impl Conns {
         self.answered = 0;
     }
 
-    /// True if a connection may get a large reply in the next loop iteration, without having to read first.
+    /// True if a connection may be sent a large reply in the next loop iteration, even if the client reads none of its
+    /// pending output.
     pub fn accepts_large_replies(&mut self, id: ConnId) -> bool {
         let is_congested = self.is_congested;
         self.get(id).is_some_and(|conn| !conn.is_full && !is_congested)
@@ -318,7 +323,7 @@ impl Conns {
         true
     }
 
-    /// True if a session's call to a shard should count as a heartbeat, which it does at intervals.
+    /// True if a session's call to a shard should count as a heartbeat. About one call per `TOUCH_EVERY` does.
     pub fn counts_as_heartbeat(
         &mut self,
         id: ConnId,

@@ -1,7 +1,7 @@
 //! Removes the names that a principal may not see from listings and reports.
 //!
-//! The state machine knows no rights, so its encoded reply is filtered. Cursors are kept: a page may become short or empty, as
-//! with a prefix, and the listing still advances.
+//! The state machine does not know about permissions, so its encoded reply is filtered afterwards. A filtered page may
+//! be short or even empty. It keeps its cursor, so the client can still fetch the next page.
 
 use crate::machine::ReadAsk;
 use alloc::borrow::Cow;
@@ -18,7 +18,7 @@ use wire::message::{
 use wire::queues::{QueueState, Row};
 use wire::{Detail, Kind, WireError, locks};
 
-/// The body of the reply to `ask`, as a principal with these rights may see it.
+/// Filters the body of the reply to `ask` down to what a principal with these rights may see.
 pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
     match listed_by(ask.kind).filter(|verbs| !rights.allows_all(*verbs)) {
         None => body,
@@ -28,12 +28,14 @@ pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// A deadlock error's detail, with the members blanked whose locks the principal may not see. Other details name nothing.
+/// Returns a deadlock error's detail, blanking each cycle member whose lock the principal may not see. Returns `None`
+/// for any other detail, which contains no names and needs no filtering.
 pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
     Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail)
 }
 
-/// The verbs that make a row visible, if the request's reply lists names.
+/// The permissions that let a principal see a row in the reply to this kind of request. `None` if the reply is not a
+/// listing.
 fn listed_by(kind: Kind) -> Option<Verbs> {
     Some(match kind {
         LockList::KIND | LockJournal::KIND => LOCK_LISTED,
@@ -55,7 +57,7 @@ impl Filter<'_> {
         self.rights.allows(self.verbs, name)
     }
 
-    /// A namespace is visible if any name in it is.
+    /// True if the caller may see a namespace, which is the case if it may see any name in that namespace.
     fn shows_namespace(&self, name: &[u8]) -> bool {
         self.rights.meets(Need { verbs: self.verbs, scope: Scope::Listing(&[name, b"/"].concat()) })
     }
@@ -106,9 +108,10 @@ impl Filter<'_> {
 
     fn history(&self, all: Rows<'_>, rows: &mut Vec<u8>) {
         match all {
-            // The request named the lock, and was checked for it.
+            // No filtering is needed: the request named this lock, so the caller's rights to it have been checked.
             Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
-            // A truncated name is shown only if every name that starts with it would be.
+            // The names in these rows may be truncated. Checking a truncated name is safe, because it passes only if
+            // every name that starts with it would.
             Rows::Busy(all) => {
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
             }

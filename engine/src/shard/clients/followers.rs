@@ -1,7 +1,10 @@
-//! The knowledge that each connection's client has of the shard layout.
+//! Tracks which clients can follow shard splits.
 //!
-//! A client that has sent `LayoutFollow` is a *follower*: it is sent each new layout before any reply that depends on it. Any other
-//! client has a *fixed* shard count, and takes a reply about a shard to cover all names that the shard had at that count.
+//! A client that has sent `LayoutFollow` is a *follower* (unrelated to the Raft role). It is sent each new shard layout
+//! before any reply that depends on that layout.
+//!
+//! Any other client has a *fixed* shard count, from its `Welcome`. It does not learn of splits, so it assumes that a
+//! reply about a shard covers all names that the shard had at that count.
 
 use crate::ids::ConnId;
 use crate::limits::{FIXED_CLIENTS_LISTED_MAX, FOLLOWS_WITHIN};
@@ -11,25 +14,27 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The open connections, by index.
+/// Tracks whether each open connection follows layout changes or assumes a fixed shard count. Keyed by connection
+/// index.
 #[derive(Default)]
 pub struct Followers(BTreeMap<u32, (ConnId, Client)>);
 
 enum Client {
-    /// A follower, with the id of its request.
+    /// A client that follows layout changes, with the id of its `LayoutFollow` request.
     Follows(u64),
     Fixed {
-        /// The shard count in its welcome.
+        /// The shard count that the client was sent in its `Welcome`.
         shards: u32,
-        /// Its name and host. An operator's connection has none.
+        /// The client's name and host. An operator's connection has none.
         label: Option<(String, String)>,
-        /// The time from which it cannot be a follower whose request is still in transit.
+        /// The time from which the client is reported as unable to follow splits. Until then, its `LayoutFollow` may
+        /// still be in transit.
         listed_from: Time,
     },
 }
 
 impl Followers {
-    /// Adds a connection that was welcomed with this shard count.
+    /// Registers a connection. `shards` is the shard count that its welcome message reported.
     pub fn on_welcome(&mut self, now: Time, conn: ConnId, shards: u32) {
         let client = Client::Fixed { shards, label: None, listed_from: now + FOLLOWS_WITHIN };
         self.0.insert(conn.index, (conn, client));
@@ -42,26 +47,28 @@ impl Followers {
         }
     }
 
-    /// Notes a request that a follower would have sent after its `LayoutFollow`.
+    /// Notes that a connection has sent an ordinary request. A client that supports splits sends `LayoutFollow` first.
+    /// If this client has not, it can now be reported as having a fixed shard count.
     pub fn on_used(&mut self, conn: ConnId) {
         if let Some(Client::Fixed { listed_from, .. }) = self.get_mut(conn) {
             *listed_from = Time::ZERO;
         }
     }
 
-    /// Makes a connection a follower, whose notifications carry the id `request`.
+    /// Subscribes a connection to changes of the shard layout. Its notifications carry the request id `request`.
     pub fn on_follow(&mut self, conn: ConnId, request: u64) {
         if let Some(client) = self.get_mut(conn) {
             *client = Client::Follows(request);
         }
     }
 
-    /// Forgets an open connection.
+    /// Removes a connection that has closed.
     pub fn on_closed(&mut self, conn: ConnId) {
         self.0.remove(&conn.index);
     }
 
-    /// The shard count in a connection's welcome, unless it is a follower.
+    /// Returns the shard count that a connection's welcome message reported, or `None` if the client follows layout
+    /// changes.
     pub fn fixed_count(&self, conn: ConnId) -> Option<u32> {
         match self.0.get(&conn.index)? {
             (id, Client::Fixed { shards, .. }) if *id == conn => Some(*shards),
@@ -69,7 +76,7 @@ impl Followers {
         }
     }
 
-    /// Each follower, with the id of its request.
+    /// The connections that follow layout changes, each with the id of its `LayoutFollow` request.
     pub fn following(&self) -> impl Iterator<Item = (ConnId, u64)> {
         self.0.values().filter_map(|(conn, client)| match client {
             Client::Follows(request) => Some((*conn, *request)),
@@ -77,7 +84,7 @@ impl Followers {
         })
     }
 
-    /// The clients that cannot follow a split, grouped by name and host.
+    /// Lists the clients that cannot adapt to a new shard layout after a split, grouped by name and host.
     pub fn fixed_clients(&self, now: Time) -> Vec<FixedClient> {
         let mut counts = BTreeMap::<&(String, String), u32>::new();
         for (_, client) in self.0.values() {

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use wire::Kind;
 use wire::peer::PEER_FIRST;
 
-/// The latencies of one engine.
+/// One engine's request latency histograms, by request kind.
 pub struct Latencies {
     /// The time of the current loop iteration.
     pub now: Time,
@@ -35,7 +35,7 @@ impl Latencies {
         *sum = sum.wrapping_add(took_us);
     }
 
-    /// The histograms that are not empty.
+    /// Returns the latency histogram of each request kind that has samples.
     pub fn status(&self) -> Vec<(Kind, Latency)> {
         let all = (0..).map(Kind).zip(&self.by_kind);
         all.filter(|(_, it)| **it != Latency::default())

@@ -19,19 +19,19 @@ use wire::request::Facts;
 use wire::{Kind, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The binary places of a bucket's price, so that a byte can cost less than 1 ns.
+/// The number of fractional bits in the fixed-point `Bucket::price`, so that a byte can cost less than 1 ns.
 const PRICE_BITS: u32 = 16;
 
-/// The rate that refused a request, and the time until it would admit one, in milliseconds.
+/// The rate quota that a request exceeded, with the time until the quota admits another request, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exceeded {
-    /// The quota of requests.
+    /// The request rate quota was exceeded.
     Requests(u32),
-    /// The quota of bytes.
+    /// The byte rate quota was exceeded.
     Bytes(u32),
 }
 
-/// The buckets of one principal.
+/// The token buckets that enforce one principal's rate quotas.
 #[derive(Default)]
 pub(super) struct Rates {
     requests: Bucket,
@@ -39,11 +39,11 @@ pub(super) struct Rates {
     bytes: Bucket,
 }
 
-/// A token bucket, stored as the time at which it is full again. The default is unlimited.
+/// A token bucket, represented by the time at which it will be full again. The default bucket imposes no limit.
 #[derive(Default)]
 struct Bucket {
     full_at_ns: u64,
-    /// The time in which one token comes back, in nanoseconds with [`PRICE_BITS`] binary places.
+    /// The time needed to refill one token, in fixed-point nanoseconds with [`PRICE_BITS`] fractional bits.
     price: u64,
 }
 
@@ -54,7 +54,7 @@ impl Bucket {
         Bucket { full_at_ns: 0, price }
     }
 
-    /// If the bucket is empty, the error is the time until it has a token, in milliseconds.
+    /// Checks that the bucket has a token. The error is the time until it has one, in milliseconds.
     #[inline]
     fn check(&self, now: Time) -> Result<(), u32> {
         match self.full_at_ns.checked_sub(now.0 + SECOND_NS) {
@@ -71,7 +71,7 @@ impl Bucket {
 }
 
 impl Rates {
-    /// Full buckets.
+    /// Creates full token buckets for the rates in `quota`.
     pub(super) fn new(quota: &Quota) -> Rates {
         let requests = u64::from(quota.requests_per_second);
         let reserve = requests * QUOTA_RESERVE_FACTOR + QUOTA_RESERVE_REQUESTS;
@@ -88,7 +88,8 @@ impl Rates {
         self.requests.price | self.bytes.price != 0
     }
 
-    /// Charges a request of this size. Returns whether its reply must be charged too. A refused request costs nothing.
+    /// Charges a request of `bytes` bytes to the rate quotas. Returns whether its reply must be charged too. A refused
+    /// request costs nothing.
     #[inline]
     pub(super) fn admit(&mut self, now: Time, facts: &Facts, bytes: u32) -> Result<bool, Exceeded> {
         if !is_reserved(facts) {
@@ -108,7 +109,8 @@ impl Rates {
         Ok(counts_bytes)
     }
 
-    /// Charges each further operation or key of a list as one more request, because a gateway combines its callers' commands.
+    /// Charges a `CacheApply` or `CacheFetch` one more request for each operation or key after the first. A gateway
+    /// combines its callers' commands into such lists, so each item must count as a request.
     #[inline]
     pub(super) fn charge_list(&mut self, now: Time, request: &Request<'_>) {
         let more = match request {
@@ -121,14 +123,15 @@ impl Rates {
         self.requests.take(now, more as u64);
     }
 
-    /// Charges a reply of this size.
+    /// Charges a reply's size to the byte rate quota.
     pub(super) fn on_reply(&mut self, now: Time, bytes: usize) {
         assert!(bytes >= wire::HEADER_BYTES, "the reply was sent");
         self.bytes.take(now, bytes as u64);
     }
 }
 
-/// Whether a request releases or renews something, or finds the leader for that. Other principals may be waiting for it.
+/// True if a request is charged to the reserve token bucket instead of the ordinary one. This applies to releases,
+/// renewals, and the leader lookups that they need, because other principals may be waiting for such a request.
 #[inline]
 fn is_reserved(facts: &Facts) -> bool {
     facts.gives_back || renews(facts.kind())
@@ -142,7 +145,7 @@ fn renews(kind: Kind) -> bool {
             | OwnerRenew::KIND
             | LockHandOver::KIND
 | LockCancelAs::KIND
-// A gateway confirms a renewed lock with it.
+// A gateway uses `LockWatch` to confirm that a renewed lock is still held.
 | LockWatch::KIND
             | CacheFollow::KIND
             | CacheAnnounce::KIND

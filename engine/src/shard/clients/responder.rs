@@ -24,22 +24,22 @@ use wire::queues::Label;
 use wire::text::Readable;
 use wire::{Code, Detail, Header, Kind, Request};
 
-/// Advice in an error on where and when to retry.
+/// A hint, sent with an error, about where and when to retry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Hint {
     /// The node at which to retry, if known.
     pub node: Option<NodeId>,
-    /// The engine of that node.
+    /// The index of the engine on `node` at which to retry.
     pub engine: u32,
-    /// When to try again, in milliseconds; 0 = no advice.
+    /// The delay before a retry, in milliseconds; 0 = no advice.
     pub retry_ms: u32,
 }
 
 impl Hint {
-    /// No advice.
+    /// A hint with no suggested node or retry delay.
     pub const NONE: Hint = Hint { node: None, engine: 0, retry_ms: 0 };
 
-    /// Try again here, after some milliseconds.
+    /// Creates a hint to retry at the same node after `retry_ms` milliseconds.
     pub const fn retry(retry_ms: u32) -> Hint {
         Hint { node: None, engine: 0, retry_ms }
     }
@@ -48,15 +48,15 @@ impl Hint {
 /// A quota of a principal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
-    /// Connections to one engine.
+    /// The quota on connections to one engine.
     Connections,
-    /// Requests a second.
+    /// The quota on requests per second.
     Requests,
-    /// Bytes a second.
+    /// The quota on bytes per second.
     Bytes,
-    /// Locks in one shard.
+    /// The quota on a principal's locks in one shard.
     Locks,
-    /// Waiting calls in one shard.
+    /// The quota on waiting calls in one shard.
     Waiters,
 }
 
@@ -68,7 +68,7 @@ pub struct Responder<'a> {
 }
 
 impl<'a> Responder<'a> {
-    /// A responder that writes to `outbox` for these connections.
+    /// Creates a responder that writes to `outbox` for the connections in `conns`.
     pub fn new(conns: &'a mut Conns, outbox: &'a mut Outbox) -> Responder<'a> {
         Responder { conns, outbox }
     }
@@ -132,14 +132,14 @@ impl<'a> Responder<'a> {
         self.answer(to, DetailedError::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Sends a notification, which carries the id of the request that subscribed to it.
+    /// Sends a notification. Its header carries the id of the request that created the subscription.
     pub fn notify(&mut self, to: Caller, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
         if self.conns.is_open(to.conn) {
             wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
         }
     }
 
-    /// Sends a new layout to every client that follows splits.
+    /// Sends a new shard layout to every client that has subscribed to layout changes.
     pub fn announce(&mut self, layout: ShardLayout) {
         for (conn, request) in self.conns.followers.following() {
             let header = Header::new(ShardLayout::KIND, request);
@@ -147,7 +147,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Refuses a request that was routed by an earlier layout. Every released client retries after this code.
+    /// Refuses a request that the client routed by the shard layout from before a split. It uses an error code after
+    /// which every released client version retries.
     #[cold]
     pub fn shard_was_split(&mut self, to: Caller) {
         let text = "the shard was split, and nothing was done. A client that does not follow splits works again if it is restarted \
@@ -183,7 +184,7 @@ impl<'a> Responder<'a> {
         self.reply(to, CacheCopy::KIND, |b| CacheCopy { version, keep_ms, value }.encode(b));
     }
 
-    /// Replies with several cache entries. False if the reply is large and must be deferred.
+    /// Replies with several cache entries. Returns false without replying if the reply is large and must be deferred.
     pub fn entries(&mut self, to: Caller, mark: u64, entries: &[(u64, &[u8])]) -> bool {
         assert!(
             entries.iter().all(|(version, _)| *version <= mark),
@@ -198,7 +199,8 @@ impl<'a> Responder<'a> {
         true
     }
 
-    /// Replies with several entries and their TTLs. False if the reply is large and must be deferred.
+    /// Replies with several cache entries and their TTLs. Returns false without replying if the reply is large and must
+    /// be deferred.
     pub fn fetched(&mut self, to: Caller, mark: u64, entries: &[Fetched<'_>]) -> bool {
         assert!(entries.iter().all(|it| it.version <= mark), "no version exceeds the watermark");
         let bytes = entries.iter().map(Fetched::encoded_bytes).sum();
@@ -230,7 +232,7 @@ impl<'a> Responder<'a> {
 // ---- Access control ----
 
 impl Responder<'_> {
-    /// Refuses a request with a text of its own, which is truncated to fit.
+    /// Refuses a request with a custom error message, which is truncated to fit.
     pub fn explain(&mut self, to: Caller, code: Code, text: &str) {
         let fits =
             (0..=ERROR_TEXT_BYTES_MAX.min(text.len())).rfind(|at| text.is_char_boundary(*at));
@@ -244,7 +246,8 @@ impl Responder<'_> {
         self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Refuses a request or a hello at a quota. It allocates nothing, because a principal may cause it at any rate.
+    /// Refuses a request or a `Hello` that would exceed a quota. Does not allocate, because a principal can cause these
+    /// refusals at any rate.
     #[inline(never)]
     pub fn over_quota(&mut self, to: Caller, limit: Limit, retry_ms: u32) {
         assert!(retry_ms > 0, "the client is told when to try again");
@@ -260,7 +263,8 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
     }
 
-    /// Refuses a request or a hello at its principal's [share](crate::share) of a table.
+    /// Refuses a request or a `Hello` because its principal has used up its [share](crate::share) of a table. `table`
+    /// is the name used in the error message.
     #[cold]
     pub fn over_share(&mut self, to: Caller, table: &str, retry_ms: u32) {
         self.conns.access.counts.quota_refusals.shares += 1;
@@ -294,7 +298,7 @@ impl Responder<'_> {
         self.explain(to, denial.code(), &denial.to_string());
     }
 
-    /// Refuses a request that names what belongs to another principal.
+    /// Refuses a request that refers to another principal's session, lease, delivery or near cache.
     #[cold]
     pub fn deny_foreign(&mut self, to: Caller) {
         let what = "another principal's session, lease, delivery or near cache";
@@ -333,7 +337,8 @@ impl Responder<'_> {
         self.conns.trail.deny(self.conns.latencies.now, event);
     }
 
-    /// Audits a request. Returns the caller to answer, whose reply becomes the outcome.
+    /// Starts the audit event of a request. The reply must be sent to the returned `Caller`, so that it is recorded as
+    /// the event's outcome.
     #[cold]
     #[must_use]
     pub fn audited(&mut self, to: Caller, target: String) -> Caller {

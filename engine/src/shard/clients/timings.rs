@@ -30,14 +30,14 @@ use wire::random::Random;
 use wire::request::{Facts, Family};
 use wire::{Code, Request};
 
-/// A request's progress, as far as its timing needs it.
+/// The phase that a request has reached, for the purpose of timing it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimingState {
-    /// The request arrived within one loop iteration, and is not proposed.
+    /// The whole request arrived within one loop iteration, and it has not been proposed.
     Arrived,
     /// The request arrived and was proposed in the same loop iteration.
     Proposed,
-    /// The request has a row in [`Timings`].
+    /// The request's timing is stored in a row of [`Timings`].
     Tracked,
     /// The request is not timed.
     Untimed,
@@ -48,7 +48,7 @@ struct Tracked {
     timing: Timing,
 }
 
-/// The timings of one engine.
+/// The request latency breakdowns that one engine records.
 pub struct Timings {
     /// The threshold for a slow request, in nanoseconds; `u64::MAX` disables it.
     slow_after_ns: u64,
@@ -63,14 +63,14 @@ pub struct Timings {
 }
 
 impl Default for Timings {
-    /// Timings that record nothing, and so use neither their seed nor their secret.
+    /// Creates timings that record nothing. The seed and the secret are never used, so they are zero.
     fn default() -> Timings {
         Timings::new(Observed::NOTHING, 0, Secret::new([0; 16]))
     }
 }
 
 impl Timings {
-    /// Creates timings for the requests that `observed` selects.
+    /// Creates a tracker that times the requests selected by `observed`.
     pub fn new(observed: Observed, seed: u64, secret: Secret) -> Timings {
         assert!(
             observed.traced != Traced::CarriersAndOneIn(0),
@@ -118,7 +118,8 @@ impl Timings {
         Caller { timing_state: self.enter(now, caller, TimePart::Apply, Some(entry)), ..caller }
     }
 
-    /// Notes that a request begins a wait that it asked for, in the state machine.
+    /// Notes that a request starts a wait that the client asked for, such as a wait for a lock. Timing continues only
+    /// if the request is already tracked.
     #[inline]
     pub fn on_waiting(caller: Caller) -> Caller {
         if caller.timing_state == TimingState::Tracked {
@@ -141,12 +142,12 @@ impl Timings {
         }
     }
 
-    /// Drops the row of a request that will never be answered.
+    /// Drops the timing record of a request that will never be answered.
     pub fn on_abandoned(&mut self, caller: Caller) {
         self.take_row(caller);
     }
 
-    /// Drops the rows of a closed connection.
+    /// Drops the timing records of a closed connection's requests.
     pub fn on_closed(&mut self, conn: ConnId) {
         if !self.rows.is_empty() {
             self.rows.retain(|row| row.request_key.0 != conn);
@@ -259,7 +260,7 @@ impl Timings {
     }
 }
 
-/// The facts of a request's kind, if a shard answers that kind. Other requests are not timed.
+/// The static properties of the request's kind. `None` for connection and admin requests, which are not timed.
 fn timed(caller: &Caller) -> Option<&'static Facts> {
     let facts = Request::facts_of(caller.kind)?;
     (!matches!(facts.family, Family::Connection | Family::Admin)).then_some(facts)

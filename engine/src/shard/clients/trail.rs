@@ -1,7 +1,9 @@
-//! The audit events of an engine, until the end of the loop iteration hands them out.
+//! Collects an engine's audit events, which are drained at the end of each loop iteration.
 //!
-//! An administrative request is noted when it arrives at the leader, and reported with the outcome of its reply. Denials are
-//! sampled, because any client can cause them at will: the events and their `skipped` counts add up to all denials.
+//! An administrative request is recorded when it arrives at the leader, and reported once its reply gives the outcome.
+//!
+//! Any client can cause denials at will, so only a limited number are reported per second. Each reported denial has a
+//! `skipped` count of the suppressed ones before it, so the total is still known.
 
 use super::caller::{Caller, CallerFlags};
 use crate::audit::{Event, Outcome};
@@ -12,20 +14,20 @@ use alloc::collections::btree_map::{BTreeMap, Entry};
 use alloc::vec::Vec;
 use wire::Code;
 
-/// The events that are ready, and the requests that await their outcome.
+/// The audit events that are ready to be logged, and the audited requests whose outcome is not known yet.
 #[derive(Default)]
 pub struct AuditTrail {
     ready: Vec<Event>,
     unanswered: BTreeMap<(ConnId, u64), Event>,
-    /// The end of the current second of sampling, and the number of denials reported in it.
+    /// The end of the current one-second sampling window, and the number of denials reported in that window.
     window: Option<(Time, u32)>,
-    /// The latest denial that was left out. Its `skipped` counts the earlier ones.
+    /// The latest denial that sampling has suppressed. Its `skipped` field counts the suppressed denials before it.
     left_out: Option<Event>,
 }
 
 impl AuditTrail {
-    /// Notes a request, and returns its caller with the mark for that. If an unanswered request has the same id, their outcomes could
-    /// be confused, so this one is reported at once with an unknown outcome.
+    /// Starts to audit a request, and returns its caller with the `AUDITED` flag set. If an unanswered request has the
+    /// same id, their outcomes could be confused, so the new request is reported at once with an unknown outcome.
     pub fn begin(&mut self, caller: Caller, event: Event) -> Caller {
         assert!(event.outcome == Outcome::Unknown, "the request has not been answered");
         let Entry::Vacant(place) = self.unanswered.entry((caller.conn, caller.request)) else {
@@ -36,7 +38,8 @@ impl AuditTrail {
         caller.with(CallerFlags::AUDITED)
     }
 
-    /// Reports a noted request with its reply. One that did nothing and will be sent again is not reported.
+    /// Completes a request's audit event with the outcome of its reply. A request that had no effect and will be
+    /// retried is not reported.
     pub fn end(&mut self, caller: Caller, refusal: Option<Code>) {
         assert!(
             caller.has(CallerFlags::AUDITED),
@@ -53,7 +56,7 @@ impl AuditTrail {
         self.ready.push(Event { outcome, ..event });
     }
 
-    /// Reports a denial, unless this second's limit is reached.
+    /// Records a denied request, unless the limit on denials per second has been reached.
     pub fn deny(&mut self, now: Time, event: Event) {
         assert!(matches!(event.outcome, Outcome::Denied(_)), "only denials are sampled");
         let skipped = self.left_out.take().map_or(0, |earlier| earlier.skipped + 1);
@@ -61,7 +64,7 @@ impl AuditTrail {
         self.flush(now);
     }
 
-    /// Reports the latest denial that was left out, if the sampling allows it by now.
+    /// Reports the latest suppressed denial, if the limit for the current second allows it.
     pub fn flush(&mut self, now: Time) {
         let current = self.window.filter(|(ends_at, _)| now < *ends_at);
         let (ends_at, reported) = current.unwrap_or((now + Duration::from_secs(1), 0));

@@ -36,7 +36,7 @@ use services::Services;
 use shares::Shares;
 use watches::Watches;
 
-/// All state of one term of leadership.
+/// The state that a replica keeps only while it leads, for a single term.
 pub(super) struct Leader {
     pub base: Base,
     pub outbox: Outbox,
@@ -47,7 +47,8 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// The state of a replica that has just been elected. `counters` are those of its earlier terms.
+    /// Creates the state of a newly elected leader. `counters` carries over the counters from this replica's earlier
+    /// terms.
     pub fn new(replica: &mut Replica, step: &mut Step<'_>, counters: Counters) -> Leader {
         let mut base = Base::new(replica, step.now);
         base.with(replica).begin_outage(step);
@@ -61,7 +62,8 @@ impl Leader {
         }
     }
 
-    /// Ends the leadership and answers every caller that waits. Returns the counters for the next term.
+    /// Ends the leadership and answers all waiting callers. Returns the counters, which carry over to this replica's
+    /// next term as leader.
     pub fn depose(self, replica: &Replica, step: &mut Step<'_>) -> Counters {
         assert!(replica.raft.term() >= self.base.term, "terms never fall");
         let hint = Hint::retry(20);
@@ -70,7 +72,8 @@ impl Leader {
         self.services.depose(step, hint)
     }
 
-    /// Proposes what is due, before the iteration's proposals are flushed as one batch.
+    /// Proposes the staged writes that no longer have to wait, and the internal entries that are due. Called before the
+    /// loop iteration's proposals are flushed as one batch.
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         while let Some(awaited) = self.services.next_released(step.now) {
@@ -101,7 +104,7 @@ impl Leader {
         self.services.after_apply(&mut self.base.with(replica), step);
     }
 
-    /// True if work is pending that needs the shard to take part in every loop iteration.
+    /// True if the leader has pending work, so the shard must be processed in every event loop iteration.
     #[inline]
     pub fn is_busy(&self, replica: &Replica) -> bool {
         let Base { reads, deferred, outage, .. } = &self.base;
@@ -114,7 +117,7 @@ impl Leader {
             || self.services.awaits_confirmation()
     }
 
-    /// The next time at which there is work without any input.
+    /// Returns the time at which the leader's next timer is due.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         let at = self.base.wake_at(replica).min(self.watches.wake_at());

@@ -37,31 +37,35 @@ use wire::queues::Row;
 
 /// The interval at which unacknowledged messages are sent again.
 const SEND_AGAIN: Duration = Duration::from_millis(100);
-/// The delay before a retry when the loop iteration had no room.
+/// The delay before a retry, after a send or a proposal found no room in the current loop iteration.
 const SEND_LATER: Duration = Duration::from_millis(5);
 
 /// The leader's progress in sending and accepting cross-shard messages. The messages are in the state machine.
 #[derive(Default)]
 pub struct Outbox {
-    /// For each receiver: the number of the first message of the last batch, and when to send it again.
+    /// For each receiving shard: the sequence number at which the last sent batch starts, and when to resend that
+    /// batch.
     sent: BTreeMap<GroupId, (u64, Time)>,
-    /// For each sender: the one entry in flight that accepts its messages.
+    /// For each sending shard: the log index of the proposed entry that accepts its messages. At most one such entry
+    /// per shard is in flight.
     accepting: BTreeMap<GroupId, Index>,
-    /// For each receiver: the last entry that was proposed to remove acknowledged messages. One is in flight at a time.
+    /// For each receiving shard: the log index of the last entry proposed to remove acknowledged messages. At most one
+    /// such entry per shard is in flight.
     removing: BTreeMap<GroupId, Index>,
-    /// Senders that repeated messages which are already accepted. They are acknowledged again.
+    /// The shards that resent messages which were already accepted. Each is sent another acknowledgement.
     to_acknowledge: Vec<GroupId>,
-    /// The last entry that was proposed to write the topics' messages. One is in flight at a time.
+    /// The log index of the latest proposal that adds topic control messages (create, grow, delete) to the outbox. At
+    /// most one such proposal is in flight.
     topics_proposed: Option<Index>,
-    /// The time at which the next such entry is due.
+    /// The time at which the topics' messages are next due to be written to the outbox.
     topics_due_at: Option<Time>,
 }
 
 impl Outbox {
-    /// The next time at which topics write their messages, or a batch is sent again.
+    /// The next time at which the topics' control messages must be written to the outbox, or a batch must be resent.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        // Usually no batch is in flight.
+        // Skip the scan in the usual case, in which no batch is in flight.
         let again = if self.sent.is_empty() { Time::MAX } else { self.next_resend() };
         self.topics_due_at.map_or(again, |at| at.min(again))
     }
@@ -71,11 +75,12 @@ impl Outbox {
         self.sent.values().map(|(_, again)| *again).min().unwrap_or(Time::MAX)
     }
 
-    /// Acknowledges the messages that were accepted here, sends those in the outbox, and has topics write theirs.
+    /// Acknowledges the messages that this shard has accepted from other shards, and sends the messages in its own
+    /// outbox. When due, also proposes the entry that writes the topics' messages to the outbox.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let Outbox { sent, accepting, to_acknowledge, .. } = &*self;
-        // Usually there are no cross-shard messages.
+        // Skip the relay in the usual case, in which there are no cross-shard messages.
         let idle = accepting.is_empty() && to_acknowledge.is_empty() && sent.is_empty();
         if !idle || cx.replica.state.has_outbox_messages() {
             self.relay_messages(cx, step);
@@ -84,7 +89,8 @@ impl Outbox {
             cx.replica.state.topics_due().and_then(|due| self.propose_topics(cx, step, due));
     }
 
-    /// Proposes that topics write their messages to the outbox, if that is due. Returns when to check again.
+    /// Once `due` has passed, proposes the entry that writes the topics' control messages to the outbox. Returns when
+    /// to check again.
     #[cold]
     fn propose_topics(
         &mut self,
@@ -100,7 +106,8 @@ impl Outbox {
         }
         self.topics_proposed =
             cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.bootstrap_shards));
-        // The next loop iteration flushes the entry.
+        // After a proposal, wake at once so that the next loop iteration flushes it. If the proposal failed, retry
+        // shortly.
         Some(if self.topics_proposed.is_some() { step.now } else { step.now + SEND_LATER })
     }
 
@@ -116,7 +123,7 @@ impl Outbox {
         }
     }
 
-    /// Acknowledges to each sender the highest number that has been applied here.
+    /// Acknowledges to each sending shard the highest message number that this shard has applied.
     fn acknowledge(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut groups = core::mem::take(&mut self.to_acknowledge);
         let done = self.accepting.iter().filter(|(_, index)| **index <= cx.replica.applied);
@@ -124,17 +131,18 @@ impl Outbox {
         groups.sort_unstable();
         groups.dedup();
         for from in groups {
-            // An entry may accept fewer messages than it carries, if the shard is paused or has no room to forward them.
+            // Read the number from the state machine, because an entry may accept fewer messages than it carries. That
+            // happens if the shard is paused or has no room to forward them.
             let upto = cx.replica.state.last_accepted_from(from);
             let taken = MailTaken { by: cx.replica.group.0, upto };
-            // If the acknowledgement is lost, the sender repeats its batch and gets another one.
+            // Ignore a failure to send: the sender then repeats its batch, which is acknowledged again.
             step.shared.envelopes.put(from, MailTaken::KIND, |b| taken.encode(b));
         }
         let applied = cx.replica.applied;
         self.accepting.retain(|_, index| *index > applied);
     }
 
-    /// Sends the oldest batch to each shard that has messages in the outbox, unless it was sent recently.
+    /// Sends the oldest batch to each shard that has messages in the outbox, unless that batch was sent recently.
     fn send_batches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut due = Vec::new();
         let sent = &mut self.sent;
@@ -148,7 +156,7 @@ impl Outbox {
         for (to, first) in due {
             let mut messages = Vec::new();
             for mail in cx.replica.state.outbox_for(to).take(OUTBOX_BATCH_MAX) {
-                let length = u32::try_from(mail.len()).expect("a mail is short");
+                let length = u32::try_from(mail.len()).expect("a cross-shard message is short");
                 messages.put_u32(length);
                 messages.put(mail);
                 if messages.len() >= OUTBOX_BATCH_BYTES_MAX {
@@ -163,11 +171,11 @@ impl Outbox {
         }
     }
 
-    /// Proposes the messages that another shard sent. Those that cannot be accepted now are sent again by their sender.
+    /// Proposes the messages that another shard sent. The sending shard resends any that cannot be accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        // Without its range the shard would reply to the sender directly, and might overtake its own forwarded
-        // messages.
+        // Topic control messages must wait until the shard knows its hash range. Without the range, the shard would
+        // reply to the sender directly, and the reply might overtake the shard's own forwarded messages.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
         let is_early = (!cx.replica.is_at(Level::TOPIC_INCARNATIONS)
             || (mail.from > step.shared.bootstrap_shards && lacks_range()))

@@ -30,26 +30,26 @@ use wire::{Kind, Request, batch};
 /// The reason why a write is not proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// It names another principal's session, lease or delivery.
+    /// The write names another principal's session, lease or delivery.
     Foreign,
     /// The answer depends on entries that are not applied yet.
     Undecided,
-    /// It would exceed a quota.
+    /// The write would exceed a quota.
     Quota(Limit),
-    /// It would exceed the principal's share of a table.
+    /// The write would exceed the principal's share of a table.
     Share(SharedTable),
-    /// It would raise a queue quota or a cache budget that somebody else has set.
+    /// The write would raise a queue quota or a cache budget that another principal has set.
     ForeignLimit,
 }
 
-/// The effects on principals of the entries that are not applied yet.
+/// The session ids claimed and the quota used by log entries that are not applied yet.
 #[derive(Default)]
 pub struct Principals {
-    /// The unapplied entries, in log order. Applied ones are dropped by the next check.
+    /// The pending log entries, in log order. Entries that have since been applied are removed by the next `check`.
     pending: VecDeque<Pending>,
-    /// The last claim of each id.
+    /// Maps a session or lease id to the principal and log index of the last unapplied entry that may create it.
     claims: BTreeMap<SessionId, (PrincipalId, Index)>,
-    /// The most that the pending entries may add to each principal's usage.
+    /// For each principal, an upper bound on the locks and waiters that the pending entries add.
     in_flight: BTreeMap<PrincipalId, Usage>,
 }
 
@@ -61,7 +61,7 @@ struct Pending {
 }
 
 impl Principals {
-    /// The state of a new leader, whose log may end with entries of earlier leaders that are not applied yet.
+    /// Builds the state for a new leader. Its log may end with entries from earlier leaders that are not applied yet.
     pub fn new(replica: &Replica) -> Principals {
         let mut principals = Principals::default();
         let State::Data(machine) = &replica.state else { return principals };
@@ -151,7 +151,8 @@ impl Principals {
         if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
-    /// Notes an authenticated write that was proposed at `index`. A cache request claims and uses nothing, so it need not be noted.
+    /// Records an authenticated write that was proposed at `index`. Cache requests need not be recorded, because they
+    /// claim no session id and use no lock or waiter quota.
     #[inline]
     pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
         if is_limited(sender) || claim_of(request).is_some() {
@@ -209,13 +210,13 @@ fn is_other(owner: Option<PrincipalId>, principal: PrincipalId) -> bool {
     owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
 }
 
-/// Whether an entry of this kind may have a claim or a usage.
+/// True if an entry of this kind may create a session or a lease, or add to a principal's locks or waiters.
 fn may_add(kind: Kind) -> bool {
     matches!(kind, SessionOpenFor::KIND | QueueSettleAs::KIND)
         || Request::facts_of(kind).is_some_and(|facts| facts.grants)
 }
 
-/// The session or lease that a write names beside its own session.
+/// Returns the other session or lease that a write acts on, as opposed to the session that sends the write.
 #[inline]
 fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
     match request {
@@ -231,7 +232,8 @@ fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
     }
 }
 
-/// The session or lease that a write may create. A lease that exists now may be gone when the write is applied.
+/// The id of the session or lease that a write may create. The id is returned even if the lease already exists, because
+/// the lease may expire before the write is applied.
 #[inline(always)]
 fn claim_of(request: &Request<'_>) -> Option<SessionId> {
     let id = match request {
@@ -244,7 +246,7 @@ fn claim_of(request: &Request<'_>) -> Option<SessionId> {
     Some(SessionId(id))
 }
 
-/// The most that a write adds to its principal's usage.
+/// An upper bound on the locks and waiters that a write adds to its principal's usage.
 fn usage_of(request: &Request<'_>) -> Usage {
     use LockRequest::{LockAcquire, LockAcquireAs, LockAcquireFor, LockAcquireIn};
     let (acquires, keeps_place) = match request {
@@ -265,10 +267,11 @@ fn may_ack_or_nack(kind: Kind) -> bool {
     )
 }
 
-/// Refuses a write that ends a delivery to another principal. The check of rights has bounded its nesting.
+/// Refuses an ack or nack of a message that was delivered to another principal. The recursion is bounded, because the
+/// permission check has already limited how deeply the request nests.
 ///
-/// A new leader knows the receipts that its predecessors issued only once it has applied an entry of its own term. A receipt that is
-/// not issued yet passes, and the state machine checks it.
+/// A new leader must apply an entry from its own term before it knows all receipts that earlier leaders issued. A
+/// receipt that has not been issued yet passes this check, and the state machine checks it later.
 fn check_deliveries(
     replica: &Replica,
     request: &Request<'_>,
@@ -305,7 +308,8 @@ fn sets_limit(kind: Kind) -> bool {
     matches!(kind, QueueQuota::KIND | CacheConfigure::KIND | CacheSetPolicy::KIND)
 }
 
-/// Refuses a tenant's write that raises somebody else's limit. An unapplied entry may be about to lower that limit.
+/// Refuses a tenant's attempt to raise a queue quota or cache budget set by another principal. Returns `Undecided` if
+/// an unapplied entry sets a limit in the same namespace, because that entry may lower the limit.
 #[cold]
 fn check_limit(
     replica: &Replica,

@@ -20,7 +20,7 @@ use wire::auth::PrincipalId;
 use wire::{Code, Request};
 
 impl Leader {
-    /// Holds a read until its barrier is passed, at the end of this loop iteration at the earliest.
+    /// Delays a read until it passes its read barrier. That happens no earlier than the end of this loop iteration.
     #[inline]
     pub fn on_read(
         &mut self,
@@ -41,7 +41,7 @@ impl Leader {
         self.base.reads.hold(caller, ask, until, deadline);
     }
 
-    /// Answers the reads whose barrier is passed or whose deadline is over, oldest first.
+    /// Answers the waiting reads that have passed their read barrier or reached their deadline, oldest first.
     #[inline]
     pub(super) fn serve_reads(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         if self.base.reads.is_empty() {
@@ -73,7 +73,8 @@ impl Leader {
         replica.warm = warm;
     }
 
-    /// Answers the oldest read from the applied state, or moves it to where it waits next.
+    /// Answers the oldest read from the applied state. A read that cannot be answered yet becomes a watch, waits for an
+    /// expiry to be logged, or is deferred until there is room for its reply.
     fn serve_first(
         &mut self,
         replica: &mut Replica,
@@ -118,7 +119,7 @@ impl Leader {
         self.base.deferred.put(Item::Read { caller, deadline, kind, body }, &mut step.shared.conns);
     }
 
-    /// Holds a read of something that has expired, until the tick that logs the expiry is applied.
+    /// Delays a read of an expired object until the tick entry that records the expiry has been applied.
     fn await_expiry(
         &mut self,
         replica: &mut Replica,
@@ -145,7 +146,7 @@ impl Leader {
         }
     }
 
-    /// Sends a deferred reply. False if it has to wait longer.
+    /// Tries to send a deferred reply. Returns false if the reply must stay deferred.
     #[inline(never)]
     fn serve_item(&mut self, replica: &mut Replica, step: &mut Step<'_>, item: &Item) -> bool {
         let (caller, deadline, ask) = match *item {

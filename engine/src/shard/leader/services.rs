@@ -1,4 +1,5 @@
-//! The services' leader state, and the points at which the generic request paths call it.
+//! The leader-only state of the services (locks, queues and the cache), and the hooks through which the generic request
+//! paths call them.
 //!
 //! This is the only place that knows which service cares about which event. A service sees a [`Context`] and its own
 //! state, and no other service.
@@ -47,7 +48,8 @@ impl Services {
         }
     }
 
-    /// Answers every request that waits in a service. Returns the counters for the next term.
+    /// Called when leadership is lost. Answers every request that waits in a service, and returns the counters to carry
+    /// over to the next term.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> Counters {
         self.queues.deliveries.depose(step, hint);
         Counters {
@@ -63,7 +65,7 @@ impl Services {
         }
     }
 
-    /// Whether a request names a near cache of another principal.
+    /// Returns whether a request refers to a near cache that belongs to another principal.
     #[inline]
     pub fn is_foreign(&self, request: &Request<'_>, principal: PrincipalId) -> bool {
         let near_cache = match request {
@@ -80,7 +82,8 @@ impl Services {
 
     // ---- Writes ----
 
-    /// True if a service has refused the write, or has put it in the stage.
+    /// Lets each service inspect a write before it is proposed. Returns true if a service has refused the write, or has
+    /// staged it to wait for cache space or for near-cache invalidations.
     #[inline]
     pub fn intercepts(
         &mut self,
@@ -94,7 +97,7 @@ impl Services {
             || self.near_caches.awaits_invalidation(cx, step, proposal, request)
     }
 
-    /// The same for a write that leaves the stage, where it waited for `awaited`.
+    /// Like `intercepts`, but for a staged write whose wait for `awaited` has just ended.
     pub fn intercepts_again(
         &mut self,
         cx: &mut Context<'_>,
@@ -104,7 +107,7 @@ impl Services {
         awaited: Awaited,
     ) -> bool {
         match awaited {
-            // The write may have other keys that are still cached.
+            // Check again, because near caches may still have other keys of this write.
             Awaited::Invalidation(_) => {
                 self.near_caches.awaits_invalidation_again(cx, step, proposal, request)
             }
@@ -119,14 +122,16 @@ impl Services {
         self.near_caches.note_written(request, index);
     }
 
-    /// The next condition that staged writes no longer wait for. They must be proposed at once.
+    /// Returns the next near-cache invalidation that has completed, if any. The caller must at once propose the staged
+    /// writes that waited for it.
     #[inline]
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         let directory = &mut self.near_caches.directory;
         if directory.is_idle() { None } else { directory.next_released(now) }
     }
 
-    /// Proposes the services' own entries. Returns a condition that staged writes no longer wait for.
+    /// Proposes cache evictions if they are needed. Returns `Some(Awaited::Room)` if the staged writes that waited for
+    /// cache space should be proposed now.
     #[inline]
     pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Option<Awaited> {
         self.evictions
@@ -139,7 +144,8 @@ impl Services {
         self.evictions.is_crowded = replica.state.is_crowded();
     }
 
-    /// Answers with messages: now, when their pages are loaded, or when the client has read.
+    /// Replies with queue messages. The reply is delayed if their pages must be loaded, or if the client must first
+    /// read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -151,7 +157,7 @@ impl Services {
         self.queues.deliveries.answer_with(cx, step, caller, wanted);
     }
 
-    /// Tries again to send a reply with messages that was deferred.
+    /// Retries sending a deferred reply that carries queue messages.
     pub fn deliver(
         &mut self,
         cx: &mut Context<'_>,
@@ -164,7 +170,7 @@ impl Services {
 
     // ---- Reads ----
 
-    /// Notes a read when it arrives, before its barrier is passed.
+    /// Lets the services inspect a read on arrival, before it has passed the read barrier.
     #[inline]
     pub fn on_read(
         &mut self,
@@ -209,7 +215,8 @@ impl Services {
         hides
     }
 
-    /// Answers the oldest held read: from a service's leader state if it needs that, else from the state machine.
+    /// Answers the oldest pending read. The answer comes from the state machine, unless the read needs a service's
+    /// leader-only state.
     #[inline]
     pub fn serve_first_read(
         &mut self,
@@ -221,7 +228,8 @@ impl Services {
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
         let replica = &*cx.replica;
-        // For a get, the state machine's read makes this check.
+        // Reply `Busy` if the state machine cannot serve this read now. `CacheGet` is exempt, because the state machine
+        // does the same check when it reads the key.
         if ask.kind != CacheGet::KIND
             && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
         {
@@ -261,7 +269,7 @@ impl Services {
 
     // ---- Peers and time ----
 
-    /// Handles another leader's probe. False if no service knows it.
+    /// Handles a probe from another shard's leader. Returns false if no service recognizes the probe.
     pub fn on_probe(
         &mut self,
         cx: &mut Context<'_>,
@@ -302,7 +310,8 @@ impl Services {
     }
 }
 
-/// Whether a read names another principal's session. It is checked after the read barrier, against the state that it reads.
+/// True if a read names another principal's session. The check runs after the read barrier, against the same state that
+/// answers the read.
 #[inline(never)]
 fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
     assert!(matches!(ask.kind, LockWatch::KIND | LockListOwned::KIND), "it names a session");

@@ -1,11 +1,13 @@
-//! Holds each tenant to its [share](crate::share) of the shard's tables, before its writes are proposed.
+//! Limits each tenant to its [share](crate::share) of the shard's tables. Writes are checked before they are proposed.
 //!
-//! Nobody can exceed a share of a table that is at most three quarters full, so usually nothing is counted. In a fuller table, the
-//! leader counts the rows of each tenant that wants to add one. It then assumes that all growth is that tenant's, and counts again
-//! only when that assumption would refuse a write.
+//! No tenant can exceed its share of a table that is at most three quarters full, so usually no rows are counted. In a
+//! fuller table, the leader counts a tenant's rows when that tenant wants to add one. After the count, it assumes that
+//! all further growth of the table belongs to that tenant. It counts again only when this estimate would refuse a
+//! write.
 //!
-//! Each write pays for one step of a count, so a large table causes no pause. The previous verdict holds until the count is complete.
-//! A tenant can therefore pass its share by one write for each step, but never take the reserve.
+//! Counting is incremental, so that a large table causes no pause: each of the tenant's writes advances the count by
+//! one step. Until the count is complete, the previous decision to admit or refuse stays in force. A tenant can
+//! therefore exceed its share by one write per step, but it can never use the table's reserve.
 
 use crate::ids::Index;
 use crate::machine::{Holder, Machine, SharedTable, Tally};
@@ -16,7 +18,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use wire::Request;
 use wire::auth::PrincipalId;
 
-/// The time for which a refusal is cached, per step of its count, so that a tenant at its share costs little CPU time.
+/// When a row count shows that a tenant has used up its share, the tenant's writes are refused for a while without a
+/// recount. That period is this duration times the number of steps that the count took. It bounds the CPU time spent on
+/// recounting.
 const REFUSAL_PER_STEP: Duration = Duration::from_millis(2);
 
 /// A tenant's write.
@@ -27,36 +31,39 @@ pub struct Write<'a> {
 
 #[derive(Default)]
 pub struct Shares {
-    /// The amounts that admitted but unapplied writes may add, in the order of the log.
+    /// The table space reserved by writes that are admitted but not yet applied, as (log index, table, amount), in log
+    /// order.
     unapplied: VecDeque<(Index, SharedTable, u64)>,
     tables: [Accounts; SharedTable::COUNT],
 }
 
-/// The state of one table.
+/// The share accounting for one table.
 #[derive(Default)]
 struct Accounts {
     /// The sum of this table's amounts in [`Shares::unapplied`].
     unapplied: u64,
-    /// Empty while the table has room for anybody.
+    /// The row count of each tenant. Empty while the table is too empty for any tenant to exceed its share.
     tenants: BTreeMap<PrincipalId, Account>,
 }
 
-/// The latest count of a tenant's rows.
+/// One tenant's usage of a shared table: the latest count of its rows, and the space reserved since that count.
 struct Account {
     tally: Tally,
-    /// The use of the whole table at the last step of the count.
+    /// The table's total usage when `tally` was last advanced.
     used_before: u64,
-    /// The amount that was unapplied when the count began, plus the amount admitted for the tenant since.
+    /// The table space that unapplied writes had reserved when the row count began, plus the space that the tenant's
+    /// writes have reserved since.
     added: u64,
-    /// Set while the tenant is at its share: the time from which it is counted again.
+    /// While the tenant is at its share: the time until which its writes are refused without counting its rows again.
     refused_until: Option<Time>,
 }
 
 impl Shares {
-    /// Admits a write that is about to be proposed. `fill_of` returns the applied use of a table.
+    /// Checks a write against its tenant's share of each table before the write is proposed. `fill_of` returns a
+    /// table's usage in the applied state.
     ///
     /// # Errors
-    /// A table in which the tenant has no room for it.
+    /// Returns a table in which the tenant has no room for the write.
     pub fn admit(
         &mut self,
         now: Time,
@@ -65,7 +72,8 @@ impl Shares {
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
         let (machine, last) = (replica.state.machine(), replica.raft.last_index());
-        // A write that was admitted but then not proposed has an index after the last.
+        // Once the whole log is applied, release all of `unapplied`. That includes writes that were admitted but never
+        // proposed, whose recorded index lies past the end of the log.
         let applied = if replica.applied == last { Index(u64::MAX) } else { replica.applied };
         while let Some(&(_, table, amount)) = self.unapplied.front().filter(|it| it.0 <= applied) {
             self.tables[table as usize].unapplied -= amount;
@@ -95,12 +103,12 @@ impl Shares {
     }
 }
 
-/// The amount that a write would add to one table.
+/// The space that a write would take in one of the tables that tenants share.
 #[derive(Clone, Copy)]
 struct Demand {
     table: SharedTable,
     amount: u64,
-    /// The applied use of the table.
+    /// The table's usage and capacity in the applied state.
     fill: Fill,
 }
 

@@ -46,10 +46,11 @@ use wire::message::{
 use wire::request::Family;
 use wire::{Code, Kind, Request};
 
-/// The subject of a watch: the hash of a lock's name, and the fence of a grant, or 0 for any change to the lock.
+/// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token of 0 watches for any
+/// change to the lock.
 type Place = (u64, u64);
 
-/// The place that all cache watches share.
+/// The single `Place` under which all cache watches are indexed.
 const CACHE_PLACE: Place = (0, u64::MAX);
 /// The reply to a lock watch that times out.
 const NOTHING: LockNotice = LockNotice { waiters: 0, since_ms: 0, mode: LockMode::Exclusive };
@@ -60,7 +61,7 @@ struct Watch {
     place: Place,
     /// The end of the wait or the caller's deadline, whichever is earlier.
     ends_at: Time,
-    /// When its caller gives up.
+    /// The time at which the caller gives up.
     deadline: Time,
     /// The request's kind.
     kind: Kind,
@@ -69,22 +70,23 @@ struct Watch {
 
 /// The watches of one shard.
 pub struct Watches {
-    /// The watches by number, which is their order of arrival.
+    /// The watches by id. Ids increase in order of arrival.
     all: BTreeMap<u64, Watch>,
     places: BTreeSet<(Place, u64)>,
     ends: BTreeSet<(Time, u64)>,
-    /// The watches of each connection, by its index and generation.
+    /// Maps a connection's (index, generation) to the numbers of its watches.
     conns: BTreeMap<(u32, u32), BTreeSet<u64>>,
-    /// The marked places, each with the number of the last watch evaluated there since it was marked.
+    /// The `Place`s whose watches must be evaluated again, each with the number of the last watch evaluated there so
+    /// far.
     marked: VecDeque<(Place, u64)>,
-    /// The marked places at which no watch has been evaluated yet.
+    /// The subset of `marked` for which no watch has been evaluated yet.
     newly_marked: BTreeSet<Place>,
-    /// For each lock, the grant that last waited for an upgrade to exclusive. Any entry about the lock may give it a
-    /// new fence.
+    /// Maps the hash of a lock's name to the fencing token of the grant that last waited for an upgrade to exclusive.
+    /// Any log entry about the lock may complete the upgrade, which gives the grant a new token.
     upgrading: BTreeMap<u64, u64>,
-    /// The number of the last cache change that was noticed.
+    /// The sequence number of the last cache change that the watches have seen.
     last_change: u64,
-    /// The number of the newest watch.
+    /// The id of the newest watch.
     number: u64,
     /// The hash key, which is secret because clients choose lock names.
     secret: Secret,
@@ -111,7 +113,7 @@ impl Watches {
         self.all.is_empty()
     }
 
-    /// The next time at which there is work without any input.
+    /// The next time at which the watches need attention even if no input arrives.
     #[inline]
     pub fn wake_at(&self) -> Time {
         if self.is_empty() {
@@ -121,7 +123,7 @@ impl Watches {
         if self.marked.is_empty() { first.0 } else { Time::ZERO }
     }
 
-    /// Turns a read that has no answer yet into a watch, which lasts until its deadline at most.
+    /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
     pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>, deadline: Time) {
         let conn = (caller.conn.index, caller.conn.generation);
         let of_client = self.conns.get(&conn).map_or(0, BTreeSet::len);
@@ -157,7 +159,8 @@ impl Watches {
         assert!(self.places.len() == self.all.len(), "each watch is indexed by its place");
     }
 
-    /// Records that a new watch's grant already waits for an upgrade, because no later entry will report that.
+    /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that grant to
+    /// `upgrading`. `on_entry` cannot do so, because the upgrade request was applied before the watch existed.
     pub fn note_upgrade(&mut self, state: &State, ask: ReadAsk<'_>) {
         if ask.kind == LockWatch::KIND
             && let Ok(LockWatch { name, fence, .. }) = LockWatch::decode(ask.body)
@@ -168,7 +171,7 @@ impl Watches {
         }
     }
 
-    /// A request's place, and its wait in milliseconds.
+    /// Decodes a watch request into the `Place` that it watches and its maximum wait in milliseconds.
     fn place_and_wait(&self, ask: ReadAsk<'_>) -> (Place, u32) {
         let validated = "the request was validated on arrival";
         if ask.kind == CacheWatch::KIND {
@@ -179,7 +182,7 @@ impl Watches {
         ((self.secret.hash(watch.name), fence), watch.wait_ms)
     }
 
-    /// Marks the cache watches if `last`, the number of the latest cache change, is new.
+    /// Queues the cache watches for evaluation if `last`, the number of the latest cache change, is new.
     fn on_change(&mut self, last: u64) {
         if last > self.last_change {
             self.last_change = last;
@@ -203,13 +206,13 @@ impl Watches {
         }
     }
 
-    /// Marks the places that the entry just applied affects, if it is about a lock.
+    /// If the entry just applied is about a lock, queues the affected watches for evaluation.
     #[cold]
     pub fn on_entry(&mut self, replica: &Replica, step: &Step<'_>, applied: &Applied) {
         let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
         let (kind, payload) = (step.shared.kinds.read(entry.header.kind), entry.payload);
         let facts = Request::facts_of(kind).filter(|facts| facts.family == Family::Lock);
-        // A guarded write does not change its lock.
+        // A write that is guarded by a lock does not change that lock.
         if facts.is_none() || kind == LockGuarded::KIND {
             return;
         }
@@ -227,7 +230,7 @@ impl Watches {
         }
     }
 
-    /// Marks a place, so that its watches are evaluated again. False if it has none.
+    /// Queues the watches on `place` to be evaluated again. Returns false if there are none.
     fn mark(&mut self, place: Place) -> bool {
         let is_watched = self.has_watch_at(place);
         if is_watched && self.newly_marked.insert(place) {
@@ -242,7 +245,7 @@ impl Watches {
         first.is_some_and(|(first, _)| *first == place)
     }
 
-    /// The next watch to evaluate at a marked place.
+    /// Returns the id of the next watch that is queued for re-evaluation.
     fn next_marked(&mut self) -> Option<u64> {
         while let Some((place, seen)) = self.marked.front_mut() {
             if *seen == 0 {
@@ -293,7 +296,7 @@ impl Watches {
         assert!(!self.conns.contains_key(&(conn.index, conn.generation)), "nobody is left");
     }
 
-    /// Answers every watch, because the replica no longer leads.
+    /// Answers every pending watch when the replica loses leadership.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
         assert!(self.ends.len() == self.all.len(), "every watch has its timer");
         for watch in self.all.into_values() {
@@ -315,7 +318,7 @@ impl Watches {
         self.all.values().map(|watch| watch.caller)
     }
 
-    /// Answers the watches that have an answer now, and those that have timed out.
+    /// Replies to each watch whose awaited change has happened, or that has timed out.
     #[inline]
     pub fn serve(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         if !self.is_empty() {
@@ -357,7 +360,8 @@ impl Watches {
     }
 }
 
-/// The fence of the grant that an entry ended or changed, or tried to.
+/// Returns the fencing token of the grant that a log entry targets for release or change, whether or not the attempt
+/// succeeded.
 fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
     let Request::Lock(request) = request else { return None };
     match request {

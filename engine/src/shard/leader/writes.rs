@@ -19,7 +19,7 @@ use wire::{Code, Request};
 const QUOTA_RETRY_MS: u32 = 20;
 
 impl Leader {
-    /// Proposes a client's write, makes it wait in the stage, or refuses it.
+    /// Proposes a client's write, stages it to be proposed later, or refuses it.
     #[inline]
     pub fn on_write(
         &mut self,
@@ -56,7 +56,8 @@ impl Leader {
         step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
     }
 
-    /// Refuses an authenticated write that names what another principal owns, or that exceeds a quota or a share. True if it did.
+    /// Refuses an authenticated write that refers to another principal's object, or that exceeds the principal's quota
+    /// or share of a limit. Returns true if the write was refused.
     #[inline(never)]
     fn refuses(
         &mut self,
@@ -97,7 +98,8 @@ impl Leader {
         let (conns, sender) = (&step.shared.conns, proposal.sender);
         let rights = &conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: sender.principal, rights };
-        // Without its session, a gateway could renew and release nothing. Each thread has one for each principal.
+        // A gateway's own session is exempt from fair-share limits, because the gateway needs it to renew or release
+        // anything. Each gateway thread has only one such session per principal.
         if proposal.kind == SessionOpenFor::KIND
             && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
         {
@@ -113,7 +115,8 @@ impl Leader {
         })
     }
 
-    /// Proposes a write. False if Raft or the WAL does not accept it; the caller has not been answered then.
+    /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or Raft refuses the
+    /// entry.
     #[inline(always)]
     fn propose(
         &mut self,
@@ -140,7 +143,8 @@ impl Leader {
         true
     }
 
-    /// Refuses staged writes whose deadline has passed, and proposes those that waited for a transfer that failed.
+    /// Refuses staged writes whose deadline has passed. If a leadership transfer has failed, proposes the writes that
+    /// were waiting for it.
     #[inline]
     pub fn maintain_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         if !self.base.stage.is_empty() {
@@ -158,7 +162,7 @@ impl Leader {
         }
     }
 
-    /// Proposes the writes that waited for `awaited`, in their order of arrival.
+    /// Proposes the staged writes that were waiting for the event `awaited`, in their order of arrival.
     #[cold]
     pub(super) fn propose_staged(
         &mut self,
@@ -175,7 +179,7 @@ impl Leader {
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
             let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
-            // Its session may have been opened, or its quota used up, while it waited.
+            // Check the write again: its session may have been opened, or its quota used up, while it was staged.
             if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
             {
                 continue;
@@ -184,7 +188,7 @@ impl Leader {
             if cx.replica.raft.is_transferring() {
                 cx.hold_back(step, Awaited::Transfer, proposal);
             } else if !self.services.intercepts_again(cx, step, proposal, request, awaited) {
-                // Once one write finds no room, no later one may overtake it.
+                // Once one write is refused for lack of room, refuse all later ones so that none overtakes it.
                 has_room = has_room && self.propose(replica, step, proposal, request);
                 if !has_room {
                     step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
@@ -193,7 +197,7 @@ impl Leader {
         }
     }
 
-    /// Answers the caller of the entry that was just applied, and the callers whose wait it ended.
+    /// Replies to the caller of the log entry that was just applied, and to any waiting callers that the entry woke.
     #[inline]
     pub fn on_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>, applied: Applied) {
         if !self.watches.is_empty() {
@@ -240,7 +244,8 @@ impl Leader {
         let wanted = match outcome {
             Outcome::Done { token } => return responder.done(caller, token, replica.applied),
             Outcome::Refused { code, detail: None } => {
-                // Busy means that the request touched unfinished work, which ends within a few entries.
+                // Suggest a quick retry after `Busy`. The request conflicted with an operation that the state machine
+                // finishes within a few more entries.
                 let hint = if code == Code::Busy { Hint::retry(5) } else { Hint::NONE };
                 return responder.error(caller, code, hint);
             }

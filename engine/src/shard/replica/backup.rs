@@ -36,7 +36,7 @@ use wire::message::{BackupPiece, BackupReady};
 
 /// The time after which a backup that is not being read is dropped.
 const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
-/// The delay after which a second, concurrent backup should retry, in milliseconds.
+/// The retry delay, in milliseconds, sent to a client that requests a backup while another is in progress.
 const BUSY_RETRY_MS: u32 = 500;
 
 /// A snapshot for a backup.
@@ -49,9 +49,9 @@ pub(in crate::shard) struct Backup {
 /// The page files that precede the snapshot in a backup.
 #[derive(Default)]
 struct BackupFiles {
-    /// The pages whose files are on disk so far, each with the offset at which its file ends in the backup.
+    /// The queue pages whose files are on disk so far, as `(page number, end offset of the file within the backup)`.
     ends: Vec<(u64, u64)>,
-    /// The page that the client is reading, with its file's content.
+    /// The number and file contents of the queue page that the client is reading.
     open: Option<(u64, Vec<u8>)>,
     /// The caller that waits for a file to be loaded, and the offset that it asked for.
     asked: Option<(Caller, u64)>,
@@ -62,7 +62,8 @@ impl BackupFiles {
         self.ends.last().map_or(0, |(_, end)| *end)
     }
 
-    /// The page whose file contains this offset of the backup, and the bytes of the file that remain from there.
+    /// Returns the page whose file contains this backup offset, and the number of bytes from the offset to the end of
+    /// that file.
     fn at(&self, offset: u64) -> Option<(u64, usize)> {
         let (page, end) = self.ends.get(self.ends.partition_point(|(_, end)| *end <= offset))?;
         Some((*page, (end - offset) as usize))
@@ -72,9 +73,10 @@ impl BackupFiles {
 enum BackupState {
     /// The backup waits for its read barrier.
     Asked { caller: Caller, until: ReadBarrier },
-    /// The snapshot is being made, or waits for another one to finish. It must include the index `from`.
+    /// The backup's snapshot is being made, or will start once another snapshot has finished. It must cover at least
+    /// log index `from`.
     Making { caller: Caller, from: Index },
-    /// The snapshot is made, and waits until these pages have files.
+    /// The snapshot is complete, and the backup waits until these pages have been written to files.
     AwaitingFiles { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
     /// The backup can be read.
     Ready { snapshot: OutgoingSnapshot, touched: Time },
@@ -86,7 +88,7 @@ impl Replica {
         self.backup.is_some()
     }
 
-    /// Whether a snapshot is to be made for a backup.
+    /// True if a backup is waiting for its snapshot to be made.
     pub(in crate::shard) fn is_backup_due(&self) -> bool {
         matches!(&self.backup, Some(Backup { state: BackupState::Making { .. }, .. }))
     }
@@ -172,7 +174,7 @@ impl Replica {
         }
     }
 
-    /// Starts a backup whose read barrier is passed, and drops one that has been idle for too long.
+    /// Starts a pending backup once its read barrier has passed, or drops a backup that has been idle for too long.
     pub(in crate::shard) fn advance_backup(&mut self, step: &mut Step<'_>) {
         if self.backup.is_some() {
             self.review_backup(step);
@@ -195,7 +197,7 @@ impl Replica {
         }
     }
 
-    /// The snapshot for the backup is made.
+    /// Attaches a finished snapshot to the backup in progress. Discards the snapshot if no backup can use it.
     pub(in crate::shard) fn backup_made(
         &mut self,
         step: &mut Step<'_>,
@@ -207,7 +209,8 @@ impl Replica {
             return self.snapshots.discard(snapshot);
         };
         if snapshot.point().0 < from {
-            // The snapshot was begun for an earlier backup, and is too old for this one. Another is made.
+            // Discard a snapshot that was begun for an earlier backup, because it is too old for this one. The state
+            // remains `Making`, so a new snapshot will be started.
             return self.snapshots.discard(snapshot);
         }
         let ((index, _), bytes) = (snapshot.point(), snapshot.total());
@@ -216,7 +219,8 @@ impl Replica {
         self.advance_backup_pages(step);
     }
 
-    /// Continues a backup that waits for files to be written, or for one to be read.
+    /// Continues a backup that is waiting for page files. Replies `BackupReady` once all of its pages are on disk.
+    /// Answers a pending request for a piece once the file that contains the piece has been read.
     pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
         if let BackupState::AwaitingFiles { caller, pages, .. } = state {
@@ -248,7 +252,8 @@ impl Replica {
         files.asked = None;
     }
 
-    /// Keeps a file that was read, if the backup waits for it.
+    /// Keeps a copy of a page file that was just read, if the backup client's pending request is for a piece of that
+    /// file.
     pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
         if let Some(Backup { files, .. }) = &mut self.backup
             && files.asked.and_then(|(_, offset)| files.at(offset)).is_some_and(|at| at.0 == page)
@@ -298,7 +303,7 @@ impl Replica {
     }
 }
 
-/// Replies that the backup can be read.
+/// Tells the client that the backup's snapshot is ready to be read.
 fn ready(
     step: &mut Step<'_>,
     caller: Caller,

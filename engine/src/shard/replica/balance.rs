@@ -31,46 +31,51 @@ use crate::raft::{Progress, Raft};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 
-/// The time for which the preferred replica must have kept up before leadership is transferred to it.
+/// The time for which the preferred leader must stay caught up with the log before leadership is transferred to it.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
-/// The maximum lag of a transfer's target, in bytes of entries.
+/// The maximum replication lag of a leadership transfer's target, in bytes of log entries.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// A follower that is unable to lead for this long has not kept up.
+/// If the preferred replica is unable to lead for longer than this, the delay before transferring leadership to it
+/// restarts.
 const LAPSE: Duration = Duration::from_millis(500);
-/// The additional delay for each successive shard.
+/// The extra balancing delay for each successive shard number, so that shards do not all transfer leadership at once.
 const STAGGER: Duration = Duration::from_millis(50);
-/// The number of distinct delays.
+/// The number of distinct balancing delays: a shard waits `STAGGER` times its group number modulo this.
 const STAGGERED: u32 = 16;
 /// A leader's disk counts as stalled if it is behind the commit index and makes no progress for this long.
 const DISK_STALLED_AFTER: Duration = Duration::from_secs(1);
-/// The minimum time from an election or a failed transfer to a requested transfer.
+/// The minimum time after an election or a failed leadership transfer before a client may request a transfer.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of times that the delay doubles.
+/// The maximum number of times that the balancing delay doubles after repeated transfers.
 const DOUBLINGS_MAX: u32 = 3;
-/// The first pause after a transfer for lack of client connections.
+/// The initial minimum interval between leadership transfers that are caused by the node running out of client
+/// connections.
 const OFFLOAD_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest such pause. The doubling starts again after twice this time without such a transfer.
+/// The longest pause between leadership transfers caused by the connection limit. The pause doubles from
+/// `OFFLOAD_PAUSE_MIN` up to this value, and is reset after `2 * OFFLOAD_PAUSE_MAX` without such a transfer.
 const OFFLOAD_PAUSE_MAX: Duration = Duration::from_secs(64);
 
-/// The state by which a leader decides when to transfer leadership, and to which replica.
+/// The state that a leader uses to decide when to transfer leadership, and to which replica.
 #[derive(Debug)]
 pub struct Balance {
     preferred: NodeId,
     after: Duration,
-    /// The number of transfers that this replica has started for balancing.
+    /// The number of leadership transfers that this replica has started for balancing.
     transfers: u32,
-    /// The time since which the preferred replica has kept up, and the last time at which it was able to lead.
+    /// Two times: when the preferred leader began to keep up with the log, and when it was last seen able to lead.
     kept_up: Option<(Time, Time)>,
-    /// This replica's durable index, and the time since which it has been stalled there.
+    /// This replica's durable log index, and the time since which that index has been stalled.
     durable: (Index, Time),
-    /// The time of this replica's election, or of its last requested transfer.
+    /// The time of this replica's election, or of the last leadership transfer that a client requested.
     led_since: Time,
-    /// The time of the last transfer for lack of client connections, and the pause that follows it.
+    /// The time of the last leadership transfer caused by this node's connection limit, and the pause before the next
+    /// such transfer.
     offload: (Time, Duration),
 }
 
 impl Balance {
-    /// `preferred` is to lead `group`, once it has kept up for `after`.
+    /// Creates the state for moving the leadership of `group` to `preferred`, once that node has kept up with the log
+    /// for `after`.
     pub fn new(group: u32, preferred: NodeId, after: Duration) -> Balance {
         Balance {
             preferred,
@@ -102,7 +107,8 @@ impl Balance {
         self.led_since = now;
     }
 
-    /// True if a requested transfer is allowed now. If so, the interval until the next one starts.
+    /// Returns true if a client's request for a leadership transfer is allowed now. If so, further requests are refused
+    /// for `REQUEST_INTERVAL`.
     pub fn admit_requested_transfer(&mut self, now: Time) -> bool {
         let may = now.since(self.led_since) >= REQUEST_INTERVAL;
         if may {
@@ -111,7 +117,8 @@ impl Balance {
         may
     }
 
-    /// True if a node could lead at once: it is heard from, is not suspected to be down, and has nearly the whole log.
+    /// Returns true if a node could take over as leader now: it is responding, is not suspected to be down, and has
+    /// nearly the whole log.
     pub fn is_able(
         &self,
         now: Time,
@@ -123,8 +130,15 @@ impl Balance {
         able.any(|it| it.node == node && !suspected.contains(&node))
     }
 
-    /// The target for a leader that must transfer: the preferred replica if it is able to lead, else one chosen by
-    /// hash, which spreads the shards. `failed`, the target of a failed transfer, is the last choice.
+    /// Chooses the target of a leadership transfer, among the responsive followers that are not suspected to be down.
+    /// The criteria, from most to least important, are:
+    ///
+    /// - The node is not `failed`, the target of an earlier transfer that failed.
+    /// - It has room for more client connections.
+    /// - It has nearly the whole log.
+    /// - It is the preferred leader.
+    ///
+    /// Ties are broken by a hash of the node and the group, which spreads the shards over the nodes.
     pub(crate) fn best_transferee(
         &self,
         now: Time,
@@ -154,8 +168,8 @@ impl Balance {
         self.durable = (Index::ZERO, Time::ZERO);
     }
 
-    /// The node to which the leader should transfer leadership now, if any. It is never one that is suspected to be
-    /// down.
+    /// Returns the node to which the leader should transfer leadership now, if any. A node suspected to be down is
+    /// never chosen.
     pub(crate) fn due_transferee(
         &mut self,
         now: Time,

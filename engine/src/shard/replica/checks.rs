@@ -24,19 +24,21 @@ use xxhash_rust::xxh64::xxh64;
 #[cfg(doc)]
 use crate::entry::kind;
 
-/// The first checks of an engine's shards are spread over the second half of the period, in this many steps.
+/// Each shard's first state check is delayed, so that an engine's shards do not all hash their state at once. This is
+/// the number of possible delays, which range from half a check period to a whole one.
 const STAGGER_STEPS: u32 = 64;
 
-/// A replica's part in state checks.
+/// A replica's progress in hashing its state and comparing the hash with those of the other members.
 #[derive(Default)]
 pub struct Checks {
-    /// The time of the next check if this replica leads then. `None` until it first leads.
+    /// The time at which this replica proposes the next state check, if it is the leader. `None` until it first becomes
+    /// leader.
     due_at: Option<Time>,
-    /// The hash that is being computed, and its index.
+    /// The hash that is being computed, with the log index of the state that it covers.
     running: Option<(Index, Box<Digest>)>,
-    /// The latest hash of each member, this replica included.
+    /// The latest state hash reported by each member, including this replica.
     reports: BTreeMap<NodeId, Report>,
-    /// The last index at which at least two hashes were compared.
+    /// The last log index at which the state hashes of at least two replicas were compared.
     compared: Index,
 }
 
@@ -44,32 +46,32 @@ struct Report {
     incarnation: Incarnation,
     index: Index,
     hash: u64,
-    /// The result of the last comparison in which this member took part.
+    /// True if this member's hash differed from the majority's when it was last compared.
     differs: bool,
 }
 
 impl Checks {
-    /// The time at which a leader proposes the next check.
+    /// Returns the time at which the leader should propose the next state check.
     pub fn due_at(&self) -> Time {
         self.due_at.unwrap_or(Time::ZERO)
     }
 
-    /// Whether a hash is being computed. No snapshot can begin meanwhile.
+    /// True while the state hash is being computed. No snapshot can begin during that time.
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Abandons the hash, because the state has been replaced.
+    /// Abandons the state hash that is being computed, because the state has been replaced.
     pub fn abandon(&mut self) {
         self.running = None;
     }
 
-    /// The last index at which hashes were compared; zero if there is none.
+    /// Returns the last log index at which the replicas' state hashes were compared, or zero if they never were.
     pub fn compared(&self) -> Index {
         self.compared
     }
 
-    /// The members whose last compared hash was not that of a majority.
+    /// Returns the members whose state hash differed from the majority's when it was last compared.
     pub fn diverged(&self, members: &[Member]) -> Vec<NodeId> {
         let differs = |member: &&Member| {
             let report = self.reports.get(&member.node);
@@ -78,9 +80,11 @@ impl Checks {
         members.iter().filter(differs).map(|member| member.node).collect()
     }
 
-    /// Records a member's hash, and compares those of its index. Returns the members that are newly found to differ.
+    /// Records a member's hash, and compares all hashes reported for the same log index. Returns the members that are
+    /// newly found to differ.
     ///
-    /// While no hash has a majority, nothing is decided before all members have reported. Then all of them are named.
+    /// If no hash has a majority, nothing is decided until all members have reported. All of them then count as
+    /// differing.
     fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
         self.reports.retain(|node, report| {
             members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
@@ -108,7 +112,8 @@ impl Checks {
 }
 
 impl Replica {
-    /// Plans the next check, once [`Checks::due_at`] has come. Returns whether the leader is to propose one now.
+    /// Schedules the next state check. Called when [`Checks::due_at`] is reached. Returns true if the leader should
+    /// propose a check now.
     #[cold]
     pub(in crate::shard) fn plan_check(&mut self, step: &Step<'_>) -> bool {
         assert!(step.now >= self.checks.due_at(), "a check is not planned early");
@@ -119,7 +124,7 @@ impl Replica {
         !is_first && self.raft.configuration().members().len() > 1
     }
 
-    /// Begins to hash the state, to which a check's entry has just been applied.
+    /// Starts hashing the state. Called right after a state check entry has been applied.
     #[cold]
     pub(super) fn begin_check(&mut self, step: &mut Step<'_>) {
         assert!(!self.is_forming(), "a child takes no part in the checks of its parent");
@@ -137,14 +142,15 @@ impl Replica {
         }
     }
 
-    /// Ends the hash that is being computed, if any, so that a snapshot can begin. Nobody is sent the result.
+    /// Runs any state hash in progress to completion and discards the result. A snapshot cannot begin while a hash is
+    /// in progress.
     pub(super) fn discard_check(&mut self) {
         if let Some((_, mut digest)) = self.checks.running.take() {
             while self.state.machine_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
         }
     }
 
-    /// Hashes a slice of the state.
+    /// Continues the running state hash by one slice of work, and finishes the check once the hash is complete.
     pub(super) fn continue_check(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some((index, mut digest)) = self.checks.running.take() else { return };
         match self.state.machine_mut().digest_slice(&mut digest, slice) {
@@ -166,7 +172,7 @@ impl Replica {
         self.on_state_hash(step, self.node, &report);
     }
 
-    /// Handles a replica's hash.
+    /// Handles the state hash that a replica has reported.
     pub fn on_state_hash(&mut self, step: &mut Step<'_>, from: NodeId, report: &StateHash) {
         if !self.is_member(from, report) {
             return;
@@ -197,7 +203,7 @@ mod tests {
         (1..=count).map(member).collect()
     }
 
-    /// Records the hashes of nodes 1, 2, ..., and returns the nodes that each one reveals.
+    /// Records the hashes of nodes 1, 2, and so on. Returns, for each hash, the nodes that are newly found to differ.
     fn check(checks: &mut Checks, members: &[Member], index: u64, hashes: &[u64]) -> Vec<Vec<u32>> {
         let record = |(node, hash): (u32, &u64)| {
             let found = checks.record(members, NodeId(node), Index(index), *hash);

@@ -8,10 +8,10 @@ use wire::peer::{
 };
 use wire::{Header, WireError};
 
-/// Decodes a peer's frame. `None` if it is not a Raft message.
+/// Decodes a peer's frame. Returns `None` if its kind is not that of a Raft message.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the body is no such message.
+/// [`WireError::Malformed`] if the body is invalid for the frame's kind.
 pub fn decode<'a>(header: &Header, body: &'a [u8]) -> Result<Option<Message<'a>>, WireError> {
     Ok(Some(match header.kind {
         Vote::KIND => Message::Vote(Vote::view(body)?),
@@ -25,7 +25,7 @@ pub fn decode<'a>(header: &Header, body: &'a [u8]) -> Result<Option<Message<'a>>
     }))
 }
 
-/// Appends a message's frame: entries straight from `log`; `piece` holds a snapshot's piece.
+/// Appends a Raft message's frame to `out`. Entries are copied directly from `log`, and snapshot data from `piece`.
 pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Vec<u8>) {
     let mut frame = |kind, body: &dyn Fn(&mut Vec<u8>)| {
         wire::frame(out, &Header { shard: group.0, ..Header::new(kind, 0) }, body);

@@ -1,4 +1,4 @@
-//! The shard's expiry clock, as any replica has it. [`crate::outage`] describes how outages are measured.
+//! The shard's expiry clock, which every replica keeps. [`crate::outage`] describes how outages are measured.
 
 use super::Replica;
 use crate::entry::kind;
@@ -7,13 +7,16 @@ use crate::shard::step::Step;
 use crate::time::{Elapsed, Time};
 
 impl Replica {
-    /// The group's expiry clock, as this replica has it.
+    /// This replica's value of the expiry clock: the shard's clock plus the total duration of the logged outages.
     pub(in crate::shard) fn expiry_clock(&self, now: Time) -> Elapsed {
         self.raft.clock(now) + self.state.downtime()
     }
 
-    /// Whether no leader after `term` has served, as far as this replica's log shows. A later one may have counted less
-    /// of an outage than a reading of `term` says, and the TTLs that it set would then end early by that reading.
+    /// True if this replica's log shows that no leader after `term` has served requests.
+    ///
+    /// Only then is it safe to use an expiry clock reading from `term`. A later leader may have counted a shorter
+    /// outage than the reading implies. Using the reading would then make the TTLs that this later leader set expire
+    /// early.
     pub(crate) fn was_last_served_in(&self, term: Term) -> bool {
         let log = self.raft.log();
         for index in (0..=log.last_index().0).rev().map(Index) {
@@ -28,7 +31,7 @@ impl Replica {
         false
     }
 
-    /// Whether this node measured an outage that the applied state has not counted.
+    /// True if this node measured an outage that the state machine's expiry clock does not include yet.
     pub(in crate::shard) fn lacks_an_outage(&self, step: &Step<'_>) -> bool {
         step.shared.readings.measure(self.group, step.now) > self.expiry_clock(step.now)
     }

@@ -9,8 +9,9 @@ use crate::shard::step::Step;
 use wire::Code;
 
 impl Replica {
-    /// True if entries that need `level` may be proposed. They are safe once the entry that raises the level is
-    /// applied: a follower that lacks the level refuses that entry, and accepts none after it.
+    /// True if the shard has reached feature level `level`, so that entries which need that level may be proposed. Such
+    /// entries cannot reach the log of a follower whose version is too old: that follower refuses the entry that raised
+    /// the level, and every entry after it.
     pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
         level <= self.state.level()
     }
@@ -21,7 +22,8 @@ impl Replica {
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
             return step.responder().level_too_low(caller, level, self.state.level());
         }
-        // An earlier leader may have raised the level and accepted this very call, in entries that are not applied yet.
+        // Reply `Busy` instead of refusing for good, because this leader has not applied all entries of earlier terms.
+        // Those entries may raise the level, and may even include this call.
         step.responder().error(caller, Code::Busy, Hint::retry(5));
     }
 }

@@ -15,32 +15,33 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{Join, Stray};
 
-/// A learner that is silent for this long no longer prevents others from being added.
+/// A learner that has been silent for this long no longer blocks the addition of other learners.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
-/// The maximum number of leadership transfers by a replica whose node stops. It bounds the transfers when all nodes
-/// stop.
+/// The maximum number of leadership transfers that a replica attempts while its node is stopping. Without a limit,
+/// replicas would keep passing leadership to each other when all nodes stop together.
 pub const RESIGNATIONS_MAX: u8 = 2;
 
 impl Replica {
-    /// Sets the shard's wanted replicas and preferred leader.
+    /// Sets the nodes that should have replicas of the shard, and its preferred leader.
     pub fn set_placement(&mut self, wanted: &Replicas) {
         self.balance.prefer(wanted.preferred);
         self.moves.set_placement(wanted);
     }
 
-    /// True if this replica leads a responsive learner that is still catching up.
+    /// True if this replica is the leader, and a learner is responding but still catching up.
     pub fn is_catching_up_learner(&self, now: Time) -> bool {
         let mut followers = self.raft.progress().iter();
         followers.any(|f| {
-            // An observer counts only until it has its first copy.
+            // An observer stays a learner forever, so it counts as catching up only until it first matches the leader's
+            // log.
             f.suffrage == Suffrage::Learner
                 && f.silence(now) < LEARNER_SILENT
                 && (f.matched == Index::ZERO || !self.moves.observers().contains(&f.node))
         })
     }
 
-    /// On a leader, proposes the next membership change towards the placement. A replica that has long been without a
-    /// leader asks whether it is still a member.
+    /// On a leader, proposes the next membership change needed to reach the target placement. On a replica that has had
+    /// no leader for a long time, asks the peers whether this replica is still a member.
     pub(in crate::shard) fn reconcile_members(&mut self, step: &mut Step<'_>) {
         if !self.raft.is_leader() {
             if self.moves.is_orphan_check_due(step.now, &self.raft) {
@@ -62,7 +63,7 @@ impl Replica {
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
             step.shared.may_add = false;
-            // The node must create its replica before the first entry arrives.
+            // Send `Join` now, so that the new learner's node creates its replica before the first entry arrives.
             let join = Join { term: self.raft.term().0, incarnation: incarnation.0 };
             let header = Header { shard: group.0, ..Header::new(Join::KIND, 0) };
             wire::frame(step.effects.peers.to(node.0), &header, |b| join.encode(b));
@@ -75,10 +76,10 @@ impl Replica {
         self.raft.on_absent(node, sent_at);
     }
 
-    /// Proposes a membership change.
+    /// Proposes a membership change, and returns its log index.
     ///
     /// # Errors
-    /// [`ChangeError`].
+    /// [`ChangeError`] if Raft refuses the change.
     pub fn on_change(
         &mut self,
         step: &mut Step<'_>,
@@ -104,16 +105,16 @@ impl Replica {
         self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()
     }
 
-    /// True if the node's stop should wait: another replica has yet to take over, or may need this replica's vote to do
-    /// so.
+    /// True if the node should delay stopping: another replica has yet to take over the leadership, or may need this
+    /// replica's vote to do so.
     pub(in crate::shard) fn awaits_transfer(&self) -> bool {
         let has_others = self.raft.configuration().voters().any(|it| it.node != self.node);
         let is_between = self.resignations > Some(0) && self.raft.leader().is_none();
         (self.should_resign() && has_others) || self.raft.is_transferring() || is_between
     }
 
-    /// Records the replica's removal, and ends its backup. The leader state must have been deposed before. Returns the
-    /// snapshot and the pages whose files are left to delete.
+    /// Records the replica's removal, and ends its backup. If the replica was leading, it must already have stepped
+    /// down. Returns the snapshot and the pages whose files the caller must delete.
     pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         assert!(self.is_disk_idle(), "what is on its way to the disk is waited for");
         self.end_backup(step);

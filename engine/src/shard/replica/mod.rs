@@ -55,9 +55,9 @@ pub struct Replica {
     /// The parameters of this shard's state machine.
     pub(super) machine: machine::MachineConfig,
     pub(super) applied: Index,
-    /// The state's next deadline. It is cached, so that an idle shard's state is never touched.
+    /// The state machine's next deadline. It is cached here, so that an idle shard's state machine is never accessed.
     pub(super) due: Option<Elapsed>,
-    /// Scratch space for the positions of prefetched keys.
+    /// Scratch space for the hash table positions of keys that were prefetched into the CPU cache.
     pub(super) warm: Prefetched,
     pub(super) pages: PageStore,
     pub(super) balance: Balance,
@@ -66,23 +66,23 @@ pub struct Replica {
     pub(super) checks: Checks,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
-    /// The feed of this replica's child, during a split.
+    /// In the parent of a split: the progress of copying this replica to the child's replica on this node.
     pub(super) feeder: Option<Box<Feeder>>,
-    /// The feed from the parent, until this replica of a child is a member.
+    /// In the child of a split: the progress of copying the parent, until this replica is a member of its own group.
     pub(super) forming: Option<Box<Forming>>,
     /// The target of this replica's last leadership transfer.
     pub(super) transferee: Option<NodeId>,
     /// The number of leadership transfers since the node began to stop.
     pub(super) resignations: Option<u8>,
-    /// True once the replica has had all committed entries, at any time since it was opened.
+    /// True if the replica has caught up with all committed entries at least once since it was opened.
     pub(super) has_caught_up: bool,
-    /// The index of the last configuration that was reported, and its members.
+    /// The log index of the last reported Raft configuration. `members` lists that configuration's members.
     members_at: Index,
     members: Vec<Member>,
 }
 
 impl Replica {
-    /// A replica that continues from its stored state. `applied` is the last entry that `state` includes.
+    /// Creates a replica from its stored state. `applied` is the last entry that `state` includes.
     pub(super) fn new(
         node: NodeId,
         raft: Raft,
@@ -95,7 +95,8 @@ impl Replica {
         let mut raft = raft;
         assert!(raft.applied() == applied.0, "the state stands for what is applied");
         assert!(raft.commit() >= applied.0, "only what is committed is in it");
-        // After a snapshot, the log may have no entry from which to take the clock.
+        // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no entry from which
+        // Raft could take the time.
         raft.raise_time(state.clock());
         Replica {
             group: raft.group(),
@@ -127,7 +128,7 @@ impl Replica {
         self.balance.preferred()
     }
 
-    /// Sets the sizes of one append and of the uncommitted log that the WAL allows, in bytes.
+    /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted log.
     pub fn set_wal_limits(&mut self, append_bytes: usize, uncommitted_bytes: usize) {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
@@ -139,7 +140,7 @@ impl Replica {
         if !self.has_caught_up
             && let Message::Append(append) = message
         {
-            // A leader knows what is committed only once an entry of its own term is.
+            // The leader's commit index is current only once an entry of the leader's own term is committed.
             let commit = self.raft.commit();
             self.has_caught_up = commit.0 >= append.commit
                 && append.term == self.raft.term().0
@@ -156,7 +157,7 @@ impl Replica {
         self.raft.awaits_sync() || self.snapshots.awaits_sync()
     }
 
-    /// Applies the next entry. Calls that it completes are left in the step's `wakes`.
+    /// Applies the next committed entry, and adds the waiting calls that the entry completes to the step's `wakes`.
     #[inline]
     pub(super) fn apply_next(&mut self, step: &mut Step<'_>) -> Applied {
         let index = self.applied.next();
@@ -172,14 +173,14 @@ impl Replica {
         applied
     }
 
-    /// Tells Raft how far the log is applied, and reports a change of members once it is applied.
+    /// Passes the applied index to Raft, and reports any newly applied membership change.
     #[inline]
     pub(super) fn note_applied(&mut self, step: &mut Step<'_>) {
         self.raft.on_applied(self.applied.min(self.raft.commit()));
         let index = self.raft.log().configuration_index();
         if index != self.members_at && index <= self.applied {
             self.members_at = index;
-            // A configuration entry may change only the agreed timeouts.
+            // Report only if the members differ. Some configuration entries change only the group's timeouts.
             if self.members != self.raft.configuration().members() {
                 self.members = self.raft.configuration().members().to_vec();
                 step.effects.notes.push(Note::Members { group: self.group, index });
@@ -195,7 +196,8 @@ impl Replica {
                 step.responder().error(caller, Code::NotLeader, hint);
             }
             None => {
-                // A leader refuses only during a split's short pause.
+                // Suggest an earlier retry if this replica is the leader. A leader gets here only while a split has
+                // briefly paused the shard.
                 let hint = Hint::retry(if self.raft.is_leader() { 5 } else { 20 });
                 step.responder().error(caller, Code::Unavailable, hint);
             }

@@ -38,31 +38,31 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use wire::bytes::put_u64_at;
 
-/// The minimum interval between attempts to change the members.
+/// The minimum interval between attempts to change the group's membership.
 const STEP_EVERY: Duration = Duration::from_millis(100);
-/// The time without a leader after which a replica asks whether it is still a member.
+/// A replica that has had no leader for this long asks whether it is still a member of its group.
 const ORPHAN_AFTER: Duration = Duration::from_secs(3);
 
-/// A shard's wanted members, and the timers for moving towards them.
+/// The members that the placement assigns to a shard, and the timers that pace the shard's membership changes.
 #[derive(Debug)]
 pub struct Moves {
     wanted: Vec<NodeId>,
     /// The nodes whose replica never votes.
     observers: Vec<NodeId>,
-    /// The earliest time of the next change.
+    /// The earliest time at which the next membership change may be attempted.
     not_before: Time,
-    /// The time at which the leader was lost, or at which this replica last asked whether it is a member.
+    /// The time at which this replica lost contact with its leader, or last asked whether it is still a member.
     leaderless_since: Option<Time>,
 }
 
 impl Moves {
-    /// Creates the state for this placement.
+    /// Creates the state for moving the group's replicas to the `wanted` placement.
     pub fn new(wanted: &Replicas) -> Moves {
         let Replicas { nodes: wanted, observers, .. } = wanted.clone();
         Moves { wanted, observers, not_before: Time::ZERO, leaderless_since: None }
     }
 
-    /// Sets a new placement.
+    /// Sets the nodes that should host this group's voters and observers.
     pub fn set_placement(&mut self, wanted: &Replicas) {
         assert!(!wanted.nodes.is_empty(), "a placement has a voter");
         self.wanted.clone_from(&wanted.nodes);
@@ -70,18 +70,18 @@ impl Moves {
         self.not_before = Time::ZERO;
     }
 
-    /// The nodes that are to have a voter.
+    /// The nodes that should have a voting replica.
     pub fn wanted(&self) -> &[NodeId] {
         &self.wanted
     }
 
-    /// The nodes that are to have a non-voting replica.
+    /// Returns the nodes that should host a non-voting replica.
     pub fn observers(&self) -> &[NodeId] {
         &self.observers
     }
 
-    /// The change that the leader should try now, if any. `linked` are the reachable nodes, and `may_add` says whether
-    /// a learner may be added now.
+    /// Returns the membership change that the leader should try now, if any. `linked` lists the reachable nodes, and
+    /// `may_add` is true if a learner may be added now.
     pub fn next(
         &mut self,
         now: Time,
@@ -103,7 +103,7 @@ impl Moves {
         if let Some(learner) = learners.clone().find(|learner| !self.wants(learner)) {
             return Some(remove(learner));
         }
-        // The leader goes last, and a node that is down first.
+        // Remove unreachable nodes first, and the leader last.
         let order = |it: &&Member| (raft.leader() == Some(it.node), linked.contains(&it.node));
         let surplus = members.voters().filter(|voter| !self.wants(voter)).min_by_key(order);
         if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
@@ -121,7 +121,8 @@ impl Moves {
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 
-    /// When the next step is due, at the latest.
+    /// Returns the time of the next timer. The leader then attempts a membership change. A replica that has no leader
+    /// then asks whether it is still a member.
     pub fn wake_at(&self, raft: &Raft) -> Time {
         if raft.is_leader() {
             let waits = self.is_done(raft) || raft.change_in_flight().is_some();
@@ -130,7 +131,7 @@ impl Moves {
         self.leaderless_since.map_or(Time::MAX, |since| since + ORPHAN_AFTER)
     }
 
-    /// Whether this replica is to ask now whether it still belongs to its group.
+    /// True if this replica has been without a leader for so long that it should ask whether it is still a member.
     pub fn is_orphan_check_due(&mut self, now: Time, raft: &Raft) -> bool {
         if raft.leader().is_some() {
             self.leaderless_since = None;
@@ -148,12 +149,12 @@ impl Moves {
         self.wanted.contains(&member.node)
     }
 
-    /// An observer is never promoted.
+    /// True if the member is an observer, which is never promoted to voter.
     fn stays_learner(&self, member: &Member) -> bool {
         self.observers.contains(&member.node)
     }
 
-    /// True if the members are the wanted ones, and none of them is lost.
+    /// True if the group's members match its placement, and no member has lost its replica.
     #[inline]
     pub fn is_done(&self, raft: &Raft) -> bool {
         raft.configuration().members().len() == self.wanted.len() + self.observers.len()
@@ -161,7 +162,7 @@ impl Moves {
             && !raft.progress().iter().any(|follower| follower.is_absent())
     }
 
-    /// As [`Moves::is_done`], except that observers may be missing or lost.
+    /// Like [`Moves::is_done`], but can return true even if observers (non-voting replicas) are missing or lost.
     pub fn has_voters(&self, raft: &Raft) -> bool {
         let is_lost = |it: &Progress| it.suffrage == Suffrage::Voter && it.is_absent();
         raft.configuration().voters().count() == self.wanted.len()
@@ -183,8 +184,8 @@ fn remove(member: &Member) -> MemberChange {
     MemberChange::Remove { node: member.node, incarnation: member.incarnation }
 }
 
-/// The incarnation of a replica that the next log entry adds. It is unique, because no other entry has that index and
-/// term.
+/// Derives the incarnation of the replica that the next log entry will add. It is unique, because no other entry has
+/// the same index and term.
 fn incarnation(raft: &Raft, node: NodeId) -> Incarnation {
     assert!(raft.configuration().member(node).is_none(), "a node has one replica of a group");
     let (term, entry) = (raft.term().0, raft.last_index().0);

@@ -1,4 +1,4 @@
-//! Carries out Raft's output: WAL records, messages to peers, and notes.
+//! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as `Note`s.
 
 use super::Replica;
 use crate::effects::Note;
@@ -9,17 +9,17 @@ use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
 
 impl Replica {
-    /// Carries out the output of Raft's last step. It does not follow a change of role: a step that can cause one must
-    /// go through the shard.
+    /// Carries out the output of Raft's last step. Does not create or drop leader state, so a step that can change the
+    /// role must go through `Shard`.
     #[inline]
     pub(in crate::shard) fn process_output(&mut self, step: &mut Step<'_>) {
-        // Usually there is no output.
         if !step.shared.out.is_empty() {
             self.carry_out(step);
         }
     }
 
-    /// Records first, then messages, because a message that waits for a sync waits for the records before it.
+    /// Appends the WAL records, then sends the messages. The order matters: a message that needs a sync waits only for
+    /// the records appended before it.
     fn carry_out(&mut self, step: &mut Step<'_>) {
         let mut out = core::mem::take(&mut step.shared.out);
         assert!(out.install.is_none(), "the snapshot piece was taken with its message");
@@ -35,8 +35,8 @@ impl Replica {
         out.messages.clear();
         for event in out.events.drain(..) {
             let note = Note::of_raft(self.group, event);
-            // The engine learns a forming child's leader from its peers, and the node's other engines must not forget
-            // that leader.
+            // Do not report "no leader" for a split's child that is still copying its parent. The engine learns that
+            // shard's leader from its peers, and the report would make the node's other engines forget it.
             if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
                 step.effects.notes.push(note);
             }
@@ -48,7 +48,8 @@ impl Replica {
         }
     }
 
-    /// Followers that keep up get identical appends, so a repeated message is copied instead of encoded and checksummed again.
+    /// Sends Raft messages to peers. Followers that keep up get identical appends, so a repeated message is copied
+    /// instead of encoded and checksummed again.
     fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
         let (appended, synced) = (step.shared.wal.appended(), step.shared.wal.synced());
         let peers = &mut step.effects.peers;

@@ -1,4 +1,4 @@
-//! Prefetching for a batch of committed entries, so that their cache misses overlap.
+//! Prefetches the data for a batch of committed log entries into the CPU cache, so that the memory accesses overlap.
 
 use super::Replica;
 use crate::ids::Index;
@@ -7,8 +7,8 @@ use wire::message::{CachePut, QueueSettle};
 use wire::queues::{Receipt, Row};
 
 impl Replica {
-    /// Prefetches the cache keys that these entries will write, and the first message that each will ack or nack. A
-    /// single entry gains nothing, because it has no other cache miss to overlap with.
+    /// Prefetches into the CPU cache the keys that these log entries will write, and the first message that each entry
+    /// will ack or nack. A single entry gains nothing, because there is no other memory access to overlap with.
     pub(in crate::shard) fn warm_entries(&mut self, first: Index, last: Index) {
         assert!(last.0 - first.0 < PREFETCH_MAX as u64, "a batch fits the scratch space");
         if first == last {
@@ -16,7 +16,7 @@ impl Replica {
         }
         let (mut message_ids, mut count) = ([0; PREFETCH_MAX], 0);
         let entries = (first.0..=last.0).filter_map(|index| self.raft.log().entry(Index(index)));
-        // Decode without validation: a payload was validated when it was proposed, and is again when it is applied.
+        // Skip validation: each payload was validated when proposed, and is validated again when applied.
         let keys = entries.filter_map(|entry| match entry.header.kind {
             CachePut::KIND => CachePut::decode(entry.payload).ok().map(|put| put.key),
             QueueSettle::KIND => {

@@ -1,4 +1,4 @@
-//! Read barriers, which make a read linearizable, and reads that any replica may answer from its applied state.
+//! Read barriers for linearizable reads. Also the weaker reads, which any replica may answer from its applied state.
 
 use super::Replica;
 use crate::ids::Index;
@@ -12,14 +12,15 @@ use wire::message::CacheRead;
 /// A read barrier: the condition that a read waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadBarrier {
-    /// Leadership was confirmed at this moment or later.
+    /// The read waits until leadership has been confirmed at or after this time.
     Confirmed(Time),
-    /// This index is applied.
+    /// The read waits until this log index is applied.
     Applied(Index),
 }
 
 impl Replica {
-    /// The condition on which a read that begins now is linearizable. `None` if this replica does not lead.
+    /// Returns the condition that a read starting now must wait for to be linearizable, or `None` if this replica is
+    /// not the leader.
     #[inline]
     pub(in crate::shard) fn read_barrier(&mut self, step: &Step<'_>) -> Option<ReadBarrier> {
         match self.raft.read(step.now, step.reads()) {
@@ -29,7 +30,7 @@ impl Replica {
         }
     }
 
-    /// A test for barriers that have been passed by now.
+    /// Returns a predicate that tells whether a read barrier has been passed as of this call.
     #[inline]
     pub(in crate::shard) fn passed(&self) -> impl Fn(ReadBarrier) -> bool + use<> {
         let (applied, commit) = (self.applied, self.raft.commit());
@@ -40,14 +41,20 @@ impl Replica {
         }
     }
 
-    /// The shard's clock and the term at which a read is answered now. A leader's state is never replaced within its
-    /// term.
+    /// The shard's clock and term for a read that is answered now. A leader never replaces its state machine within a
+    /// term, so two reads with the same term were answered by the same instance.
     pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }
 
-    /// Answers a read that need not be linearizable, in any role. False if this replica is too far behind, or cannot
-    /// return one of the keys now. The read then takes the linearizable path.
+    /// Tries to answer a cache read from the applied state, without a read barrier. Any replica may do so.
+    ///
+    /// Returns false, so that the read takes the linearizable path, in these cases:
+    ///
+    /// - The client asked for a linearizable read (`at_least` is 0).
+    /// - The state is older than `at_least`, or is still being copied from a split's parent.
+    /// - Keys may have expired during an outage that the state has not counted yet.
+    /// - The entries cannot be read or sent now.
     #[inline(never)]
     pub(in crate::shard) fn read_as_applied(
         &self,

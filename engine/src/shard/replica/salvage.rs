@@ -13,26 +13,29 @@ use alloc::vec::Vec;
 /// The data recovered from one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Salvaged {
-    /// The group.
+    /// The replica's Raft group.
     pub group: GroupId,
-    /// The newest term that it knows.
+    /// The highest term that the replica has seen.
     pub term: Term,
-    /// The last index in its log.
+    /// The last index in the replica's log.
     pub index: Index,
-    /// The term of the entry at that index.
+    /// The term of the entry at `index`.
     pub index_term: Term,
     /// The highest index known to be committed.
     pub commit: Index,
-    /// The members according to this replica. Empty if the node has no replica; the state is then empty too.
+    /// The Raft group's members according to this replica. If the node has no replica, both this list and the salvaged
+    /// state are empty.
     pub members: Vec<Member>,
     /// A snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
-    /// The pages that those entries sealed, as files. The other pages that the snapshot names are on the disk.
+    /// Maps page number to file contents, for the pages that were sealed by applying the log. The snapshot's other
+    /// pages are on disk.
     pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Salvaged {
-    /// The stand-in for a group of which a node has no replica. `state` appends the state that it begins with.
+    /// A placeholder for a group of which `node` has no replica. `state` appends the encoding of the group's initial
+    /// state.
     pub fn without_replica(
         group: GroupId,
         node: NodeId,
@@ -41,7 +44,7 @@ impl Salvaged {
         let mut snapshot = Vec::new();
         Configuration::of_voters([(node, Incarnation::NONE)].into_iter()).encode(&mut snapshot);
         state(&mut snapshot);
-        // Claim only the first entry of the first term, so that any other node's replica is newer.
+        // Report index 1 and term 1, so that a replica from any other node counts as newer.
         let (index, term, commit) = (Index(1), Term(1), Index::ZERO);
         let (members, sealed) = Default::default();
         Salvaged { group, term, index, index_term: term, commit, members, snapshot, sealed }
@@ -49,8 +52,8 @@ impl Salvaged {
 }
 
 impl Replica {
-    /// Applies all entries, committed or not, and returns the result. The replica must not be used afterwards. `None`
-    /// if it has neither a log nor a snapshot.
+    /// Applies all entries, committed or not, and returns the result. Returns `None` if the replica has neither a log
+    /// nor a snapshot. The replica must not be used afterwards.
     pub fn salvage(&mut self) -> Option<Salvaged> {
         let (index, mut wakes) = (self.raft.last_index(), Vec::new());
         if index == Index::ZERO {
@@ -67,7 +70,7 @@ impl Replica {
         assert_eq!(self.applied, index, "all that it has is in the state");
         let known = self.raft.configuration();
         let only_self = [(self.node, self.raft.incarnation())].into_iter();
-        // A replica that was still catching up may not know the members yet.
+        // A replica that was still catching up may not know the members yet. It then lists itself as the only voter.
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
         self.take_page_updates();

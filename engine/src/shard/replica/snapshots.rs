@@ -32,9 +32,9 @@ use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// The size of every piece except the last, in bytes.
+/// The size of every piece of a snapshot except the last, in bytes.
 const PIECE: usize = SNAPSHOT_PIECE_BYTES_MAX;
-/// Pieces that one slice frees.
+/// The number of discarded snapshot pieces that one slice of background work frees.
 const PIECES_FREED: usize = 2;
 
 /// The index and term of the last entry that a snapshot includes.
@@ -46,19 +46,19 @@ pub struct Snapshots {
     durable: Point,
     /// The snapshot that is being made.
     making: Option<Making>,
-    /// True if followers need a snapshot once the current one is made.
+    /// True if a snapshot for followers must be started after the snapshot in progress is finished.
     wanted: bool,
     /// The snapshot that is being written to disk.
     saving: Option<Saving>,
-    /// The snapshot that is on disk, but whose WAL record at this position is not durable yet.
+    /// A snapshot that is on disk but whose WAL record is not durable yet, with that record's position.
     recording: Option<(Point, Position)>,
     /// The snapshot that is offered to followers.
     outgoing: Option<OutgoingSnapshot>,
     /// The snapshot that is being received from the leader.
     incoming: Option<IncomingSnapshot>,
-    /// The leader's snapshot, while it is restored.
+    /// The snapshot from the leader that is being restored, if any.
     installing: Option<Installing>,
-    /// Pieces and states that are no longer needed, and are freed in slices.
+    /// Snapshot pieces and state machines that are no longer needed. They are freed incrementally.
     discarded: Vec<Vec<u8>>,
     replaced: Vec<State>,
 }
@@ -69,19 +69,19 @@ enum Goal {
     Disk,
     Followers,
     Backup,
-    /// The child of a split.
+    /// The snapshot seeds the child shard of a split.
     Seed,
 }
 
 struct Making {
     goal: Goal,
-    /// The last included entry, once the snapshot has begun.
+    /// The last log entry that the snapshot includes, or `None` until the snapshot has begun.
     point: Option<Point>,
-    /// The complete pieces. Those for the disk are passed on instead.
+    /// The complete pieces. Empty in a snapshot for the disk, whose pieces are written out at once.
     pieces: Vec<Vec<u8>>,
     /// The piece that is being filled.
     piece: Vec<u8>,
-    /// The total size of the complete pieces.
+    /// The total size of the snapshot pieces completed so far, in bytes.
     before: u64,
     /// For a backup: the pages that the snapshot refers to.
     pages: Vec<u64>,
@@ -92,16 +92,16 @@ struct Saving {
     /// The pieces not yet passed to the disk. The first of them starts at `offset`.
     unsent: VecDeque<Vec<u8>>,
     offset: u64,
-    /// For the leader's snapshot: the members and state to install once it is on disk.
+    /// For a snapshot received from the leader: the members and state to install once the snapshot is on disk.
     installs: Option<(Configuration, State)>,
-    /// True once the file is on disk, and the snapshot waits only for its pages.
+    /// True once the snapshot file is on disk, and only the queue pages that it refers to remain to be saved.
     is_written: bool,
 }
 
 /// A snapshot in memory, to be read piece by piece.
 pub(in crate::shard) struct OutgoingSnapshot {
     point: Point,
-    /// All pieces except the last have the same size.
+    /// The snapshot's bytes. All pieces except the last have the same size.
     pieces: Vec<Vec<u8>>,
     total: u64,
 }
@@ -110,9 +110,9 @@ struct IncomingSnapshot {
     point: Point,
     total: u64,
     received: u64,
-    /// The members, at the front of the first piece.
+    /// The Raft configuration, decoded from the start of the first piece.
     configuration: Option<Configuration>,
-    /// The checksum of the bytes after the members.
+    /// The checksum of the bytes that follow the Raft configuration.
     sum: Checksum,
     pieces: Vec<Vec<u8>>,
 }
@@ -121,13 +121,13 @@ struct Installing {
     point: Point,
     configuration: Configuration,
     restoring: Restoring,
-    /// Pieces that were not read yet.
+    /// The pieces that have not been fed to the restore yet.
     unread: VecDeque<Vec<u8>>,
     read: Vec<Vec<u8>>,
 }
 
 impl Snapshots {
-    /// The snapshots of a shard whose WAL records the snapshot `durable`.
+    /// Creates a shard's snapshot state. `durable` is the snapshot that the WAL records.
     pub fn new(durable: Point) -> Snapshots {
         Snapshots {
             durable,
@@ -143,18 +143,19 @@ impl Snapshots {
         }
     }
 
-    /// The index up to which the WAL's entries are not needed.
+    /// Returns the last index that the durable snapshot covers. WAL entries up to this index are no longer needed.
     pub fn durable(&self) -> Index {
         self.durable.0
     }
 
-    /// True if a snapshot for the disk is being made, restored, written or recorded.
+    /// True if a snapshot that will be stored on disk is being built, restored, written to its file, or recorded in the
+    /// WAL.
     pub fn is_busy(&self) -> bool {
         let making = self.making.as_ref().is_some_and(|making| making.goal == Goal::Disk);
         making || self.installing.is_some() || self.saving.is_some() || self.recording.is_some()
     }
 
-    /// True if a snapshot is being made for the child of a split.
+    /// True if a snapshot is being made to initialize the child shard of a split.
     pub fn is_seeding(&self) -> bool {
         self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
@@ -164,7 +165,7 @@ impl Snapshots {
         self.recording.is_some()
     }
 
-    /// Whether there is something to do in slices.
+    /// True if a snapshot is being made, restored, written or freed, all of which happen in slices.
     pub fn has_work(&self) -> bool {
         let (making, installing) = (self.making.is_some(), self.installing.is_some());
         let unsent = self.saving.as_ref().is_some_and(|saving| !saving.unsent.is_empty());
@@ -172,7 +173,8 @@ impl Snapshots {
         making || self.wanted || installing || unsent || discarded
     }
 
-    /// Frees the outgoing snapshot unless Raft still offers it, and the incoming one unless Raft is still receiving it.
+    /// Frees the snapshots that Raft no longer uses. The outgoing snapshot is kept while Raft offers it, and the
+    /// incoming one while Raft is receiving it.
     pub fn retain_only(&mut self, offered: Option<Index>, receiving: Option<Point>) {
         if offered.is_none()
             && let Some(outgoing) = self.outgoing.take()
@@ -184,7 +186,7 @@ impl Snapshots {
         }
     }
 
-    /// The bytes of the outgoing and incoming snapshots in memory.
+    /// Returns the memory used by outgoing and incoming snapshots, in bytes.
     #[cfg(any(test, feature = "simulator"))]
     pub fn kept_bytes(&self) -> u64 {
         let outgoing = self.outgoing.as_ref().map_or(0, |it| it.total);
@@ -192,7 +194,7 @@ impl Snapshots {
         outgoing + incoming
     }
 
-    /// Queues a snapshot that is no longer needed, to be freed in slices.
+    /// Queues a snapshot that is no longer needed, so that its memory is freed incrementally.
     pub(in crate::shard) fn discard(&mut self, outgoing: OutgoingSnapshot) {
         self.discarded.extend(outgoing.pieces);
     }
@@ -204,7 +206,7 @@ impl Snapshots {
             Some(Making { goal, point: None, pieces, piece, before: 0, pages: Vec::new() });
     }
 
-    /// Frees one slice of the discarded pieces and states.
+    /// Frees a bounded portion of the discarded snapshot pieces and state machines.
     fn free(&mut self, slice: Slice) {
         if !self.discarded.is_empty() {
             self.discarded.truncate(self.discarded.len().saturating_sub(PIECES_FREED));
@@ -217,15 +219,16 @@ impl Snapshots {
 }
 
 impl Making {
-    /// Cuts off the complete pieces, each with its offset. Once the snapshot is done, that includes the shorter last
-    /// one.
+    /// Removes the complete pieces from the buffer `piece`, and returns each with its offset in the snapshot. If
+    /// `progress` is `Done`, also returns the final piece, which may be shorter.
     fn cut(&mut self, progress: SliceProgress) -> Vec<(u64, Vec<u8>)> {
         let mut cut = Vec::new();
         let rest = (self.piece.len().saturating_sub(1) / PIECE) * PIECE;
         if rest > 0 {
             let mut last = Vec::with_capacity(PIECE + SLICE_BYTES_MAX);
             last.extend_from_slice(&self.piece[rest..]);
-            // Nearly always only the first piece is complete, and that one is not copied.
+            // The first piece keeps the existing buffer. Only further complete pieces are copied, and there rarely are
+            // any.
             cut.extend(self.piece[PIECE..rest].chunks(PIECE).map(<[u8]>::to_vec));
             self.piece.truncate(PIECE);
             cut.insert(0, core::mem::replace(&mut self.piece, last));
@@ -248,19 +251,20 @@ impl OutgoingSnapshot {
         self.point
     }
 
-    /// Its size, in bytes.
+    /// The snapshot's size, in bytes.
     pub(in crate::shard) fn total(&self) -> u64 {
         self.total
     }
 
-    /// The bytes from `offset` to the end of its piece; `None` past the end of the snapshot.
+    /// Returns the bytes from `offset` to the end of the piece that contains it, or `None` if `offset` is past the end
+    /// of the snapshot.
     pub(in crate::shard) fn piece_at(&self, offset: u64) -> Option<&[u8]> {
         let offset = usize::try_from(offset).ok()?;
         let size = self.pieces[0].len();
         self.pieces.get(offset / size)?.get(offset % size..).filter(|bytes| !bytes.is_empty())
     }
 
-    /// The bytes in a range.
+    /// Returns the snapshot's bytes in `range`.
     fn read(&self, range: core::ops::Range<usize>) -> Cow<'_, [u8]> {
         assert!(range.end as u64 <= self.total, "a piece lies in its snapshot");
         let size = self.pieces[0].len();
@@ -287,7 +291,7 @@ impl Replica {
         true
     }
 
-    /// Whether there is something to do in slices.
+    /// True if `work` has background work to do.
     pub fn has_work(&self) -> bool {
         self.snapshots.has_work()
             || self.is_seed_due()
@@ -295,7 +299,8 @@ impl Replica {
             || self.checks.is_running()
     }
 
-    /// Does one slice of long-running work.
+    /// Does a bounded amount of the replica's background work: checking the state's hash, or making, installing, saving
+    /// or freeing a snapshot.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
         if self.checks.is_running() {
             self.continue_check(step, slice);
@@ -347,7 +352,7 @@ impl Replica {
                     let older = self.snapshots.outgoing.replace(outgoing);
                     older.into_iter().for_each(|older| self.snapshots.discard(older));
                 } else {
-                    // Raft no longer has a follower to offer it to.
+                    // No follower needs the snapshot any more.
                     self.snapshots.discard(outgoing);
                 }
             }
@@ -362,7 +367,8 @@ impl Replica {
         }
     }
 
-    /// Captures the applied state. `None` if the snapshot is given up.
+    /// Starts the snapshot from the applied state, and returns its index and term. Returns `None` if the log no longer
+    /// has the applied entry's term, or if the snapshot was for a split's child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
         match (making.goal, self.state.bodies()) {
@@ -378,7 +384,7 @@ impl Replica {
             }
         }
         making.point = Some(point);
-        // The members first, then the state.
+        // A snapshot consists of the Raft configuration followed by the state.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
         if let (Goal::Seed | Goal::Followers, State::Data(machine)) = (making.goal, &mut self.state)
         {
@@ -405,12 +411,12 @@ impl Replica {
         step.effects.saves.push(SnapshotPart { group, index, term, offset, bytes, last });
     }
 
-    /// Whether a snapshot is on its way to the disk.
+    /// True while a snapshot is being built or written to disk.
     pub fn is_snapshotting(&self) -> bool {
         self.snapshots.is_busy() && !self.awaits_pages()
     }
 
-    /// Whether the leader's snapshot is on the disk, and its pages are being fetched. That may take minutes.
+    /// True if the leader's snapshot is on disk and its pages are being fetched. The fetch may take minutes.
     fn awaits_pages(&self) -> bool {
         let saving = self.snapshots.saving.as_ref();
         saving.is_some_and(|it| it.is_written && it.installs.is_some()) && !self.pages.is_whole()
@@ -421,11 +427,12 @@ impl Replica {
         !self.snapshots.is_busy() && !self.pages.is_busy()
     }
 
-    /// Frees the entries that pin the oldest WAL segment: by a snapshot if they are applied, else by copying them to
-    /// the end of the WAL. True if a snapshot was started.
+    /// Stops entries `first..=last` from pinning the oldest WAL segment. If `first` is applied, this takes a snapshot.
+    /// Otherwise it copies the entries to the end of the WAL. Returns true if a snapshot was started.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
-            // All shards share the WAL, so it cannot wait for a backlog of pages to be fetched.
+            // Abandon any snapshot installation that is still fetching pages, because it blocks a new snapshot.
+            // Fetching can take minutes, and all shards need the WAL's space.
             self.give_up_install(step);
             return self.make_snapshot();
         }
@@ -447,7 +454,7 @@ impl Replica {
         false
     }
 
-    /// A snapshot is on the disk.
+    /// Handles the completed write of a snapshot file.
     pub fn on_saved(&mut self, step: &mut Step<'_>, index: Index) {
         let Some(saving) = &mut self.snapshots.saving else { return };
         assert_eq!(saving.point.0, index, "one snapshot of a group is saved at a time");
@@ -455,8 +462,8 @@ impl Replica {
         self.record_if_saved(step);
     }
 
-    /// Records a snapshot that is on disk once its pages are too. The leader's snapshot is given up if no replica
-    /// supplies its pages. Otherwise the shard could deadlock:
+    /// Records a saved snapshot in the WAL once the snapshot's pages are also on disk. A snapshot received from the
+    /// leader is abandoned if no replica supplies its pages. Otherwise the shard could deadlock:
     ///
     /// 1. Node 1 sends a snapshot to node 2, and fails. Node 3 has the entries, but does not know that they are
     ///    committed.
@@ -474,7 +481,8 @@ impl Replica {
         }
     }
 
-    /// Gives up the leader's snapshot if its pages are being fetched. The leader will send it again; the pages that came stay.
+    /// Abandons the installation of the leader's snapshot if its pages are still being fetched. The leader will send it
+    /// again, and the pages fetched so far are kept.
     pub fn give_up_install(&mut self, step: &mut Step<'_>) {
         if !self.awaits_pages() {
             return;
@@ -492,7 +500,8 @@ impl Replica {
         let (index, term) = saving.point;
         match saving.installs {
             Some((configuration, state)) => {
-                // The snapshot's WAL record must precede all later entries, so Raft emits both.
+                // Let Raft emit the snapshot's WAL record, so that the record precedes all entries that Raft appends
+                // later.
                 let raft = &mut self.raft;
                 raft.on_snapshot_installed(
                     step.now,
@@ -510,14 +519,15 @@ impl Replica {
                 self.process_output(step);
             }
             None => {
-                // The record names the snapshot that is on disk, whatever was applied since.
+                // The record refers to the snapshot on disk, even if more entries have been applied since.
                 step.shared.wal.append(Record::Snapshot { group: self.group, index, term });
             }
         }
         self.snapshots.recording = Some((saving.point, step.shared.wal.appended()));
     }
 
-    /// Completes a snapshot if its record is in the WAL up to `position`, which is durable.
+    /// Handles a WAL sync up to `position`. If that covers a pending snapshot's record, the snapshot becomes the
+    /// durable one.
     #[inline]
     pub(in crate::shard) fn on_recorded(&mut self, step: &mut Step<'_>, position: Position) {
         if let Some((point, _)) =
@@ -527,7 +537,8 @@ impl Replica {
         }
     }
 
-    /// The record of a snapshot is durable.
+    /// Makes the snapshot at `point` the durable one, now that its WAL record is synced, and releases the previous
+    /// snapshot.
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
         let replaced = core::mem::replace(&mut self.snapshots.durable, point);
         assert!(replaced.0 <= point.0, "a newer snapshot replaces an older one");
@@ -543,15 +554,16 @@ impl Replica {
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
         self.checks.abandon();
-        // An unfinished snapshot of the old state was for followers that this replica no longer has, or for a backup,
-        // which starts again.
+        // Discard any unfinished snapshot of the old state. If it was for followers, it is no longer needed, because
+        // this replica does not lead. If it was for a backup, a new one will be started.
         if let Some(making) = self.snapshots.making.take() {
             self.snapshots.discarded.extend(making.pieces);
         }
         self.snapshots.replaced.push(replaced);
     }
 
-    /// Offers a snapshot to a follower: the outgoing one if the log still continues it, else a new one.
+    /// Offers a snapshot to a follower. Reuses the snapshot that is already in memory if the log still has all entries
+    /// after it. Otherwise requests a new one.
     pub(in crate::shard) fn offer_snapshot(&mut self, step: &mut Step<'_>) {
         let usable = |o: &&OutgoingSnapshot| o.point.0.next() >= self.raft.log().first_index();
         if let Some(outgoing) = self.snapshots.outgoing.as_ref().filter(usable) {
@@ -616,7 +628,7 @@ impl Replica {
         if restored == Ok(Restored::NeedsInput)
             && let Some(piece) = installing.unread.pop_front()
         {
-            // The members are read already.
+            // Skip the Raft configuration at the start of the first piece, which is already decoded.
             let split = Configuration::split(&piece).filter(|_| installing.read.is_empty());
             installing.restoring.feed(split.map_or(&piece[..], |(_, state)| state));
             installing.read.push(piece);
@@ -638,7 +650,8 @@ impl Replica {
         }
     }
 
-    /// Starts to save the leader's snapshot, which has been restored. It replaces the state once it is on disk.
+    /// Starts saving the leader's snapshot after it was restored in memory. The restored state replaces the current one
+    /// once the snapshot is on disk.
     fn restored(
         &mut self,
         step: &mut Step<'_>,
@@ -659,7 +672,7 @@ impl Replica {
             Some(Saving { point, unsent, offset: 0, installs, is_written: false });
     }
 
-    /// Hands the next piece of the leader's snapshot to the disk. False: there is none.
+    /// Queues the next piece of the leader's snapshot to be written to disk. Returns false if no piece is left.
     fn continue_saving(&mut self, step: &mut Step<'_>) -> bool {
         let Some(saving) = &mut self.snapshots.saving else { return false };
         let Some(piece) = saving.unsent.pop_front() else { return false };
@@ -669,7 +682,8 @@ impl Replica {
         true
     }
 
-    /// Encodes a peer message's frame, taking its entries or piece directly from the log or the snapshot.
+    /// Encodes a peer message as a frame. Log entries and snapshot pieces are copied directly from the log or the
+    /// snapshot.
     pub(in crate::shard) fn encode(&self, body: &Body, out: &mut Vec<u8>) {
         let piece = match (body, &self.snapshots.outgoing) {
             (Body::Snapshot(piece), Some(outgoing)) => outgoing.read(piece.range()),
@@ -682,11 +696,12 @@ impl Replica {
 /// Passes a snapshot's bytes to a callback, piece by piece. Returns false if there is no snapshot.
 pub(crate) type Source<'a> = dyn FnMut(&mut dyn FnMut(&[u8])) -> bool + 'a;
 
-/// Restores the members and a state of the same kind as `state` from a snapshot. The bytes are streamed, so they are
-/// never all in memory beside the state. `None` if the source has no snapshot.
+/// Reads a snapshot from `source`, and returns its Raft configuration and its state, which is of the same kind as
+/// `state`. Returns `None` if the source has no snapshot. The bytes are streamed, so the whole snapshot is never in
+/// memory together with the restored state.
 ///
 /// # Errors
-/// [`Unreadable`].
+/// [`Unreadable`] if the snapshot cannot be decoded.
 pub(crate) fn read(
     state: &State,
     config: &machine::MachineConfig,
@@ -700,7 +715,7 @@ pub(crate) fn read(
         }
         let mut rest = piece;
         if members.is_none() {
-            // The members are short, so they are within the first piece.
+            // The Raft configuration is small, so it lies entirely within the first piece.
             let Some((configuration, state)) = Configuration::split(piece) else {
                 fed = Err(Unreadable);
                 return;

@@ -1,4 +1,4 @@
-//! The state machine that a replica applies its entries to: that of the meta shard, or that of a data shard.
+//! The state machine to which a replica applies its log entries. The meta shard and data shards have different kinds.
 
 use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
@@ -15,10 +15,10 @@ use wire::auth::PrincipalId;
 use wire::message::{AuthPolicy, AuthRead};
 use wire::{Code, Kind};
 
-/// A group's state.
+/// The state machine of one Raft group.
 pub enum State {
-    /// The meta shard's description of the cluster, and the bootstrap entries that its leader proposes while that is
-    /// empty.
+    /// The meta shard's state, which describes the cluster. The second field has the entries that the leader proposes
+    /// if the cluster is not bootstrapped yet.
     Meta(Box<Meta>, Vec<(Kind, Vec<u8>)>),
     /// A data shard's sessions, locks, queues and cache.
     Data(Box<Machine>),
@@ -29,16 +29,16 @@ pub enum State {
 #[error("the snapshot's bytes are not a state of this version")]
 pub struct Unreadable;
 
-/// A state that is being made from a snapshot whose checksum is right.
+/// A state that is being restored from a snapshot whose checksum has been verified.
 pub enum Restoring {
-    /// The meta shard's bytes so far, and its bootstrap entries.
+    /// The bytes of the meta shard's snapshot received so far, and the shard's bootstrap entries.
     Meta(Vec<u8>, Vec<(Kind, Vec<u8>)>),
     /// A data shard's restore in progress.
     Data(Restore),
 }
 
 impl Restoring {
-    /// Takes the next piece of the bytes.
+    /// Supplies the next piece of the snapshot.
     pub fn feed(&mut self, piece: &[u8]) {
         match self {
             Restoring::Meta(bytes, _) => bytes.extend_from_slice(piece),
@@ -46,10 +46,10 @@ impl Restoring {
         }
     }
 
-    /// Reads a slice of what was fed.
+    /// Decodes the next part of the snapshot bytes that were passed to `feed`. `slice` limits the amount of work.
     ///
     /// # Errors
-    /// [`Unreadable`].
+    /// [`Unreadable`] if the snapshot cannot be decoded.
     pub fn slice(&mut self, slice: Slice) -> Result<Restored, Unreadable> {
         match self {
             Restoring::Meta(..) => Ok(Restored::NeedsInput),
@@ -57,10 +57,10 @@ impl Restoring {
         }
     }
 
-    /// The state, once all was fed.
+    /// Returns the restored state. Call it after passing the whole snapshot to `feed`.
     ///
     /// # Errors
-    /// [`Unreadable`].
+    /// [`Unreadable`] if the snapshot cannot be decoded.
     pub fn finish(self) -> Result<State, Unreadable> {
         Ok(match self {
             Restoring::Meta(bytes, bootstrap_entries) => {
@@ -75,7 +75,7 @@ impl Restoring {
 }
 
 impl State {
-    /// An empty state of `group`.
+    /// Creates an empty state machine for `group`. Only the meta shard uses `bootstrap_entries`.
     pub fn new(
         group: GroupId,
         config: &machine::MachineConfig,
@@ -87,7 +87,7 @@ impl State {
         }
     }
 
-    /// Appends the state's bytes: equal states give equal bytes.
+    /// Appends a canonical encoding of the state to `out`: equal states produce equal bytes.
     #[cfg(any(test, feature = "simulator"))]
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         match self {
@@ -96,8 +96,8 @@ impl State {
         }
     }
 
-    /// Appends a whole snapshot, in the restorable form that slices would produce. No other snapshot may be in
-    /// progress.
+    /// Appends a complete snapshot in one call, in the same format as `snapshot_begin` and `snapshot_slice`. No other
+    /// snapshot may be in progress.
     pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         match self {
             State::Meta(meta, _) => meta.snapshot(out),
@@ -105,7 +105,8 @@ impl State {
         }
     }
 
-    /// Begins a snapshot of the state as it is now, to be made in slices; a small one is made at once.
+    /// Begins a snapshot of the current state. The meta shard's state is small, so it is written at once and the result
+    /// is `Done`. For a data shard, continue with `snapshot_slice`.
     pub fn snapshot_begin(&mut self, out: &mut Vec<u8>) -> SliceProgress {
         match self {
             State::Meta(meta, _) => {
@@ -119,7 +120,7 @@ impl State {
         }
     }
 
-    /// Appends the next slice of the snapshot that was begun.
+    /// Appends the next part of the snapshot in progress, within the work budget `slice`.
     pub fn snapshot_slice(&mut self, slice: Slice, out: &mut Vec<u8>) -> SliceProgress {
         match self {
             State::Meta(..) => SliceProgress::Done,
@@ -127,7 +128,7 @@ impl State {
         }
     }
 
-    /// Begins to restore a state of the same kind from a snapshot, in slices.
+    /// Begins an incremental restore from a snapshot. The new state is of the same kind (meta or data) as this one.
     pub fn restore_begin(&self, config: &machine::MachineConfig) -> Restoring {
         match self {
             State::Meta(_, bootstrap_entries) => {
@@ -137,7 +138,7 @@ impl State {
         }
     }
 
-    /// Frees one slice of a state that is no longer needed.
+    /// Frees part of a state that is no longer needed, within the work budget `slice`.
     pub fn free_slice(&mut self, slice: Slice) -> SliceProgress {
         match self {
             State::Meta(..) => SliceProgress::Done,
@@ -145,21 +146,21 @@ impl State {
         }
     }
 
-    /// Prefetches the cache entries of these keys. The state does not change.
+    /// Prefetches the entries of these keys into the CPU cache. The state does not change.
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Prefetched) {
         if let State::Data(machine) = self {
             machine.prefetch(keys, warm);
         }
     }
 
-    /// As [`Machine::warm_deliveries`].
+    /// Prefetches the in-flight messages with these ids into the CPU cache. The state does not change.
     pub fn warm_deliveries(&self, ids: &[u64]) {
         if let State::Data(machine) = self {
             machine.prefetch_deliveries(ids);
         }
     }
 
-    /// Applies the entry of this index, time and payload, as one of `kind`.
+    /// Applies a log entry, interpreting its payload as `kind`.
     #[inline]
     pub fn apply(
         &mut self,
@@ -181,13 +182,13 @@ impl State {
         }
     }
 
-    /// As [`Machine::is_paused`].
+    /// True if a split has paused this data shard.
     #[inline]
     pub fn is_paused(&self) -> bool {
         matches!(self, State::Data(machine) if machine.is_paused())
     }
 
-    /// The shard's range and phase. Each step of a split changes one of them.
+    /// Returns the shard's range of names and its split phase. Each step of a split changes one of the two.
     #[inline]
     pub fn split_stage(&self) -> (Option<wire::layout::Range>, machine::Phase) {
         match self {
@@ -204,7 +205,7 @@ impl State {
         }
     }
 
-    /// The highest time applied.
+    /// The latest timestamp of any applied entry.
     pub fn clock(&self) -> Elapsed {
         match self {
             State::Meta(..) => Elapsed::ZERO,
@@ -212,7 +213,7 @@ impl State {
         }
     }
 
-    /// The sum of the outages that were counted.
+    /// The total duration of the outages that the log has recorded.
     pub fn downtime(&self) -> Duration {
         match self {
             State::Meta(..) => Duration::ZERO,
@@ -244,7 +245,7 @@ impl State {
         }
     }
 
-    /// When a session ends if it is not renewed.
+    /// The time at which a session expires unless it is renewed.
     pub fn session_deadline(&self, session: SessionId) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
@@ -252,7 +253,7 @@ impl State {
         }
     }
 
-    /// A session's time to live, while it lives.
+    /// A session's time to live, or `None` if the session is not open.
     pub fn session_ttl(&self, session: SessionId) -> Option<Duration> {
         match self {
             State::Meta(..) => None,
@@ -265,14 +266,14 @@ impl State {
         matches!(self, State::Data(machine) if machine.has_outlived_split(session))
     }
 
-    /// Whether a session or lease lives, and belongs to another principal.
+    /// True if a session or lease is open, and belongs to a principal other than `principal`.
     pub fn is_foreign(&self, session: SessionId, principal: PrincipalId) -> bool {
         let State::Data(machine) = self else { return false };
         let is_other = |owner| owner != principal && owner != PrincipalId::ANONYMOUS;
         machine.principal_of(session).is_some_and(is_other)
     }
 
-    /// Evaluates a read. `probe` is the position of its key, if that was prefetched.
+    /// Evaluates a read. If the key was prefetched, `probe` is its already computed hash table position.
     #[inline]
     pub(in crate::shard) fn read(
         &self,
@@ -286,7 +287,7 @@ impl State {
         }
     }
 
-    /// A data shard's record of the message bodies in use.
+    /// Returns the structure that tracks a data shard's queue message bodies, or `None` for the meta shard.
     pub fn bodies(&self) -> Option<&Bodies> {
         match self {
             State::Meta(..) => None,
@@ -300,7 +301,8 @@ impl State {
         matches!(self, State::Data(machine) if machine.queue_room().0 > 0)
     }
 
-    /// The entries that the meta shard's leader must propose to bootstrap the cluster. Empty afterwards.
+    /// Returns the entries that the meta shard's leader must propose to bootstrap the cluster. There are none once the
+    /// cluster is bootstrapped.
     pub fn bootstrap_entries(&self) -> &[(Kind, Vec<u8>)] {
         match self {
             State::Meta(meta, bootstrap_entries) if meta.cluster() == ClusterId::NONE => {
@@ -326,7 +328,7 @@ impl State {
         }
     }
 
-    /// As [`Machine::topics_due`].
+    /// The time at which topics are next due to write their cross-shard messages to the outbox.
     #[inline]
     pub(in crate::shard) fn topics_due(&self) -> Option<Elapsed> {
         match self {
@@ -335,7 +337,7 @@ impl State {
         }
     }
 
-    /// The shards for which the outbox has messages, each with the number of its first message.
+    /// Returns each destination shard in the outbox, with the sequence number of its first unacknowledged message.
     pub fn outbox_heads(&self) -> impl Iterator<Item = (GroupId, u64)> {
         let machine = match self {
             State::Meta(..) => None,
@@ -344,7 +346,7 @@ impl State {
         machine.into_iter().flat_map(|machine| machine.outbox_receivers())
     }
 
-    /// The outbox's messages for a shard, in order.
+    /// Iterates over the outbox messages that are addressed to shard `to`, in order.
     pub fn outbox_for(&self, to: GroupId) -> impl Iterator<Item = &[u8]> {
         let machine = match self {
             State::Meta(..) => None,
@@ -353,7 +355,7 @@ impl State {
         machine.into_iter().flat_map(move |machine| machine.outbox_messages(to))
     }
 
-    /// The number of the last message accepted from a shard.
+    /// The sequence number of the last cross-shard message accepted from shard `from`.
     pub fn last_accepted_from(&self, from: GroupId) -> u64 {
         match self {
             State::Meta(..) => 0,
@@ -374,13 +376,13 @@ impl State {
         }
     }
 
-    /// As [`Machine::is_crowded`].
+    /// True if the cache needs eviction.
     #[inline]
     pub(in crate::shard) fn is_crowded(&self) -> bool {
         matches!(self, State::Data(machine) if machine.needs_eviction())
     }
 
-    /// As [`Machine::begin_leading`].
+    /// Resets the cache's replacement state, because this replica has become the leader.
     pub(in crate::shard) fn begin_leading(&mut self) {
         if let State::Data(machine) = self {
             machine.begin_leading();
@@ -395,7 +397,7 @@ impl State {
         }
     }
 
-    /// As [`Machine::last_change`].
+    /// The sequence number of the latest cache change.
     #[inline]
     pub(in crate::shard) fn last_change(&self) -> u64 {
         match self {
@@ -406,13 +408,14 @@ impl State {
 
     // ---- Transactions that wait ----
 
-    /// As [`Machine::has_waits`].
+    /// True if a transaction that may hold locks in other shards waits for a lock in this one.
     #[inline]
     pub(in crate::shard) fn has_waits(&self) -> bool {
         matches!(self, State::Data(machine) if machine.has_waits())
     }
 
-    /// As [`Machine::waits_after`].
+    /// Returns the lock waits with a ticket above `ticket`. Only transactions that may hold locks in other shards are
+    /// included.
     #[inline]
     pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let machine = match self {
@@ -422,7 +425,7 @@ impl State {
         machine.into_iter().flat_map(move |machine| machine.waits_after(ticket))
     }
 
-    /// As [`Machine::kept_since`].
+    /// The time since which a wait has been blocked by the same holder. See `Machine::blocked_since`.
     pub(in crate::shard) fn kept_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
@@ -430,7 +433,7 @@ impl State {
         }
     }
 
-    /// The lock for which a call waits, and the fence of the grant with which the transaction `by` blocks it.
+    /// If transaction `by` blocks `wait`, returns the lock's name and the fencing token of the blocking grant.
     pub(in crate::shard) fn blocking_grant(
         &self,
         wait: &WaitId,
@@ -442,7 +445,8 @@ impl State {
         }
     }
 
-    /// As [`Machine::holders_against`].
+    /// Returns up to `most` transactions that block `wait`, each with its grant's fencing token. The scan resumes at
+    /// `cursor`.
     pub(in crate::shard) fn holders_against(
         &self,
         wait: &WaitId,
@@ -481,7 +485,7 @@ impl State {
     }
 }
 
-/// The meta shard answers one read: that of the policy.
+/// Answers a read of the meta shard. Only `AuthRead`, which returns the policy, is supported.
 #[cold]
 fn read_meta(meta: &Meta, ask: ReadAsk<'_>) -> View<'static> {
     if ask.kind != AuthRead::KIND {

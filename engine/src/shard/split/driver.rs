@@ -1,4 +1,5 @@
-//! The entries that a leader proposes for a split, one at a time. Each follows from the applied state, so a new leader continues.
+//! Proposes the log entries of a shard split, one at a time. The next entry is determined from the applied state, so a
+//! new leader can continue a split that its predecessor began.
 
 use super::readiness::Readiness;
 use crate::entry::kind;
@@ -12,37 +13,40 @@ use wire::Kind;
 use wire::bytes::Put;
 use wire::peer::SplitAsk;
 
-/// The interval at which a refused entry is proposed again, and at which a frozen parent asks its child.
+/// The retry interval for a refused proposal. Also the interval at which a frozen parent asks whether its child has
+/// applied `SPLIT_TAKE`.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// A leader's state during a split, for one term.
+/// The state with which a shard's leader drives a split. It lasts for one Raft term.
 #[derive(Default)]
 pub(in crate::shard) struct Driver {
     pub readiness: Readiness,
-    /// The newest child that is known to have taken its half.
+    /// The newest child shard that is known to have applied its `SPLIT_TAKE` entry.
     pub live_child: Option<GroupId>,
-    /// The next time at which there is work without any input.
+    /// The next time at which the split has work to do even if no input arrives.
     pub wake_at: Time,
     ask_at: Time,
     cursor: SplitCursor,
-    /// The last entry that was proposed. The next one waits until it is applied.
+    /// The log index of the last proposed entry. No further entry is proposed until this index is applied.
     proposed: Index,
 }
 
 impl Driver {
-    /// Whether a cut is proposed and not applied.
+    /// True if a `SPLIT` entry is proposed but not yet applied.
     pub fn is_cutting(&self, replica: &Replica) -> bool {
         self.proposed > replica.applied && replica.state.machine().phase() == Phase::Serving
     }
 
-    /// Proposes the split's next entry, if it is due. `may_propose` is false while an outage is being counted.
+    /// Proposes the split's next log entry, if it is due. `may_propose` is false while the length of an outage is being
+    /// measured.
     pub fn drive(&mut self, replica: &mut Replica, step: &mut Step<'_>, may_propose: bool) {
         self.wake_at = Time::MAX;
         if let Some(report) = replica.feeder.as_ref().and_then(|it| it.report) {
             self.readiness.note(step.now, replica.node, report);
         }
         self.readiness.review(replica, step.now);
-        // An older state may be frozen for an earlier split than the log's end is.
+        // Wait until an entry of this term is applied. Until then, the applied state may show an earlier split than the
+        // one at the end of the log.
         let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
         if !may_propose || !is_current || self.proposed > replica.applied {
             return;
@@ -73,7 +77,8 @@ impl Driver {
         Some(kind::SPLIT)
     }
 
-    /// The child takes its half at once. The parent does so once the child has.
+    /// Builds the `SPLIT_TAKE` entry, which narrows the shard to its half of the range. The child shard builds it at
+    /// once. The parent returns `None` until the child has applied its own `SPLIT_TAKE`.
     fn take(
         &mut self,
         replica: &Replica,
@@ -107,7 +112,7 @@ impl Driver {
         {
             assert!(index > replica.applied, "the next entry waits for this one");
             step.take_room(payload.len());
-            // The next iteration flushes it.
+            // Wake at once, so that the next loop iteration flushes the entry.
             (self.proposed, self.wake_at) = (index, step.now);
         }
     }

@@ -43,18 +43,18 @@ use wire::layout::Range;
 use wire::peer::{SplitAsk, SplitLive, SplitReady};
 
 impl Shard {
-    /// Whether this is a child's replica that is still being fed.
+    /// True if this replica belongs to the child of a split, and is still copying its parent.
     pub fn is_forming(&self) -> bool {
         self.replica.is_forming()
     }
 
-    /// Whether a split needs this replica in every loop iteration.
+    /// Whether this replica takes part in a split, which must be advanced in every loop iteration.
     #[inline]
     pub(super) fn is_splitting(&self) -> bool {
         self.driver.is_some() || self.replica.feeder.is_some() || self.replica.is_forming()
     }
 
-    /// Follows the entries that were just applied, before anything is answered from the state.
+    /// Advances a split after entries were applied. Must run before any request is answered from the new state.
     #[inline]
     pub(super) fn update_split(&mut self, step: &mut Step<'_>) {
         if self.is_splitting() || self.stage != self.state().split_stage() {
@@ -65,7 +65,8 @@ impl Shard {
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
         self.stage = self.state().split_stage();
-        // Clients learn of a split from the engine that applies the cut, and not only from the meta shard.
+        // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without waiting for the meta
+        // shard.
         if let Some(layout) = self.replica.state.machine().layout() {
             step.shared.raise_layout(layout, step.effects);
         }
@@ -98,7 +99,10 @@ impl Shard {
         cut.is_some_and(|cut| cut.epoch == self.raft().term().0)
     }
 
-    /// Gives a replica that leads its leader state, unless a split keeps it from serving, and a driver for as long as a split lasts.
+    /// On the Raft leader, sets up the state that leading needs. On other replicas, does nothing.
+    ///
+    /// The `Leader` state is created once the shard is not paused and every `SPLIT` entry is applied. The `Driver` is
+    /// created while a split is in progress, and dropped afterwards.
     pub(super) fn lead(&mut self, step: &mut Step<'_>) {
         if !self.raft().is_leader() {
             return;
@@ -122,14 +126,15 @@ impl Shard {
         unapplied.filter_map(|index| log.entry(index)).any(|it| it.header.kind == kind::SPLIT)
     }
 
-    /// Whether the members must stay as they are: from the proposal of the cut until the shard serves again.
+    /// True if membership changes are forbidden: from the proposal of the `SPLIT` entry until the shard serves again.
     #[inline]
     pub(super) fn holds_members(&self) -> bool {
         let is_cutting = |it: &Driver| self.leader.is_none() || it.is_cutting(&self.replica);
         self.driver.as_deref().is_some_and(is_cutting)
     }
 
-    /// Refuses a write if the parent must slow down for a child to catch up. True if it did.
+    /// Refuses a write if this shard must slow down so that its split's child shard can catch up. Returns true if the
+    /// write was refused.
     #[cold]
     pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
         assert!(self.driver.is_some(), "only the driver of a split slows writes down");
@@ -143,7 +148,7 @@ impl Shard {
         refuses
     }
 
-    /// The next time at which the split has work without any input.
+    /// Returns the time at which the split's next timer is due.
     #[cold]
     pub(super) fn split_wake_at(&self) -> Time {
         let replica = &self.replica;
@@ -152,14 +157,14 @@ impl Shard {
         self.driver.as_ref().map_or(at, |it| at.min(it.wake_at))
     }
 
-    /// A replica of the parent reports on its child.
+    /// Records a parent replica's report of whether the child replica on its node is ready.
     pub fn on_split_ready(&mut self, now: Time, from: NodeId, report: SplitReady) {
         if let Some(driver) = &mut self.driver {
             driver.readiness.note(now, from, report);
         }
     }
 
-    /// The leader of a frozen parent asks whether this child has taken its half.
+    /// Handles a query from a frozen parent's leader, and replies if this child has applied its `SPLIT_TAKE` entry.
     pub fn on_split_ask(&self, step: &mut Step<'_>, ask: SplitAsk) {
         let Some(shard) = self.group().shard() else { return };
         if self.state().split_stage().0.is_some_and(|range| range.shard == shard) {
@@ -168,19 +173,19 @@ impl Shard {
         }
     }
 
-    /// A child has taken its half.
+    /// Records that a child has applied its `SPLIT_TAKE` entry.
     pub fn on_split_live(&mut self, live: SplitLive) {
         if let Some(driver) = &mut self.driver {
             driver.live_child = driver.live_child.max(Some(GroupId(live.child)));
         }
     }
 
-    /// Whether this is the child of the split of `range`, and has ended its part of it.
+    /// True if this shard is the child that results from splitting `range`, and has finished the split.
     pub fn has_ended_split(&self, range: Range) -> bool {
         self.state().split_stage() == (Some(range.halves()[1]), Phase::Serving)
     }
 
-    /// The voters whose child is not ready, and so delays the cut.
+    /// The voters that delay the split, because the child replica on their node is not ready.
     pub(super) fn split_waits_for(&self, now: Time) -> Vec<NodeId> {
         let driver = self.driver.as_ref().filter(|_| self.replica.feed_backlog().is_some());
         driver.map_or(Vec::new(), |it| it.readiness.unready(&self.replica, now).collect())

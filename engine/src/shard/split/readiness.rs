@@ -1,7 +1,10 @@
-//! The parent's leader before the cut: it collects the replicas' reports on their children, and slows clients down for them.
+//! Decides when the parent's leader may propose `SPLIT`. Each parent replica reports whether the child replica on its
+//! node has caught up. The leader collects these reports, and throttles client writes while a child lags.
 //!
-//! A child that applies entries more slowly than its parent accepts them would never be ready, and the pinned log would outgrow its
-//! limit. So each report carries a *pressure*, and each step of the highest one halves the rate of writes. Writes never stop.
+//! Without the throttle, a child that applies entries more slowly than its parent accepts them would never be ready.
+//! The log that the parent retains for it would also outgrow its limit. So each report carries a *pressure*, and the
+//! leader uses the highest one. Each increase by one halves the allowed write rate, down to a floor, so writes never
+//! stop.
 
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
@@ -11,20 +14,20 @@ use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use wire::peer::SplitReady;
 
-/// The time for which a report counts.
+/// The time for which a readiness report stays valid.
 const REPORT_COUNTS_FOR: Duration = Duration::from_millis(500);
-/// The time that one byte of log takes under a pressure of 1, in nanoseconds: about 32 MB/s.
+/// The throttle's cost per byte of log at pressure 1, in nanoseconds. It allows about 32 MB/s.
 const BYTE_NANOS: u64 = 32;
-/// The highest pressure that is obeyed: about 1 MB/s.
+/// The cap on the pressure in a report. At this pressure, writes are throttled to about 1 MB/s.
 const PRESSURE_MAX: u8 = 6;
-/// The unused time that a burst of writes may make up for.
+/// The throttle's burst allowance, as a duration at the throttled rate.
 const BURST: Duration = Duration::from_millis(10);
 
-/// The newest report of each replica, and the throttle.
+/// Each replica's latest report on its readiness for a split, and the write throttle that these reports control.
 #[derive(Default)]
 pub(in crate::shard) struct Readiness {
     reports: BTreeMap<NodeId, (SplitReady, Time)>,
-    /// The time until which the admitted writes have used the rate up.
+    /// The throttle's virtual clock, which each admitted write advances by its cost.
     spent_until: Time,
 }
 
@@ -33,7 +36,7 @@ impl Readiness {
         self.reports.insert(from, (report, now));
     }
 
-    /// A member's recent report on the child that the leader itself feeds.
+    /// A member's readiness report, if it is recent and concerns the split that the leader is preparing.
     fn report_of(&self, replica: &Replica, member: &Member, now: Time) -> Option<SplitReady> {
         let own = replica.feeder.as_ref()?.report?;
         let (report, at) = self.reports.get(&member.node)?;
@@ -41,7 +44,7 @@ impl Readiness {
         (is_current && now < *at + REPORT_COUNTS_FOR).then_some(*report)
     }
 
-    /// The voters whose child is not ready for the cut.
+    /// Returns the voters whose replica of the child shard is not ready for the split's cutover.
     pub fn unready(&self, replica: &Replica, now: Time) -> impl Iterator<Item = NodeId> {
         let is_ready = |it: SplitReady| it.ready == 1;
         let voters = replica.raft.configuration().voters();
@@ -50,7 +53,8 @@ impl Readiness {
         unready.map(|member| member.node)
     }
 
-    /// The child's first configuration, if the child of every voter is ready. Learners are not waited for: one without a child is left out.
+    /// The child shard's initial Raft configuration, or `None` until every voter of the parent reports that its child
+    /// replica is ready. Learners do not delay the split: a learner that has not reported a child replica is left out.
     pub fn child_members(&self, replica: &Replica, now: Time) -> Option<Configuration> {
         if self.unready(replica, now).next().is_some() {
             return None;
@@ -65,7 +69,8 @@ impl Readiness {
         Some(child)
     }
 
-    /// Forgets the reports that no longer count, and the pressure of replicas that do not vote.
+    /// Drops expired readiness reports, or all of them once the split has paused the shard. Also zeroes the
+    /// backpressure level in non-voters' reports, so that non-voters cannot throttle writes.
     pub fn review(&mut self, replica: &Replica, now: Time) {
         self.reports.retain(|node, (report, at)| {
             if !replica.raft.configuration().is_voter(*node, Incarnation(report.replica)) {
@@ -76,7 +81,7 @@ impl Readiness {
         assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
-    /// True if a write of this size is within the rate. If so, it is counted.
+    /// Returns true if the throttle allows a write of this size now, and if so charges the write to the throttle.
     pub fn admit(&mut self, now: Time, bytes: usize) -> bool {
         let pressure = self.reports.values().map(|(report, _)| report.pressure).max();
         let Some(halvings) = pressure.unwrap_or(0).min(PRESSURE_MAX).checked_sub(1) else {
@@ -96,7 +101,7 @@ impl Readiness {
 mod tests {
     use super::*;
 
-    /// The kilobytes that are admitted in one second under a pressure, when far more are offered.
+    /// Returns the kilobytes of writes admitted in one second of overload, when a replica reports this `pressure`.
     fn admitted(pressure: u8) -> usize {
         let mut readiness = Readiness::default();
         let (replica, incarnation) = ([1; 16], [2; 16]);

@@ -48,7 +48,7 @@ fn incarnation(node: NodeId) -> Incarnation {
 }
 
 impl World {
-    /// A new shard with this many voters, of which this node is the first.
+    /// Creates a shard with `voters` voters. The local node is the first of them.
     pub fn new(voters: u32) -> World {
         let now = Time(1_000_000_000);
         let config = WalConfig { segment_bytes: 1 << 20, segments_max: 8, groups: vec![G] };
@@ -94,7 +94,7 @@ impl World {
         wanted.into_iter().for_each(|slot| self.shared.wal.on_segment_ready(slot));
     }
 
-    /// Runs one step of the shard.
+    /// Calls `does` with the shard and a `Step` context for the current time.
     pub fn step<T>(&mut self, does: impl FnOnce(&mut Shard, &mut Step<'_>) -> T) -> T {
         let (now, shared, effects) = (self.now, &mut self.shared, &mut self.effects);
         let step = &mut Step { now, shared, effects };
@@ -158,7 +158,8 @@ impl World {
         self.turn();
     }
 
-    /// Delivers the vote request of a transfer's target, whose log equals this replica's.
+    /// Simulates `peer` campaigning after a leadership transfer, by delivering its vote request. The request claims a
+    /// log equal to this replica's.
     pub fn campaign(&mut self, peer: NodeId) {
         let raft = self.shard.raft();
         let (last_index, last_term) = (raft.last_index().0, raft.log().last_term().0);
@@ -200,8 +201,8 @@ impl World {
         self.sent.retain(|(to, _)| *to != peer);
     }
 
-    /// Delivers a peer's frames, and replies as a follower whose disk syncs instantly. Returns a description of each
-    /// message.
+    /// Delivers the frames that were sent to `peer`, and replies for it like a follower whose disk syncs instantly.
+    /// Returns a description of each message.
     pub fn deliver(&mut self, peer: NodeId) -> String {
         let mut output = String::new();
         let all = core::mem::take(&mut self.sent);
@@ -263,7 +264,7 @@ impl World {
         self.step(|shard, step| shard.on_message(step, peer, Message::AppendReply(reply)));
     }
 
-    /// Runs all sliced work to its end.
+    /// Runs the replica's incremental background work until none is left.
     pub fn work(&mut self) {
         while self.shard.replica.has_work() {
             self.step(|shard, step| shard.replica.work(step, Slice::WHOLE));
@@ -271,7 +272,7 @@ impl World {
         self.turn();
     }
 
-    /// Describes and clears the client's replies and the other effects.
+    /// Returns a text description of the replies to the client and the other effects, and clears them.
     pub fn output(&mut self) -> String {
         let mut output = String::new();
         self.effects.clients.drain(|_, bytes| {

@@ -26,8 +26,8 @@ fn a_position_is_the_batch_that_must_be_synced() {
     assert_eq!(write.position, position);
     let later = Record::Vote { group: GroupId(0), term: Term(2), vote: None };
     let next = world.wal.append(later);
-    assert!(next > position, "what is appended meanwhile is in the next unit");
-    assert_eq!(world.wal.seal(), None, "one unit is in flight at a time");
+    assert!(next > position, "what is appended meanwhile is in the next batch");
+    assert_eq!(world.wal.seal(), None, "one batch is in flight at a time");
     world.wal.on_synced(position);
     assert_eq!(world.wal.synced(), position);
     assert_eq!(world.wal.seal().map(|w| w.position), Some(next));
@@ -165,7 +165,7 @@ fn a_leaders_own_entries_get_into_a_batch_that_clients_entries_fill() {
     while world.entries(0, 1, 900) {}
     assert!(world.wal.has_internal_room(1_000), "beside what clients' entries fill");
     let full = (0..).map(|n| n * 1_000).find(|bytes| !world.wal.has_internal_room(*bytes));
-    assert!(full.expect("a unit ends") < SEGMENT as usize, "and not without end");
+    assert!(full.expect("a batch ends") < SEGMENT as usize, "and not without end");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn when_entries_have_no_room_votes_and_carried_entries_still_do() {
 fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
     for turns in 20..36 {
         let mut world = World::of(WalConfig { segments_max: SEGMENTS_MIN, ..config() });
-        // Each group has the maximum of uncommitted entries, and snapshots are delayed.
+        // Fill the WAL without making snapshots, and keep each group at its limit of uncommitted entries.
         let open = world.wal.tail_bytes_max() as u64 / 1_100;
         for _ in 0..turns {
             for group in 0..GROUPS {
@@ -220,7 +220,7 @@ fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
         }
         world.crash(0);
         for turn in 0..20 {
-            // The next batch fills while one is in flight.
+            // Reclaim before the sync, so that the next batch fills while the previous one is still in flight.
             world.prepare();
             world.reclaim();
             let has_room = world.wal.has_room(world.wal.append_bytes_max());
@@ -309,13 +309,14 @@ fn segments_may_get_another_size_and_groups_be_added() {
     wal.append(Record::Vote { group: GroupId(9), term: Term(1), vote: None });
     let mut wanted = Vec::new();
     wal.take_wanted_segments(&mut |slot| wanted.push(slot));
-    assert!(!wanted.is_empty(), "slots of the old size are made anew");
+    assert!(!wanted.is_empty(), "slots of the old size are made again");
 }
 
 #[test]
 fn groups_that_the_configuration_does_not_list_are_added_and_recovered() {
     let mut world = World::of(WalConfig { groups: Vec::new(), ..config() });
-    // Each group is added in front of one with entries in the pending batch.
+    // Add the groups in descending order, so that each is inserted before a group that has entries in the pending
+    // batch.
     for group in (0..GROUPS).rev() {
         world.renew(group);
         for _ in 0..30 {

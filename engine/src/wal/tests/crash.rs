@@ -50,7 +50,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 1..250)
 }
 
-/// The kind of segments that a world starts with.
+/// The kind of WAL segments that a test starts with.
 #[derive(Clone, Copy, Debug)]
 enum Start {
     Filled,
@@ -83,7 +83,7 @@ fn run(world: &mut World, op: &Op) {
             let g = &world.now[group as usize];
             let first = g.snapshot.0 + 1 + skip;
             let last = (first + count - 1).min(g.last());
-            // An unnecessary carry uses space, so do it only if there is room.
+            // Rewriting entries at the WAL's end is optional here and uses space, so do it only if there is room.
             if first <= last && world.wal.has_room(g.entries(first, last).len()) {
                 world.carry(group, first, last);
             }
@@ -98,7 +98,8 @@ fn run(world: &mut World, op: &Op) {
     }
 }
 
-/// Runs an operation as an engine would: it reclaims in each iteration, and respects the limit on uncommitted bytes.
+/// Runs an operation as an engine would: reclaims WAL space in each iteration, and respects the limit on uncommitted
+/// bytes.
 fn run_as_engine(world: &mut World, op: &Op) {
     match *op {
         Op::Seal => {
@@ -149,7 +150,7 @@ proptest! {
         for op in ops.iter().cycle().take(ops.len() * 4) {
             run_as_engine(&mut world, op);
         }
-        // Nothing more is committed.
+        // Run further iterations without committing anything. Reclaiming alone must make room.
         for _ in 0..40 {
             world.sync();
             world.turn();

@@ -1,4 +1,4 @@
-//! Recovery drops torn batches, and reports damaged ones.
+//! Tests that WAL recovery drops torn batches, and reports damaged ones.
 
 use super::world::{Oracle, SEGMENT, World, config, fresh, open, zeros};
 use crate::wal::Wal;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;
 
-/// A WAL with three live segments, one of them in a reused slot, and all of its writes.
+/// Builds a WAL with three live segments, one of them in a reused slot. Returns it with the list of its disk writes.
 pub(super) fn long() -> (World, Vec<Write>) {
     let mut world = World::new();
     let mut writes = Vec::new();
@@ -78,7 +78,7 @@ fn an_index_out_of_range_is_damage_whatever_its_checksum() {
     let write = writes.iter().rfind(|write| write.offset > 0).expect("there were writes");
     let (at, end) = (write.offset as usize, write.offset as usize + write.length);
     let bytes = &mut file(&mut world.disk, write.slot)[at..end];
-    let header = batch::claim(bytes, 0).expect("a unit begins there");
+    let header = batch::claim(bytes, 0).expect("a batch begins there");
     let (record, _, _) = record::split(&bytes[BATCH_HEADER_BYTES..]).expect("a record");
     let beyond = RecordHeader { last: u64::MAX, ..record };
     let place = BATCH_HEADER_BYTES..BATCH_HEADER_BYTES + RECORD_HEADER_BYTES;
@@ -86,7 +86,7 @@ fn an_index_out_of_range_is_damage_whatever_its_checksum() {
     batch::seal(bytes, &header);
     let (slot, offset, what) = damaged(&world.disk);
     assert_eq!((slot, offset), (write.slot, write.offset));
-    assert_eq!(what, "a unit holds no well-formed records");
+    assert_eq!(what, "a batch holds no well-formed records");
 }
 
 #[test]
@@ -141,7 +141,8 @@ fn a_batch_behind_one_that_opened_its_segment_in_another_slot_is_damage() {
         world.sync();
     }
     let first = first.expect("a record was pending");
-    // The first batch is found and satisfies the high-water mark. The second claims no more than was found.
+    // Move the first batch to slot 1. Recovery finds it there, so neither the high-water mark nor the second batch's
+    // `durable_below` shows a gap. The only sign of damage is that the second batch is unreachable in slot 0.
     let disk = misdirect(&world.disk, &first, 1, 0);
     let (slot, offset, what) = damaged(&disk);
     assert_eq!((slot, offset), (0, PAGE_BYTES as u64), "{what}");
@@ -196,7 +197,7 @@ fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_forei
         if is_damage {
             assert_eq!(damaged(&disk).1, write.offset, "field at {field}");
         } else {
-            let (_, found) = open(&disk, 9).expect("it is no part of the journal");
+            let (_, found) = open(&disk, 9).expect("it is no part of the WAL");
             assert_eq!(found, before, "field at {field}");
         }
     }
@@ -218,7 +219,7 @@ fn a_lost_batch_at_a_segments_end_is_damage_even_if_nothing_contradicts_it() {
         }
         world.sync();
     }
-    let last = last.expect("the first segment has a last unit");
+    let last = last.expect("the first segment has a last batch");
     let at = last.offset as usize;
     file(&mut world.disk, last.slot)[at..at + PAGE_BYTES].fill(0);
     assert!(damaged(&world.disk).2.contains("missing"));
@@ -273,7 +274,7 @@ fn an_unreadable_first_batch_of_the_newest_segment_is_damage_once_another_follow
     world.turn();
     let mut torn = world.disk.clone();
     file(&mut torn, 0)[70] ^= 1;
-    let (_, found) = open(&torn, 9).expect("the only unit may be torn");
+    let (_, found) = open(&torn, 9).expect("the only batch may be torn");
     assert_eq!(found, fresh());
     world.vote(0, Some(1));
     world.turn();

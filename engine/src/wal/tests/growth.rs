@@ -1,4 +1,4 @@
-//! A WAL that starts with sparse segments, and when it has segments zero-filled.
+//! Tests of a WAL that starts with sparse segment files, and of when it requests that segments be zero-filled.
 
 use super::world::{SEGMENT, World, config};
 use crate::wal::batch::PAGE_BYTES;
@@ -6,7 +6,7 @@ use crate::wal::{SEGMENTS_MIN, WalConfig, Write, start_bytes};
 
 const PAGES: u64 = SEGMENT / PAGE_BYTES as u64;
 
-/// Writes and syncs one page, and starts to prepare the segments that are wanted.
+/// Writes and syncs one page, then starts preparing any new segments that the WAL requests.
 fn write_page(world: &mut World) -> Write {
     assert!(world.entries(0, 1, 100));
     world.commit(0, 1);

@@ -1,4 +1,4 @@
-//! Files that are missing, zeroed or reverted, and power failures while a segment is opened.
+//! Tests of WAL files that are missing, zeroed or reverted, and of power failures while a segment is being opened.
 
 use super::damage::{long, without_commit};
 use super::world::{World, copies, fresh, open, open_with, zeros};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 type Disk = BTreeMap<u32, Vec<u8>>;
 type HighWaterMarks = [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES];
 
-/// A segment's seed and number.
+/// Reads the seed and the segment number from a segment's bytes.
 fn opened(bytes: &[u8]) -> Option<(u64, u64)> {
     batch::claim(bytes, 0).map(|claim| (claim.seed, claim.segment))
 }
@@ -69,7 +69,8 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
             let same_use = opened(bytes) == opened(&world.disk[slot]);
             match open_with(&disk, copies(&world.high_water_marks), 9) {
                 Err(_) => noticed += 1,
-                // Only a later batch proves that a batch was synced, so this reversion is undetectable.
+                // Only a later batch proves that a batch was synced, so losing the newest segment's tail is
+                // undetectable.
                 Ok(_) if *slot == newest && same_use => {}
                 Ok((_, found)) => {
                     let whole = without_commit(found) == without_commit(world.now.clone());
@@ -177,7 +178,7 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
             for kept in 0..1u64 << pages.min(8) {
                 let mut disk = blank.clone();
                 world.put_on(&mut disk, write, |page| kept >> page & 1 == 1);
-                there(&disk, &before, "a torn unit");
+                there(&disk, &before, "a torn batch");
             }
             // The batch is synced, and the copies of the high-water mark are written one after the other.
             let mut disk = blank;
@@ -188,7 +189,10 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
                     let mut torn_one = high_water_marks.clone();
                     let bytes = torn_one[copy].as_mut().expect("both are there from the start");
                     bytes[..torn].copy_from_slice(&high_water_mark.to_bytes()[..torn]);
-                    assert!(there(&disk, &torn_one, "a torn witness"), "the unit is there");
+                    assert!(
+                        there(&disk, &torn_one, "a torn high-water mark"),
+                        "the batch is there"
+                    );
                 }
                 high_water_marks[copy] = Some(high_water_mark.to_bytes().to_vec());
             }

@@ -1,17 +1,17 @@
-//! A batch that recovery found torn stays torn, whatever is written over it.
+//! Tests that a batch which recovery found torn stays torn, whatever is written over it.
 
 use super::damage::without_commit;
 use super::world::{SEGMENT, World};
 use crate::wal::batch::PAGE_BYTES;
 
-/// Masks of the surviving pages: all pages of a batch except one.
+/// Masks for `World::crash`, in which every page of the batch survives except the first, or except the second.
 const WITHOUT_FIRST: u64 = !1;
 const WITHOUT_SECOND: u64 = !2;
 
 #[test]
 fn a_torn_opener_is_not_completed_by_the_next_one_that_opens_its_segment() {
     let mut world = World::new();
-    // One page is left of the first segment.
+    // Fill the first segment until only one page is left.
     for _ in 1..SEGMENT / PAGE_BYTES as u64 {
         world.vote(1, Some(1));
         world.turn();
@@ -29,7 +29,7 @@ fn a_torn_opener_is_not_completed_by_the_next_one_that_opens_its_segment() {
     assert_eq!(world.wal.synced(), before, "it is torn");
     world.vote(1, Some(2));
     world.turn();
-    assert_eq!(world.wal.status().segments_live, 1, "a small unit fits behind the last one");
+    assert_eq!(world.wal.status().segments_live, 1, "a small batch fits behind the last one");
     assert_eq!(opener(&mut world, WITHOUT_FIRST), slot);
     assert_eq!((world.now[1].vote, world.now[0].last()), (Some(2), 0));
 }

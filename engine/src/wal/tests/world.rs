@@ -20,7 +20,7 @@ pub fn config() -> WalConfig {
     WalConfig { segment_bytes: SEGMENT, segments_max: SEGMENTS_MAX, groups }
 }
 
-/// The reference model of one group.
+/// The reference model of the data that the WAL should contain for one Raft group.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Group {
     /// The replica's incarnation; 0 = no replica.
@@ -66,25 +66,25 @@ pub fn fresh() -> Oracle {
 pub struct World {
     config: WalConfig,
     pub wal: Wal,
-    /// Every slot as it is on the disk.
+    /// Maps each slot to the contents of its segment file.
     pub disk: BTreeMap<u32, Vec<u8>>,
     pub write: Option<Write>,
     /// The copies of the high-water mark on the disk.
     pub high_water_marks: [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES],
-    /// The expected state after all appended records. `sealed` ends with the batch in flight, and `synced` with the
-    /// last synced batch.
+    /// The expected state after all appended records. `sealed` is the expected state after the last sealed batch, and
+    /// `synced` after the last synced batch.
     pub now: Oracle,
     pub sealed: Oracle,
     pub synced: Oracle,
     /// The slots whose files are sparse.
     pub sparse: BTreeSet<u32>,
-    /// Every slot that was zero-filled, in order.
+    /// The slots of the segment files that were filled with zeros, in the order in which they were filled.
     pub filled: Vec<u32>,
     wanted: Vec<u32>,
     seed: u64,
     term: u64,
     pub numbers: BTreeSet<u64>,
-    /// Slots and pages that were synced since their segment was opened.
+    /// The (slot, page) pairs that have been synced since their segment was opened.
     pages: BTreeSet<(u32, u64)>,
 }
 
@@ -93,7 +93,7 @@ impl World {
         World::of(config())
     }
 
-    /// A world that starts with sparse segments, as a new data directory does.
+    /// Creates a test world whose segments start as sparse files, as in a new data directory.
     pub fn sparse(config: WalConfig) -> World {
         let mut world = World::of(config);
         world.sparse.extend(world.disk.keys());
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// Appends `count` entries with payloads of `size` bytes, if there is room.
+    /// Appends `count` entries with payloads of `size` bytes. Returns false if the WAL has no room for them.
     pub fn entries(&mut self, group: u32, count: u64, size: usize) -> bool {
         let g = &mut self.now[group as usize];
         let (first, last) = (g.last() + 1, g.last() + count);
@@ -164,8 +164,8 @@ impl World {
         true
     }
 
-    /// Cuts the last `count` entries that are not committed. Later ones are of another term,
-    /// which may be a lower one.
+    /// Removes up to `count` uncommitted entries from the end of a group's log. Also picks a new term for the entries
+    /// appended afterwards, which may be lower than the previous term.
     pub fn truncate(&mut self, group: u32, count: u64) {
         let g = &mut self.now[group as usize];
         let from = (g.last() + 1).saturating_sub(count).max(g.commit + 1);
@@ -174,7 +174,7 @@ impl World {
         self.term = (self.term * 7 + 3) % 23 + 1;
     }
 
-    /// Creates the group's replica, or removes it if it exists.
+    /// Toggles the group's replica: creates it if it is absent, and removes it if it exists.
     pub fn renew(&mut self, group: u32) {
         let g = &mut self.now[group as usize];
         *g = Group { incarnation: g.incarnation + 1, ..Group::default() };
@@ -199,8 +199,8 @@ impl World {
         self.wal.on_commit(GroupId(group), Index(g.commit));
     }
 
-    /// Records a snapshot at the commit index. If `beyond` is not 0, it is an installed snapshot that far past the last
-    /// index.
+    /// Records a snapshot at the commit index. If `beyond` is not 0, records an installed snapshot instead, `beyond`
+    /// entries past the end of the log.
     pub fn snapshot(&mut self, group: u32, beyond: u64) {
         let g = &mut self.now[group as usize];
         let index = if beyond > 0 { g.last() + beyond } else { g.commit };
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    /// Carries as much of a range as there is room for.
+    /// Rewrites entries `first..=last` at the WAL's end, as many as fit in the pending batch.
     pub fn carry(&mut self, group: u32, first: u64, mut last: u64) {
         let g = &self.now[group as usize];
         while first <= last && g.entries(first, last).len() > self.wal.carry_room() {
@@ -252,7 +252,7 @@ impl World {
     pub fn seal(&mut self) {
         if let Some(write) = self.wal.seal() {
             assert!(self.write.is_none(), "one write is in flight at a time");
-            assert!(self.numbers.insert(write.position.0), "unit numbers never repeat");
+            assert!(self.numbers.insert(write.position.0), "batch numbers never repeat");
             assert_eq!(self.wal.in_flight().len(), write.length);
             assert_eq!(self.wal.in_flight().as_ptr() as usize % PAGE_BYTES, 0);
             assert!(write.offset + write.length as u64 <= SEGMENT);
@@ -280,7 +280,8 @@ impl World {
         }
     }
 
-    /// Starts to prepare every segment that is wanted. Until that is finished, the slot has no file.
+    /// Starts preparing every segment that the WAL has requested. A segment's slot has no file until the preparation
+    /// finishes.
     pub fn request(&mut self) {
         self.wal.take_wanted_segments(&mut |slot| {
             self.disk.remove(&slot);
@@ -289,7 +290,7 @@ impl World {
         });
     }
 
-    /// Creates every requested segment, with arbitrary contents.
+    /// Creates a zero-filled file for every requested segment, and reports it as ready.
     pub fn prepare(&mut self) {
         self.request();
         for slot in self.wanted.drain(..) {
@@ -300,7 +301,8 @@ impl World {
         assert!(self.disk.len() <= self.config.segments_max as usize);
     }
 
-    /// One loop iteration of a healthy engine.
+    /// Simulates one event loop iteration without faults: prepares and reclaims segments, then seals and syncs the
+    /// pending batch.
     pub fn turn(&mut self) {
         self.prepare();
         self.reclaim();
@@ -308,14 +310,14 @@ impl World {
         self.sync();
     }
 
-    /// Writes those pages of the batch in flight that `kept` selects.
+    /// Writes to the disk each page of the in-flight batch for which `kept` returns true.
     fn put(&mut self, write: Write, kept: impl Fn(usize) -> bool) {
         let mut disk = core::mem::take(&mut self.disk);
         self.put_on(&mut disk, write, kept);
         self.disk = disk;
     }
 
-    /// Like `put`, on another disk.
+    /// Writes to `disk` the pages of the in-flight batch for which `kept` is true.
     pub fn put_on(
         &self,
         disk: &mut BTreeMap<u32, Vec<u8>>,
@@ -351,7 +353,7 @@ impl World {
         forget_commit(&mut synced, &found);
         assert!(found == synced || found == sealed, "{found:#?}\n{synced:#?}\n{sealed:#?}");
         if kept == u64::MAX {
-            assert_eq!(found, sealed, "a whole unit is there");
+            assert_eq!(found, sealed, "a whole batch is there");
         }
         let known = if found == sealed { &self.sealed } else { &self.synced };
         for (g, known) in found.iter().zip(known) {
@@ -371,7 +373,8 @@ fn pages_of(write: Write) -> impl Iterator<Item = (u32, u64)> {
     pages.step_by(PAGE_BYTES).map(move |at| (write.slot, at))
 }
 
-/// Ignores the commit index. Only checkpoints and records of entries store it, so recovery may find a lower one.
+/// Copies the recovered commit indexes into `expected`, so that a comparison ignores them. Recovery may find a lower
+/// commit index than expected, because only checkpoints and records of entries store it.
 fn forget_commit(expected: &mut Oracle, found: &Oracle) {
     for (e, f) in expected.iter_mut().zip(found) {
         e.commit = f.commit;
@@ -386,7 +389,7 @@ pub fn copies(high_water_marks: &[Option<Vec<u8>>; HIGH_WATER_MARK_COPIES]) -> C
     high_water_marks.each_ref().map(Option::as_deref)
 }
 
-/// Opens a disk without a high-water mark, as an older build leaves it.
+/// Opens the WAL on a disk that has no high-water mark, like a disk written by an older build.
 pub fn open(disk: &BTreeMap<u32, Vec<u8>>, seed: u64) -> Result<(Wal, Oracle), WalError> {
     open_with(disk, [None; HIGH_WATER_MARK_COPIES], seed)
 }

@@ -15,7 +15,7 @@ pub struct Ledger {
     serials: AtomicU64,
     /// Each key's name, and the serial number of its value.
     keys: Vec<(String, AtomicU64)>,
-    /// The serial numbers of the messages that were confirmed and not yet delivered.
+    /// The serial numbers of the messages that the server has accepted but not yet delivered.
     backlog: Mutex<HashSet<u64>>,
 }
 
@@ -30,7 +30,7 @@ impl Ledger {
         Value::new(self.serials.fetch_add(1, Relaxed))
     }
 
-    /// Returns the name of a key, which is also a valid ZooKeeper path.
+    /// Returns a key's name. The name is also a valid ZooKeeper path.
     pub fn name(&self, key: usize) -> &str {
         &self.keys[key].0
     }
@@ -62,7 +62,7 @@ impl Ledger {
         self.messages().len()
     }
 
-    /// Forgets the messages that await delivery, and returns their number.
+    /// Clears the record of undelivered messages, and returns how many there were.
     pub fn take_backlog(&self) -> usize {
         std::mem::take(&mut *self.messages()).len()
     }

@@ -18,9 +18,9 @@ pub type Window = std::ops::Range<Instant>;
 pub struct Outcome {
     /// The latency of each measured operation that succeeded, in nanoseconds.
     pub latencies: Histogram<u64>,
-    /// The time that those operations took together.
+    /// The wall-clock duration of the measurement.
     pub elapsed: Duration,
-    /// The number of failed operations and checks, including those outside the window.
+    /// The number of failed operations and checks, including those outside the measurement interval.
     pub errors: u64,
     pub first_error: Option<String>,
 }
@@ -38,7 +38,7 @@ pub async fn fill(sessions: Sessions, ledger: &Arc<Ledger>) -> Result<Outcome> {
     .await
 }
 
-/// Repeats an operation from now until the end of the window.
+/// Repeats an operation until the measurement interval `window` ends.
 pub async fn timed(
     sessions: Sessions,
     ledger: &Arc<Ledger>,
@@ -106,7 +106,7 @@ impl Outcome {
     }
 }
 
-/// The state of one task.
+/// The state of one client, which runs as one task.
 struct Client {
     session: Box<dyn Session>,
     ledger: Arc<Ledger>,
@@ -141,7 +141,7 @@ impl Client {
         Ok(())
     }
 
-    /// Returns whether a message was delivered.
+    /// Tries to consume one message. Returns true if a message was delivered.
     async fn consume(&mut self) -> Result<bool> {
         let Some(message) = self.session.consume().await? else { return Ok(false) };
         self.ledger.on_delivered(&message).map(|()| true)

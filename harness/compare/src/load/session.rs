@@ -41,7 +41,7 @@ pub trait Session: Send {
         bail!("this session cannot consume")
     }
 
-    /// Releases what the session has on the servers.
+    /// Releases the session's server-side resources, such as a lease or a channel.
     async fn close(&mut self) -> Result<()> {
         Ok(())
     }

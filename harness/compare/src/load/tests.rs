@@ -18,7 +18,7 @@ enum Bug {
     RepeatsMessage,
 }
 
-/// A system in memory, in which every operation takes `LATENCY` of the test's paused clock.
+/// A fake in-memory system. Every operation takes `LATENCY` in the test's simulated time.
 #[derive(Clone)]
 struct Fake {
     bug: Bug,
@@ -61,7 +61,8 @@ impl Session for Fake {
     }
 }
 
-/// Returns the outcomes of a write sample and of the sample that checks it. Four clients run for 0.2 s + 1 s.
+/// Runs a sample of puts or publishes against a fake system with `bug`, then a sample that reads the data back, and
+/// returns both outcomes. There are four clients. A timed sample has 0.2 s of ramp-up and 1 s of measurement.
 async fn write_then_check(write: Operation, bug: Bug) -> [Outcome; 2] {
     let fake = Fake { bug, keys: Arc::default(), queue: Arc::default() };
     let sessions = || (0..4).map(|_| Box::new(fake.clone()) as Box<dyn Session>).collect();

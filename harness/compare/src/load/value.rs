@@ -23,7 +23,7 @@ impl Value {
         Value(bytes)
     }
 
-    /// Accepts exactly the bytes that [`Value::new`] produces.
+    /// Parses a value. Only bytes that [`Value::new`] produces are accepted.
     pub fn parse(bytes: &[u8]) -> Result<Value> {
         let length = || format!("a value has {} bytes instead of {VALUE_BYTES}", bytes.len());
         let value = Value(bytes.try_into().with_context(length)?);

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 /// The hidden argument that makes this program a watchdog.
 pub const WATCHDOG: &str = "__watchdog";
 
-/// The number of a log's last lines that an error quotes.
+/// The number of lines from the end of a server's log to include in an error message.
 const LOG_TAIL_LINES: usize = 15;
 
 /// Waits until standard input closes, then kills the process group that this process leads.
@@ -30,7 +30,7 @@ pub fn watchdog() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Running servers.
+/// The running server processes of one system, with their directory and watchdog.
 pub struct Group {
     dir: PathBuf,
     watchdog: Child,
@@ -38,11 +38,11 @@ pub struct Group {
 }
 
 impl Group {
-    /// Creates an empty group and the directory `dir`, which must not exist.
+    /// Creates a process group with no servers yet, and the directory `dir`, which must not exist.
     pub fn new(dir: &Path) -> Result<Group> {
         let dir = std::path::absolute(dir)?;
         fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        // This path still names the running program after a rebuild has replaced its file.
+        // Use `/proc/self/exe`, because it names the running program even after a rebuild has replaced its file.
         let mut watchdog = Command::new("/proc/self/exe");
         watchdog.arg(WATCHDOG).process_group(0).stdin(Stdio::piped());
         let watchdog = watchdog.spawn().context("cannot start the watchdog process")?;
@@ -142,11 +142,12 @@ impl Drop for Group {
         // The watchdog has not been reaped, so its id cannot have been reused for another group.
         let _ = kill_process_group(Pid::from_child(&self.watchdog), Signal::KILL);
         for child in self.servers.iter_mut().map(|(_, child)| child).chain([&mut self.watchdog]) {
-            // This covers a server that has left the group.
+            // Kill each child directly too, in case it has left the process group.
             let _ = child.kill();
             let _ = child.wait();
         }
-        // A start script's children cannot be awaited. A process that has exited has no resident memory.
+        // The processes that a start script spawns are not our children, so `wait` cannot be used. Poll their resident
+        // memory instead, which is zero once they have exited.
         while usage::resident_bytes(&pids) > 0 && Instant::now() < deadline {
             std::thread::sleep(RETRY_PAUSE);
         }

@@ -1,9 +1,9 @@
-//! Finds the listening TCP and UDP sockets of processes in `/proc`.
+//! Reads `/proc` to find the TCP and UDP sockets on which given processes listen.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// The states of a listening TCP socket and of an unconnected UDP socket.
+/// The state codes that the tables in `/proc/net` show for a listening TCP socket and for an unconnected UDP socket.
 const LISTENING: [&str; 2] = ["0A", "07"];
 
 /// Returns the addresses other than loopback on which any of the processes listens.

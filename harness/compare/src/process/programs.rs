@@ -5,7 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The error for a peer that is missing or too old. It contains the installation instructions.
+/// The error for a compared system whose server is not installed or is too old. It contains the installation
+/// instructions.
 #[derive(Debug)]
 pub struct NotInstalled(pub &'static str);
 

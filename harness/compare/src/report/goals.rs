@@ -1,4 +1,4 @@
-//! The goals, as ratios of Tercet's throughput to a peer's at 64 clients.
+//! The performance goals, as ratios of Tercet's throughput to another system's, with 64 clients.
 
 use super::summary::{Row, Spread};
 use crate::limits::CLIENTS_MAX;
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 const QUEUES: &[System] = &[System::Nats, System::Rabbitmq];
 
-/// Each goal's operation, peers and least ratio. The fastest of the peers counts.
+/// The goals, as (operation, peers, minimum throughput ratio). Tercet is compared with the fastest of a goal's peers.
 const GOALS: [(Operation, &[System], f64); 7] = [
     (Operation::Put, &[System::Etcd], 8.0),
     (Operation::Get, &[System::Etcd], 12.0),
@@ -23,7 +23,8 @@ const GOALS: [(Operation, &[System], f64); 7] = [
 pub enum Verdict {
     Met,
     Missed,
-    /// A peer has no ratio, and the others do not already miss the goal.
+    /// The result is incomplete: at least one of the goal's peers has no measured throughput ratio, and no measured
+    /// ratio is below the goal.
     NotJudged,
 }
 
@@ -31,14 +32,15 @@ pub enum Verdict {
 #[derive(Serialize)]
 pub struct Judgement {
     pub operation: Operation,
-    /// The fastest of the goal's peers that have a ratio, or else the first of them.
+    /// The peer that Tercet is compared with: the fastest one with a measured ratio, or the goal's first peer if none
+    /// has a ratio.
     pub peer: System,
     pub ratio_min: f64,
     pub ratio: Option<Spread>,
     pub verdict: Verdict,
 }
 
-/// Judges each goal by the median of the rounds' ratios.
+/// Decides whether each goal is met, using the median of the per-round throughput ratios.
 pub fn judge(rows: &[Row]) -> Vec<Judgement> {
     let judge = |(operation, peers, ratio_min): (Operation, &[System], f64)| {
         let ratios: Vec<(System, Spread)> = rows

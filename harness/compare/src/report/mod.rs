@@ -30,18 +30,18 @@ pub struct Observations {
     pub products: BTreeMap<System, Product>,
     pub samples: Vec<Sample>,
     pub python: Vec<PythonRow>,
-    /// One line of instructions for each missing peer.
+    /// One line of installation instructions for each compared system that is not installed.
     pub not_installed: Vec<String>,
     pub errors: Vec<String>,
 }
 
-/// A finished comparison. `compare.json` is this structure.
+/// A finished comparison. It is serialized as `compare.json`.
 #[derive(Serialize)]
 pub struct Report {
     setup: Setup,
     products: BTreeMap<System, Product>,
     not_installed: Vec<String>,
-    /// Failed systems, operations and checks. A run with any of them has failed.
+    /// Errors from systems, operations and checks. Any error fails the run.
     pub errors: Vec<String>,
     goals: Vec<goals::Judgement>,
     rows: Vec<summary::Row>,

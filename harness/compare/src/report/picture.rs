@@ -30,7 +30,7 @@ const BAR_HALF_HEIGHT: i32 = 8;
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// Returns the SVG document.
+/// Draws the report as a chart, and returns it as an SVG document.
 pub fn draw(report: &Report) -> Result<String> {
     let rows: Vec<&Row> = report.rows.iter().filter(|it| it.case.clients == CLIENTS_MAX).collect();
     let key = |row: &Row| (row.case.operation, row.case.system.nodes());
@@ -80,7 +80,7 @@ fn draw_panel(area: &Area, report: &Report, rows: &[&Row], (left, top): (i32, i3
             true => (PEER, style(16, FontStyle::Normal, &TEXT)),
             false => (TERCET, style(16, FontStyle::Bold, &TERCET)),
         };
-        // With its version, the name of Tercet's Redis port would run into the bar.
+        // Omit the version for Tercet's Redis port, because the longer label would overlap the bar.
         let product = report.products.get(&system).filter(|_| !system.is_tercet_resp());
         let version = product.map_or("", |product| &product.version);
         area.draw_text(&format!("{} {version}", report.name(system)), &text, (left, y))?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::SystemTime;
 
-/// The conditions of a run.
+/// The machine and the settings with which a comparison ran.
 #[derive(Default, Serialize)]
 pub struct Setup {
     pub started_unix_seconds: u64,

@@ -1,23 +1,23 @@
-//! Samples, and their medians over the rounds.
+//! Benchmark measurements, and their medians across all rounds.
 
 use crate::plan::Case;
 use serde::Serialize;
 use std::cmp::Reverse;
 
-/// The figures of one sample.
+/// The throughput, latency, resource usage and errors that were measured in one sample.
 #[derive(Clone, Default, Serialize)]
 pub struct Measurement {
     pub operations: u64,
     pub per_second: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// The CPU time of all the system's servers for 1,000 operations.
+    /// The CPU time of all of the measured system's servers, in milliseconds per 1,000 operations.
     pub server_cpu_ms_per_1000: f64,
-    /// The CPU time of this program, including the client library, for 1,000 operations.
+    /// The CPU time of this benchmark process, including the client library, in milliseconds per 1,000 operations.
     pub client_cpu_ms_per_1000: f64,
-    /// The average number of CPUs that the other systems used during the sample.
+    /// The average number of CPUs that the idle systems (those not being measured) used during this measurement.
     pub idle_systems_cpus: f64,
-    /// The resident memory of all the system's servers after the sample.
+    /// The total resident memory of the measured system's server processes, read after the measurement.
     pub resident_bytes: u64,
     pub errors: u64,
     pub first_error: Option<String>,
@@ -33,7 +33,7 @@ pub struct Sample {
     pub measurement: Measurement,
 }
 
-/// The median and the range of a figure, with the field names of `compare.json`.
+/// The median and range of a metric. The field names match those in `compare.json`.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Spread {
     pub median: f64,
@@ -41,14 +41,14 @@ pub struct Spread {
     pub max: f64,
 }
 
-/// A case over all rounds. Latencies, CPU times and memory are medians, and errors are a sum.
+/// The summary of one case over all rounds. Latencies, CPU times and memory are medians, and errors are a sum.
 #[derive(Serialize)]
 pub struct Row {
     #[serde(flatten)]
     pub case: Case,
     pub per_second: Spread,
-    /// Tercet's throughput divided by a peer's in the same round, for the systems that `System::pair` names. Samples with errors
-    /// give no ratio.
+    /// Tercet's throughput divided by a peer's, computed for each round. `System::pair` chooses the two systems. A
+    /// round is skipped if either sample had errors.
     pub ratio: Option<Spread>,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -59,7 +59,7 @@ pub struct Row {
 }
 
 impl Spread {
-    /// Returns `None` if there are no values.
+    /// Computes the spread of `values`. Returns `None` if there are none.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
         let mut values = values.into_iter().peekable();
         values.peek()?;

@@ -1,6 +1,6 @@
 //! Formats tables and numbers.
 
-/// The markup of a document.
+/// The markup language in which a report is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     Text,
@@ -40,7 +40,8 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     }
 }
 
-/// Formats a number with three significant digits, or as an integer with thousands separators if it has more.
+/// Formats a number with three significant digits. A number with more than three integer digits is formatted as an
+/// integer with thousands separators.
 pub fn number(value: f64) -> String {
     if value < 99.95 {
         let decimals = [9.995, 0.9995].iter().filter(|limit| value < **limit).count() + 1;

@@ -1,10 +1,12 @@
 //! The run: start every system, warm each up, and measure them in interleaved rounds.
 //!
-//! All systems stay up throughout, because a restart would discard what the JVM has compiled, and a pause would cause
-//! elections. Instead, a sample starts when the other systems have finished their background work. It records the CPU
-//! time that they used meanwhile, and the report shows that.
+//! All systems keep running while one is measured. Restarting them would discard the JVM's compiled code, and pausing
+//! them would cause elections.
 //!
-//! A peer that fails is stopped and reported, and the run continues without it.
+//! To limit interference, each sample first waits for the idle systems to finish their background work. The report
+//! shows how much CPU they still used during the samples.
+//!
+//! If a system other than Tercet fails, it is stopped and reported, and the run continues without it.
 
 mod subject;
 
@@ -44,7 +46,7 @@ pub async fn run(options: &Options) -> Result<Report> {
         eprintln!("round {} of {}, after {:.0?}", round + 1, options.rounds, began.elapsed());
         run.measure(round).await?;
     }
-    // The Python benchmark starts its own servers, and should have the machine to itself.
+    // Stop all systems, so that they do not disturb the Python benchmark, which starts its own servers.
     run.subjects.clear();
     if let Some(command) = options.python.as_ref().filter(|_| has_valkey) {
         eprintln!("running `{command}`");
@@ -91,7 +93,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Runs each operation once. Only its errors are kept.
+    /// Takes one warm-up sample of each operation on each system. The measurements are discarded, but errors are
+    /// reported.
     async fn warm_up(&mut self) -> Result<()> {
         for case in self.cases(0).into_iter().filter(|case| case.clients == CLIENTS_MAX) {
             let factor = if case.system == System::Zookeeper { JVM_WARM_UP_FACTOR } else { 1 };
@@ -110,7 +113,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Takes one sample. Returns `None` if the system has failed.
+    /// Measures one benchmark case for the duration `length`. Returns `None` if the system under test has failed.
     async fn sample(&mut self, case: Case, length: Duration) -> Result<Option<Measurement>> {
         let others = self.subjects.iter().filter(|(system, _)| **system != case.system);
         let idle: Vec<u32> = others.flat_map(|(_, subject)| subject.pids()).copied().collect();
@@ -129,7 +132,7 @@ impl Run<'_> {
         }
     }
 
-    /// Continues without a peer that has failed. A failure of Tercet ends the run.
+    /// Handles the failure of a system under test. The run continues without that system, unless it is Tercet.
     fn on_failure(&mut self, system: System, error: anyhow::Error) -> Result<()> {
         let error = error.context(format!("{} failed", system.name()));
         if !system.is_peer() {

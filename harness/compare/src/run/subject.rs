@@ -1,4 +1,4 @@
-//! One running system, and how a sample is taken from it.
+//! A running system under test, and the code that takes a benchmark sample from it.
 
 use crate::limits::{CLIENTS_MAX, RAMP_UP, WAIT_MAX};
 use crate::load::{self, Ledger, Outcome, Sessions};
@@ -64,7 +64,7 @@ impl Subject {
         idle: &[u32],
     ) -> Result<Measurement> {
         let apply = async |sessions| self.apply(sessions, case.operation, length, idle).await;
-        // Draining a queue can take several times as long as filling it.
+        // Allow ten extra sample lengths, because draining a queue can take several times as long as filling it.
         let result = self.with_sessions(case, WAIT_MAX + length * 10, apply).await;
         self.group.check_running()?;
         let (outcome, [before, after]) = result?;

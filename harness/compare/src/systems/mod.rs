@@ -1,8 +1,10 @@
 //! The systems under test. Each file starts one product's servers and drives them with its usual client library.
 //!
-//! Settings are the product's defaults, apart from addresses, durability and what several nodes on one machine need.
-//! Clients connect to the leader, which saves every peer a forwarding hop. Those of Tercet's Redis port connect to the first
-//! node, which forwards commands for the shards that it does not lead.
+//! Each product runs with its defaults, except for addresses, durability, and the settings needed to run several nodes
+//! on one machine.
+//!
+//! Clients connect to the leader, so that their requests need no forwarding. The exception is Tercet's Redis port. Its
+//! clients connect to the first node, which forwards commands for the shards that it does not lead.
 
 mod etcd;
 mod nats;
@@ -29,11 +31,11 @@ pub struct Product {
     pub version: String,
     /// The client library's crate.
     pub library: &'static str,
-    /// The guarantees behind each measured operation.
+    /// A description of what the system guarantees when it acknowledges each measured operation.
     pub acknowledges: &'static str,
 }
 
-/// A system whose servers are ready.
+/// A running cluster of one of the compared systems, ready for clients.
 #[async_trait(?Send)]
 pub trait Cluster {
     fn product(&self) -> Product;
@@ -48,7 +50,7 @@ pub trait Connection {
     /// Prepares the client with the number `client` for an operation.
     async fn session(&self, client: usize, operation: Operation) -> Result<Box<dyn Session>>;
 
-    /// Disconnects, if dropping the instance is not enough.
+    /// Disconnects. Only a client library that does not disconnect on drop needs to implement this.
     async fn close(&self) -> Result<()> {
         Ok(())
     }
@@ -56,7 +58,7 @@ pub trait Connection {
 
 /// Starts a system's servers in `group`, and waits until they are ready.
 ///
-/// The error is [`NotInstalled`](crate::process::NotInstalled) if a peer's server is missing.
+/// The error is [`NotInstalled`](crate::process::NotInstalled) if the compared system's server program is missing.
 pub async fn start(system: System, group: &mut Group, tercetd: &Path) -> Result<Box<dyn Cluster>> {
     Ok(match system {
         System::Tercet | System::TercetSingle => {

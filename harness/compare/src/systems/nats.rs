@@ -23,7 +23,8 @@ const INSTALL: NotInstalled = NotInstalled(
 
 const CONSUMER: &str = "workers";
 
-/// The timeout of a request during startup. A cluster without a leader does not answer.
+/// The timeout of a request during startup. It is short because the cluster ignores requests until it has a leader, so
+/// they must be retried.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Nats {

@@ -28,15 +28,16 @@ const INSTALL: NotInstalled = NotInstalled(
     "Install rabbitmq-server from conda-forge or Debian, and put it and `epmd` in PATH.",
 );
 
-/// The start script of Debian and of conda-forge. The wrappers in their `PATH` use the system's account or directory.
+/// The candidate paths of the start script, as Debian and conda-forge install it. The wrapper in `PATH` comes last,
+/// because it uses the system-wide account or directory.
 const SCRIPTS: [&str; 3] = [
     "../lib/rabbitmq/bin/rabbitmq-server",
     "../lib/rabbitmq/sbin/rabbitmq-server",
     "rabbitmq-server",
 ];
 
-/// The flags of every Erlang VM, including any short-lived one that a node starts. The syslog library has a UDP
-/// socket while a node boots.
+/// The flags of every Erlang VM, including any short-lived one that a node starts. They disable the default port mapper
+/// and bind sockets to loopback. That includes the UDP socket that the syslog library opens while a node boots.
 const ERLANG_FLAGS: &str = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} \
                             -syslog protocol {rfc3164,udp,[{ip,{127,0,0,1}}]}";
 
@@ -62,7 +63,8 @@ pub async fn start(group: &mut Group) -> Result<Rabbitmq> {
     for (id, port) in (1..).zip(ports) {
         spawn_node(group, &script, &Node { id, port, epmd_port })?;
     }
-    // A node accepts clients only after it has joined the cluster, so the queue gets a replica on each.
+    // Wait until every node accepts clients, which means that it has joined the cluster. The queue that is declared
+    // next then gets a replica on each node.
     for port in ports {
         group.retry(async || Connection::close(&connect(port).await?).await).await?;
     }
@@ -76,7 +78,7 @@ pub async fn start(group: &mut Group) -> Result<Rabbitmq> {
     Ok(Rabbitmq { version: version.context("the log of rabbit-1 has no version")?, port: ports[0] })
 }
 
-/// Writes the nodes' shared secret. Nodes that start together would otherwise race to create it.
+/// Writes the Erlang cookie, the nodes' shared secret. Nodes that start together would otherwise race to create it.
 fn write_cookie(group: &Group) -> Result<()> {
     let mut secret = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut secret)?;
@@ -102,7 +104,8 @@ fn spawn_node(group: &mut Group, script: &Path, node: &Node) -> Result<()> {
         config += &format!("cluster_formation.classic_config.nodes.{id} = rabbit-{id}@localhost\n");
     }
     let [distribution_port] = free_ports()?;
-    // If RabbitMQ started the distribution itself, it would first test the port by listening on every interface.
+    // Start Erlang's inter-node listener through VM flags. If RabbitMQ started it, RabbitMQ would first test the port
+    // by listening on every interface.
     let distribution = format!(
         "-sname {name}@localhost -kernel inet_dist_listen_min {distribution_port} \
          -kernel inet_dist_listen_max {distribution_port}"
@@ -119,7 +122,8 @@ fn spawn_node(group: &mut Group, script: &Path, node: &Node) -> Result<()> {
         .env("RABBITMQ_LOGS", "-")
         .env("RABBITMQ_DIST_PORT", distribution_port.to_string())
         .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", distribution)
-        // By default all three nodes would bind their first scheduler to the same CPU.
+        // Leave the Erlang schedulers unbound. By default all three nodes would bind their first scheduler to the same
+        // CPU.
         .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
         .env("ERL_EPMD_PORT", node.epmd_port.to_string())
         .env("ERL_EPMD_ADDRESS", "127.0.0.1")
@@ -132,7 +136,8 @@ async fn connect(port: u16) -> Result<lapin::Connection> {
     Ok(lapin::Connection::connect(&uri, Default::default()).await?)
 }
 
-/// Creates the queue. With `passive`, checks that the node knows the queue, and so belongs to the same cluster.
+/// Creates the queue. With the `passive` option, only checks that the node knows the queue, which proves that the node
+/// is in the same cluster.
 async fn declare(port: u16, options: QueueDeclareOptions) -> Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));

@@ -24,7 +24,7 @@ pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Te
     start_nodes(group, tercetd, nodes, None).await
 }
 
-/// Starts nodes of which the first serves the Redis protocol.
+/// Starts a cluster of `nodes` nodes. Only the first serves the Redis protocol.
 pub async fn start_resp(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<RespServer> {
     let help = group.command(&tercetd.canonicalize()?).arg("--help").output()?;
     ensure!(String::from_utf8_lossy(&help.stdout).contains("--resp"), TOO_OLD);
@@ -56,7 +56,7 @@ async fn start_nodes(
         let mut command = group.command(&program);
         command.args(["--node", &(node + 1).to_string(), "--peers", &peers.join(",")]);
         command.args(["--listen", listen, "--http", &address(http[node]), "--data-dir", &name]);
-        // By default each node would take every CPU. `make bench` also gives a node one thread.
+        // Give each node one data thread, as `make bench` does. By default each node would use every CPU.
         command.args(["--cores", "1", "--pin", "none"]);
         if let (0, Some(port)) = (node, resp_port) {
             command.args(["--resp", &address(port)]);

@@ -22,7 +22,7 @@ const INSTALL: NotInstalled = NotInstalled(
 const RELEASE: &str =
     "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
-/// Any server of the Redis protocol.
+/// Any server that speaks the Redis protocol.
 pub struct RespServer {
     product: Product,
     client: Client,
@@ -65,7 +65,7 @@ impl Cluster for RespServer {
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>> {
-        // The default of 500 ms would turn a slow sync into an error.
+        // Raise the response timeout, because the default of 500 ms would turn a slow disk sync into an error.
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(ATTEMPT_MAX));
         let mut connection =
             self.client.get_multiplexed_async_connection_with_config(&config).await?;

@@ -46,7 +46,7 @@ pub async fn start(group: &mut Group) -> Result<Zookeeper> {
         );
         let config = group.write(&format!("{name}.cfg"), &config)?;
         let mut command = group.command(&java);
-        // The heap limit is that of zkServer.sh. Unlike that script, this opens no JMX port.
+        // Use the same heap limit as zkServer.sh. Unlike that script, open no JMX port.
         command.args(["-Xmx1000m", "-XX:-UsePerfData", "-Djava.net.preferIPv4Stack=true"]);
         command.arg("-cp").arg(&classpath);
         command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(config);
@@ -61,7 +61,7 @@ pub async fn start(group: &mut Group) -> Result<Zookeeper> {
 
 fn classpath() -> Option<OsString> {
     std::env::var_os("ZOOKEEPER_CLASSPATH").or_else(|| {
-        // Debian's jar names its dependencies in its manifest, except for a logger.
+        // The manifest of Debian's jar lists its dependencies but no logger, so add a logger if one is installed.
         let zookeeper = find(&["../share/java/zookeeper.jar"])?;
         let jute = zookeeper.with_file_name("zookeeper-jute.jar");
         let logger = find(&["../share/java/slf4j-simple.jar"]);
@@ -69,7 +69,7 @@ fn classpath() -> Option<OsString> {
     })
 }
 
-/// Returns the answer to the command `srvr`, if the server is part of a quorum.
+/// Sends ZooKeeper's `srvr` command and returns the reply. Fails if the server is not part of a quorum.
 async fn status(port: u16) -> Result<String> {
     let mut stream = TcpStream::connect(address(port)).await?;
     stream.write_all(b"srvr").await?;
@@ -130,7 +130,8 @@ impl Session for ZookeeperSession {
     }
 
     async fn get(&mut self, key: &str) -> Result<Value> {
-        // The library sends a request when it is called, and the server answers a session in order.
+        // Pipeline the two requests. The read still follows the sync, because the library sends each request at the
+        // call, not at the `await`, and the server answers a session's requests in order.
         let (synced, read) = (self.client.sync(key), self.client.get_data(key));
         synced.await?;
         Value::parse(&read.await?.0)

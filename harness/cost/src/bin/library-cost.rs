@@ -1,8 +1,9 @@
-//! Makes blocking calls one at a time, so that `harness/bench/cost` can count their instructions and
-//! allocations: `library-cost get`, `put` or `lock`.
+//! Makes blocking calls one at a time, so that `harness/bench/cost` can count their instructions and allocations:
+//! `library-cost get`, `put` or `lock`.
 //!
-//! The node is the tests' fake, in a child process that is not counted. It answers late, so the
-//! caller always sleeps first and then reads its own reply.
+//! The server is the fake node from the client library's tests. It runs in a child process, so its instructions are not
+//! counted. It delays each reply by 5 ms, so every call takes the same path: the calling thread sleeps, wakes up and
+//! reads its own reply.
 
 #[path = "../../../../client/src/tests/fake.rs"]
 #[allow(dead_code, clippy::unwrap_used)]
@@ -42,13 +43,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Callgrind writes its counts whenever this is called.
+/// Marks the end of a round. Callgrind dumps its instruction counts whenever this function is called.
 #[inline(never)]
 fn end_of_round() {
     std::hint::black_box(ROUNDS);
 }
 
-/// Runs the node until its standard input is closed.
+/// Runs a fake node until this process's standard input is closed.
 fn serve() -> Result<(), Box<dyn Error>> {
     let fake = fake::Fake::new(1, 1);
     fake.rule(|_| {

@@ -32,18 +32,18 @@ struct Args {
     /// The number of operations per event loop iteration.
     #[arg(long)]
     batch: u64,
-    /// The number of iterations for each step of the operation.
+    /// The number of event loop iterations to run for each step of the operation.
     #[arg(long)]
     rounds: u64,
     #[command(flatten)]
     size: Size,
-    /// Warms up, and then turns on the instrumentation of a callgrind that was started with `--instr-atstart=no`.
+    /// Warms up first, and then turns on callgrind's instrumentation. Start callgrind with `--instr-atstart=no`.
     #[arg(long)]
     late_start: bool,
     /// Runs the operations as a principal with permissions on 5 prefixes.
     #[arg(long)]
     principal: bool,
-    /// Gives that principal every quota, too high to be reached.
+    /// Sets every quota for the principal of `--principal`, at values too high to be reached.
     #[arg(long, requires = "principal")]
     quota: bool,
 }
@@ -81,7 +81,7 @@ enum Operation {
     Groups,
     /// Releases a lock that has 15 waiters, and rejoins its wait queue. Requires `--batch 1`.
     Line,
-    /// Like `line`, in transactions, so that deadlock detection runs.
+    /// Like `line`, but acquires the locks in transactions, so that deadlock detection runs.
     WatchedLine,
 }
 
@@ -93,13 +93,14 @@ const DEPTH: u64 = 16;
 const NAMES: u64 = 4_096;
 /// The distance between the keys of consecutive operations. It is prime, so that every key is visited.
 const KEY_STRIDE: u64 = 2_654_435_761;
-/// Operations per event loop iteration while the state is filled.
+/// The number of operations per event loop iteration while the initial state is being loaded.
 const FILL_BATCH: u64 = 512;
-/// Operations before a late start: enough to use each of 10,000 connections, and to fill the history of cache changes.
+/// The number of warm-up operations with `--late-start`: enough to use each of 10,000 connections, and to fill the
+/// history of cache changes.
 const WARM_UP: u64 = 200_000;
 /// The number of contended locks. Each client waits for one of them.
 const ENTRIES: u64 = 4;
-/// The batch size for ungrouped messages. The next constant is for messages in distinct groups.
+/// The batch size for ungrouped messages. `GROUPS_MESSAGES` is the batch size for messages in distinct groups.
 const LOOSE_MESSAGES: u32 = 64;
 const GROUPS_MESSAGES: u32 = 8;
 /// The number of 10 ms ticks before the first operation: enough to win the elections and reach the newest feature
@@ -107,7 +108,7 @@ const GROUPS_MESSAGES: u32 = 8;
 const TICKS_MAX: u32 = 1_000;
 const SEGMENT_BYTES: u64 = 64 << 20;
 const PAYLOAD: [u8; 128] = [7; 128];
-/// The permissions of `--principal`.
+/// The permissions of the principal that sends the requests when `--principal` is set.
 const PERMISSIONS: [(Verb, &str); 7] = [
     (Verb::LockUse, "held/"),
     (Verb::LockUse, "lines/"),
@@ -117,7 +118,7 @@ const PERMISSIONS: [(Verb, &str); 7] = [
     (Verb::CacheRead, "cache/"),
     (Verb::CacheWrite, "cache/"),
 ];
-/// The quota of `--quota`.
+/// The quota that applies when `--quota` is set.
 const QUOTA: Quota = Quota {
     connections: 1_000_000,
     requests_per_second: 100_000_000,
@@ -165,7 +166,7 @@ fn start_instrumentation() {
     let mut control = Command::new("callgrind_control");
     control.args(["--instr=on", &std::process::id().to_string()]);
     let mut control = control.spawn().expect("callgrind_control is installed with valgrind");
-    // Valgrind polls for commands only while the program runs, so this must not block.
+    // Busy-wait for the child, because Valgrind polls for the child's command only while this program is running.
     let status = loop {
         if let Some(status) = control.try_wait().expect("it is this process's child") {
             break status;
@@ -315,7 +316,7 @@ impl Node {
         self.frame = bytes;
     }
 
-    /// The client that an operation belongs to.
+    /// Returns the index of the client that sends operation `number`.
     fn client(&self, number: u64) -> u64 {
         number / DEPTH % self.size.connections
     }
@@ -328,7 +329,8 @@ impl Node {
         name("cache", number * KEY_STRIDE % self.size.keys)
     }
 
-    /// The session of an operation's client, and the number of its next call.
+    /// Returns the session id of the client that sends operation `number`, and allocates that client's next sequence
+    /// number.
     fn stamp(&mut self, number: u64) -> ([u8; 16], u64) {
         let client = self.client(number);
         let sequence = &mut self.sequences[client as usize];
@@ -388,7 +390,7 @@ impl Node {
             for answer in self.answers() {
                 fences[self.client(answer.0) as usize] = token(&answer);
             }
-            // Clients are served in the order in which they came.
+            // Locks are granted in FIFO order, so the clients become holders in rotation.
             let holder = turn % self.size.connections;
             let fence = fences[holder as usize];
             assert!(fence > 0, "it was granted the lock");
@@ -401,7 +403,7 @@ impl Node {
         let number = client * DEPTH;
         let (session, sequence) = self.stamp(number);
         let begun_ms = if watched { self.now.0 / 1_000_000 } else { 0 };
-        // The preceding release has not been answered yet.
+        // `answered_below` is one call behind, because this client's preceding release has not been answered yet.
         let (answered_below, transaction, ahead_max) = ((sequence - 1).max(1), sequence, u32::MAX);
         let (wait_ms, lease_ms, mode) = (60_000, 0, LockMode::Exclusive);
         let name = &name("lines", client % ENTRIES)[..];
@@ -453,8 +455,8 @@ impl Node {
         self.send(name, number, QueueAck::KIND, |b| ack.encode(b));
     }
 
-    /// Each operation sends `messages` messages to one queue, then receives and acks as many. The caller ends the last
-    /// loop iteration.
+    /// Runs one operation for each of `numbers`: it sends `messages` messages to a queue, then receives and acks that
+    /// many. The caller must call `answers` to complete the acks.
     fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
         let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
         for number in numbers.clone() {
@@ -489,7 +491,8 @@ impl Node {
         }
     }
 
-    /// Returns the next call of an operation's client, with all its earlier calls marked as answered.
+    /// Returns the next `Call` for the client that runs operation `number`. It marks all of that client's earlier calls
+    /// as answered.
     fn call(&mut self, number: u64) -> Call {
         let (session, sequence) = self.stamp(number);
         Call { session, sequence, answered_below: sequence }

@@ -1,8 +1,8 @@
-//! A read gives the latest acknowledged write of its key, or a newer one.
+//! Checks that a read returns the latest acknowledged write of its key, or a newer one.
 
 use super::Violation;
 
-/// The highest version of a key that any reply has reported, and the stamp of its value.
+/// The highest version of a key that any reply has reported, and the unique stamp embedded in that version's value.
 #[derive(Clone, Copy, Default)]
 struct KeyState {
     version: u64,
@@ -34,7 +34,7 @@ impl CacheCheck {
         node::bench::prefetch::touch(&self.states[key as usize]);
     }
 
-    /// Checks the acknowledgement of a put that began at `floor`.
+    /// Checks the acknowledgement of a put. `floor` is the key's highest known version when the put began.
     ///
     /// # Errors
     /// `version-not-rising` when its version is not above what was acknowledged before it began.
@@ -47,10 +47,11 @@ impl CacheCheck {
         Ok(())
     }
 
-    /// Checks the reply to a get that began at `floor`.
+    /// Checks the reply to a get. `floor` is the key's highest known version when the get began.
     ///
     /// # Errors
-    /// `stale-read` when the version is below the floor; and what [`CacheCheck::put`] may find.
+    /// `stale-read` if the version is below `floor`. It also fails if the version and stamp contradict an earlier
+    /// reply.
     pub fn got(&mut self, key: u32, floor: u64, version: u64, stamp: u64) -> Result<(), Violation> {
         if version < floor {
             let text = format!("key {key}: a get gave version {version} after version {floor}");
@@ -59,10 +60,10 @@ impl CacheCheck {
         self.learn(key, version, stamp)
     }
 
-    /// Checks a get that began at `floor` and found no entry.
+    /// Checks a get that found no entry. `floor` is the key's highest known version when the get began.
     ///
     /// # Errors
-    /// `line-lost` when a put was acknowledged before it began: nothing here deletes.
+    /// `line-lost` if the key existed before the get began, because the workloads never delete keys.
     pub fn missing(&self, key: u32, floor: u64) -> Result<(), Violation> {
         if floor == 0 {
             return Ok(());

@@ -50,7 +50,7 @@ impl<'a> ChangeCheck<'a> {
         Ok(None)
     }
 
-    /// Checks the end of the watch.
+    /// Checks, once the watch has ended, that it received every change.
     ///
     /// # Errors
     /// `change-missed` if a change was never received.

@@ -13,9 +13,9 @@ enum Cycle {
         /// The transaction that began last.
         youngest: u32,
     },
-    /// One transaction was refused.
+    /// One transaction was refused as the deadlock victim.
     Broken,
-    /// One transaction may have left the cycle unobserved, so any outcome is accepted.
+    /// One transaction may have left the deadlock without the checker seeing it, so any outcome is accepted.
     Left,
 }
 
@@ -38,10 +38,11 @@ impl CycleCheck {
         self.closed += 1;
     }
 
-    /// Checks the refusal of `who` as a deadlock victim.
+    /// Checks the refusal of transaction `who` as a deadlock victim.
     ///
     /// # Errors
-    /// `deadlock-without-circle`, `deadlock-wrong-victim` when the other one is younger, `deadlock-two-victims`.
+    /// `deadlock-without-circle` if the pair was not deadlocked, `deadlock-wrong-victim` if the other transaction is
+    /// younger, and `deadlock-two-victims` if the cycle already had a victim.
     pub fn refused(&mut self, pair: u32, who: u32) -> Result<(), Violation> {
         self.victims += 1;
         let cycle = &mut self.pairs[pair as usize];
@@ -57,11 +58,11 @@ impl CycleCheck {
                 Violation::new("deadlock-wrong-victim", text)
             }
             Cycle::Broken => {
-                let text = format!("{who} was refused after the other one of its circle");
+                let text = format!("{who} was refused after the other one of its cycle");
                 Violation::new("deadlock-two-victims", text)
             }
             Cycle::None => {
-                let text = format!("{who} was refused and waited in no circle");
+                let text = format!("{who} was refused and waited in no cycle");
                 Violation::new("deadlock-without-circle", text)
             }
         }
@@ -72,10 +73,10 @@ impl CycleCheck {
         self.pairs[pair as usize] = Cycle::Left;
     }
 
-    /// Checks the timeout of one of a pair's waits.
+    /// Checks the timeout of an acquire that one of the pair's transactions made.
     ///
     /// # Errors
-    /// `deadlock-stayed` when they waited for each other until then.
+    /// `deadlock-stayed` if the two transactions were still deadlocked at the timeout.
     pub fn timed_out(&mut self, pair: u32) -> Result<(), Violation> {
         let cycle = &mut self.pairs[pair as usize];
         if !matches!(cycle, Cycle::Closed { .. }) {
@@ -91,7 +92,7 @@ impl CycleCheck {
         self.closed
     }
 
-    /// How many transactions were refused.
+    /// Returns the number of transactions that were refused as deadlock victims.
     pub fn victims(&self) -> u64 {
         self.victims
     }

@@ -5,7 +5,7 @@ use super::Violation;
 /// The author of a write: a lock holder and one of its grants.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Writer {
-    /// The holder.
+    /// The id of the lock holder.
     pub holder: u32,
     /// The sequence number of the holder's grant.
     pub grant: u64,
@@ -29,9 +29,9 @@ pub enum Belief {
     Held,
 }
 
-/// One fenced resource for each lock, by lock index.
+/// A checker that models one resource per lock, protected by that lock's fencing tokens. It is indexed by lock.
 pub struct FenceCheck {
-    /// The highest fencing token, and the first writer that used it.
+    /// For each lock, the highest fencing token seen and the first writer that used it.
     highest: Vec<(u64, Writer)>,
     grants: u64,
     writes: u64,
@@ -39,15 +39,15 @@ pub struct FenceCheck {
 }
 
 impl FenceCheck {
-    /// Creates `names` resources that have no writes.
+    /// Creates a checker for `names` lock-protected resources, none of which has been written yet.
     pub fn new(names: usize) -> FenceCheck {
         FenceCheck { highest: vec![Default::default(); names], grants: 0, writes: 0, late: 0 }
     }
 
-    /// Checks a write.
+    /// Checks a write's fencing token, and returns whether the write is accepted or refused as late.
     ///
     /// # Errors
-    /// `fence-twice` when another grant wrote with the same fence.
+    /// `fence-twice` if another grant has written with the same fencing token.
     pub fn write(&mut self, name: u32, fence: u64, who: Writer) -> Result<Written, Violation> {
         let (highest, first) = &mut self.highest[name as usize];
         if fence < *highest {
@@ -67,7 +67,8 @@ impl FenceCheck {
     /// Checks what the author of a refused write reports about its lock.
     ///
     /// # Errors
-    /// `late-holder` when it says that it holds the lock: another one held it since, with a higher fence.
+    /// `late-holder` if the writer claims to hold the lock, although another holder has since written with a higher
+    /// fencing token.
     pub fn check_late_writer(
         &self,
         name: u32,

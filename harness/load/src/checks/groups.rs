@@ -9,9 +9,9 @@ use super::Violation;
 /// A delivery, as its consumer sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Handed {
-    /// The message's place in its group, from 0.
+    /// The message's zero-based position in its group.
     pub place: usize,
-    /// Its partition, and its id there.
+    /// The message's partition, and its id within that partition.
     pub id: (u32, u64),
     /// The delivery number.
     pub delivery: u32,
@@ -22,11 +22,11 @@ pub struct Handed {
 /// The known outcome of an ack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// The message is gone.
+    /// The ack succeeded and removed the message.
     Done,
-    /// The delivery had ended.
+    /// The ack was refused because its delivery had already ended.
     Stale,
-    /// The message was not there.
+    /// The ack found no such message.
     Unknown,
 }
 
@@ -40,7 +40,7 @@ pub struct GroupCheck {
 
 #[derive(Clone, Default)]
 struct Message {
-    /// Its delivery with the highest number.
+    /// The observed delivery of this message that has the highest delivery number.
     last: Option<Handed>,
     /// The number of acks that were applied, or may have been.
     acks: u32,
@@ -48,7 +48,8 @@ struct Message {
 }
 
 impl GroupCheck {
-    /// Returns the position of the next message to send. It stays the same until the send is acknowledged.
+    /// Returns the next message's position in the group. Calls return the same position until that send is
+    /// acknowledged.
     pub fn sending(&mut self) -> usize {
         self.messages.resize(self.sent + 1, Message::default());
         self.sent
@@ -67,8 +68,9 @@ impl GroupCheck {
     /// Checks the delivery of a known message.
     ///
     /// # Errors
-    /// `group-out-of-order` and `group-in-two-hands` when the one before it is not done. `message-doubled` when it was queued twice.
-    /// `message-twice`, `message-after-ack` and `message-again-early` when nothing allows this delivery.
+    /// `group-out-of-order` or `group-in-two-hands` if the group's previous message has not been acked.
+    /// `message-doubled` if the message was queued twice. `message-twice`, `message-after-ack` or `message-again-early`
+    /// for a redelivery without cause.
     pub fn delivered(&mut self, now_ms: u64, it: Handed) -> Result<(), Violation> {
         let Message { last, is_gone, .. } = self.messages[it.place];
         if last.is_none_or(|last| last.delivery < it.delivery) {
@@ -87,7 +89,8 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?} at {now_ms} ms, after {last:?}"))
     }
 
-    /// Records that a delivery may end from `at_ms` on, because a nack is about to be sent or its session may expire.
+    /// Records that the delivery `it` may end as early as `at_ms`, so a redelivery from then on is legitimate. Called
+    /// before a nack is sent, or when the consumer's session may expire.
     pub fn may_end(&mut self, it: Handed, at_ms: u64) {
         let last = self.messages[it.place].last.as_mut();
         if let Some(last) = last.filter(|last| last.delivery == it.delivery) {

@@ -7,7 +7,7 @@ use super::Violation;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The part of a TTL that a holder leaves for clock drift.
+/// The safety margin for clock drift. A holder stops relying on its lock this long before the TTL ends.
 const MARGIN: Duration = Duration::from_millis(150);
 
 /// The period in which one holder can rely on its lock.
@@ -20,17 +20,19 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Starts the lease of an acquire that was `sent`, and `granted` by its reply.
+    /// Starts a lease. `sent` is the time at which the acquire was sent, and `granted` the time at which its reply
+    /// arrived.
     pub fn new(token: &str, ttl: Duration, sent: Instant, granted: Instant) -> Lease {
         Lease { token: token.into(), ttl, from: granted, until: sent + ttl - MARGIN }
     }
 
-    /// Records a successful extension. The token was still there, so the lease had no gap, however late the extension was.
+    /// Records a successful extension that was sent at `sent`. Success proves that the lock still had this holder's
+    /// token, so the lease counts as uninterrupted even if the extension was sent late.
     pub fn extended(&mut self, sent: Instant) {
         self.until = sent + self.ttl - MARGIN;
     }
 
-    /// Ends the lease, because a release was sent.
+    /// Ends the lease no later than `sent`, the time at which the holder sent its release request.
     pub fn released(&mut self, sent: Instant) {
         self.until = self.until.min(sent);
     }
@@ -49,7 +51,7 @@ impl Lease {
 /// The leases of one lock.
 #[derive(Default)]
 pub struct LeaseCheck {
-    /// Disjoint leases, by their start.
+    /// The leases that have ended, keyed by start time. They do not overlap.
     ended: BTreeMap<Instant, Lease>,
 }
 
@@ -60,7 +62,7 @@ impl LeaseCheck {
     /// `two-holders` if it overlaps another lease.
     pub fn add(&mut self, lease: Lease) -> Result<(), Violation> {
         if lease.until <= lease.from {
-            // The grant arrived after its TTL.
+            // Ignore an empty lease: the grant arrived too late for the holder ever to rely on it.
             return Ok(());
         }
         let latest = self.ended.range(..lease.until).next_back().map(|(_, other)| other);
@@ -85,7 +87,7 @@ mod tests {
         *START + Duration::from_secs(seconds)
     }
 
-    /// A lease with a TTL of 10 s.
+    /// Creates a lease with a TTL of 10 s. `sent` and `granted` are in seconds since `START`.
     fn lease(sent: u64, granted: u64) -> Lease {
         Lease::new("token", Duration::from_secs(10), at(sent), at(granted))
     }

@@ -6,10 +6,10 @@ use wire::message::LockMode;
 /// Permits of each semaphore.
 pub const PERMITS: u32 = 8;
 
-/// A grant that arrived.
+/// A lock grant that a client received.
 #[derive(Clone, Copy, Debug)]
 pub struct Grant {
-    /// The lock.
+    /// The index of the lock.
     pub name: u32,
     /// The holder's id, which is never 0.
     pub holder: u32,
@@ -17,19 +17,20 @@ pub struct Grant {
     pub mode: LockMode,
     /// The fencing token.
     pub fence: u64,
-    /// When the grant arrived, in nanoseconds.
+    /// The time at which the grant arrived, in nanoseconds.
     pub at_ns: u64,
     /// The time until which the grant is valid without another heartbeat, in nanoseconds: the send time of the acquire
     /// plus the session's TTL.
     pub until_ns: u64,
 }
 
-/// The known state of one lock, in 32 bytes.
+/// The checker's view of one lock. It fits in 32 bytes.
 #[derive(Clone, Copy, Default)]
 struct Claim {
     /// The exclusive holder, or 0 if none is known.
     holder: u32,
-    /// The number of shared holders, including any that lost the lock unobserved.
+    /// The number of shared holders. It can be too high, because a holder can lose the lock without the checker
+    /// noticing.
     sharers: u32,
     fence_last: u64,
     /// The fencing token of the last exclusive grant.
@@ -51,12 +52,13 @@ struct Share {
 /// that time, so a conflicting grant within it is a violation.
 pub struct LockCheck {
     claims: Vec<Claim>,
-    /// Indexed by holder. A holder has at most one shared grant.
+    /// The shared grants, indexed by holder id. A holder has at most one.
     shares: Vec<Share>,
 }
 
 impl LockCheck {
-    /// Creates a checker for `names` free locks. Holders with ids up to `sharers` may share them.
+    /// Creates a checker for `names` locks, all initially free. Holders with ids up to `sharers` may hold them in
+    /// shared mode.
     pub fn new(names: usize, sharers: usize) -> LockCheck {
         let (claims, shares) = (vec![Claim::default(); names], vec![Share::default(); sharers + 1]);
         LockCheck { claims, shares }
@@ -120,7 +122,7 @@ impl LockCheck {
         Ok(())
     }
 
-    /// Ends the claim of `holder`, which has sent its release or considers the lock lost.
+    /// Records that `holder` no longer holds the lock: it has sent its release, or considers the lock lost.
     pub fn given_up(&mut self, name: u32, holder: u32) {
         let claim = &mut self.claims[name as usize];
         if claim.holder == holder {
@@ -135,13 +137,13 @@ impl LockCheck {
     }
 }
 
-/// Returns one holder that certainly shares the lock when `grant` arrives.
+/// Returns one holder that certainly holds the lock in shared mode when `grant` arrives.
 #[cold]
 fn sharer(shares: &[Share], grant: Grant) -> Option<u32> {
     sharers(shares, grant).next()
 }
 
-/// Returns all holders that certainly share the lock when `grant` arrives.
+/// Returns all holders that certainly hold the lock in shared mode when `grant` arrives.
 fn sharers(shares: &[Share], grant: Grant) -> impl Iterator<Item = u32> {
     let holds = move |it: &Share| it.name == grant.name && grant.at_ns < it.until_ns;
     (0..).zip(shares).filter(move |(_, share)| holds(share)).map(|(holder, _)| holder)

@@ -64,7 +64,7 @@ pub const VIOLATIONS_KEPT_MAX: usize = 16;
 pub struct Violation {
     /// The stable name of the violated rule.
     pub rule: &'static str,
-    /// A description of the observation.
+    /// A description of what the checker observed.
     pub what: String,
 }
 
@@ -77,14 +77,14 @@ impl Violation {
 /// The violations of a run: the first few in full, and a count of all.
 #[derive(Clone, Default, Debug)]
 pub struct Violations {
-    /// The first [`VIOLATIONS_KEPT_MAX`].
+    /// The earliest violations, at most [`VIOLATIONS_KEPT_MAX`] of them.
     pub first: Vec<Violation>,
     /// The total number of violations.
     pub total: u64,
 }
 
 impl Violations {
-    /// Records a checker's verdict.
+    /// Records the violation in `verdict`, if any. All violations are counted, but only the first few are stored.
     pub fn take(&mut self, verdict: Result<(), Violation>) {
         let Err(violation) = verdict else { return };
         self.total += 1;

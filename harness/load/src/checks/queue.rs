@@ -2,41 +2,42 @@
 
 use super::Violation;
 
-/// The push was acknowledged.
+/// The bit of a message's state byte that is set once its push is acknowledged.
 const PUSHED: u8 = 0x80;
-/// The message's ack was confirmed, so the message is gone.
+/// The bit of a message's state byte that is set once its ack is confirmed, which means that the message is gone.
 const GONE: u8 = 0x40;
-/// The last delivery number that was seen, saturating.
+/// The mask for the last observed delivery number in a message's state byte. The number saturates.
 const DELIVERY: u8 = 0x3f;
 
-/// Tracks messages in one byte each. The checker numbers the messages, and the number travels in the payload.
+/// Tracks each message's state in one byte. The checker numbers the messages, and each payload carries its message's
+/// number.
 pub struct QueueCheck {
     messages: Vec<u8>,
     redelivered: u64,
 }
 
 impl QueueCheck {
-    /// A check with room for `expected` messages before it grows.
+    /// Creates a checker with memory preallocated for `expected` messages.
     pub fn new(expected: usize) -> QueueCheck {
         QueueCheck { messages: Vec::with_capacity(expected), redelivered: 0 }
     }
 
-    /// The number of a message that is about to be pushed.
+    /// Registers a message that is about to be pushed, and returns its number.
     pub fn new_message(&mut self) -> u64 {
         self.messages.push(0);
         self.messages.len() as u64 - 1
     }
 
-    /// The push was acknowledged.
+    /// Records that the push of a message was acknowledged.
     pub fn pushed(&mut self, number: u64) {
         self.messages[number as usize] |= PUSHED;
     }
 
-    /// A delivery arrived.
+    /// Checks the delivery of a message.
     ///
     /// # Errors
-    /// `message-invented` when it was never pushed, `message-after-ack` when it was already gone,
-    /// `message-twice` when this or a later delivery of it was seen before.
+    /// `message-invented` if the message was never pushed, `message-after-ack` if its ack was already confirmed, and
+    /// `message-twice` if this or a later delivery of the message was seen before.
     pub fn delivered(&mut self, number: u64, delivery: u32) -> Result<(), Violation> {
         let known = usize::try_from(number).ok().and_then(|n| self.messages.get_mut(n));
         let Some(message) = known else {
@@ -57,15 +58,15 @@ impl QueueCheck {
         Ok(())
     }
 
-    /// The acknowledgement of a delivery was acknowledged.
+    /// Records that the server confirmed the ack of a message.
     pub fn acked(&mut self, number: u64) {
         self.messages[number as usize] |= GONE;
     }
 
-    /// The queues were drained until they were empty.
+    /// Checks for lost messages, once the queues have been drained.
     ///
     /// # Errors
-    /// `message-lost` when an acknowledged push never came out.
+    /// `message-lost` if an acknowledged push was never delivered.
     pub fn drained(&self) -> Result<(), Violation> {
         let lost = |m: &&u8| **m & PUSHED != 0 && **m & DELIVERY == 0;
         let count = self.messages.iter().filter(lost).count();

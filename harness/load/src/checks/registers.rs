@@ -1,4 +1,4 @@
-//! Linearizability of a register with one client, whose writes can have an unknown outcome.
+//! Checks linearizability of a register that has a single client. A write may have an unknown outcome.
 
 use super::Violation;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub struct RegisterCheck {
     /// The value that was last acknowledged or read.
     value: u64,
-    /// Writes with an unknown outcome that have not been read.
+    /// The values of writes whose outcome is unknown, and that no read has returned yet.
     unknown: BTreeSet<u64>,
     refused: BTreeSet<u64>,
 }

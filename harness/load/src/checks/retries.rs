@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct CounterCheck {
     /// The last value that the writer saw.
     value: u64,
-    /// Increments with an unknown outcome that `value` does not include.
+    /// The number of increments whose outcome is unknown and that are not yet reflected in `value`.
     unknown: u64,
 }
 
@@ -54,7 +54,8 @@ impl CounterCheck {
     }
 }
 
-/// A [`QueueCheck`] for keyed pushes and one consumer. A message also keeps one id, and is delivered until the consumer acks it.
+/// A [`QueueCheck`] for pushes with idempotency keys and one consumer. It also checks that a message keeps one id, and
+/// is redelivered until the consumer acks it.
 pub struct PushCheck {
     queue: QueueCheck,
     ids: BTreeMap<u64, String>,
@@ -98,7 +99,8 @@ impl PushCheck {
         self.queue.delivered(number, delivery)
     }
 
-    /// Records that an ack was sent for a delivered message. Unless it was confirmed, the message may or may not come again.
+    /// Records that an ack was sent for a delivered message. If the server confirmed the ack, a later delivery is a
+    /// violation. Otherwise a redelivery is allowed but not required.
     pub fn acked(&mut self, number: u64, is_confirmed: bool) {
         self.outstanding.remove(&number);
         if is_confirmed && number < self.queue.messages() {
@@ -106,7 +108,7 @@ impl PushCheck {
         }
     }
 
-    /// Checks that an empty queue owes no message.
+    /// Checks, once the queue is empty, that an ack was sent for every known message.
     ///
     /// # Errors
     /// `message-lost` if a message vanished without an ack.
@@ -118,8 +120,11 @@ impl PushCheck {
     }
 }
 
-/// Checks that a session can release what it holds. `before` and `after` are the fencing tokens of its grant of one lock, as
-/// read before and after the session `listed` its grants of that lock.
+/// Checks that a session's list of grants includes a lock that the session holds. Without its entry in the list, the
+/// client lacks the token that releases the lock.
+///
+/// `listed` has the fencing tokens in the list. `before` and `after` are the fencing token of the session's grant, read
+/// before and after the list was fetched. If they are equal, the lock was held throughout.
 ///
 /// # Errors
 /// `lock-without-token` if the listing omits a grant that was held throughout.

@@ -2,21 +2,24 @@
 //!
 //! # How it works
 //!
-//! All processes share two numbers for each key: the highest that is known to be written, and the highest whose write
-//! was attempted. A read must return at least the first, sampled before the read, and at most the second, sampled after
-//! it. So the check holds wherever a reader is paused.
+//! All processes share two bounds for each key:
 //!
-//! A number is known to be written once its write is acknowledged, or once any process has read it.
+//! - The lower bound is the highest number that is known to be written, because its write was acknowledged or some
+//!   process has read it.
+//! - The upper bound is the highest number whose write was attempted.
+//!
+//! A read must return a number within the bounds. The reader loads the lower bound before the read and the upper bound
+//! after it, so pausing a reader can only widen the range and never causes a false alarm.
 
 use super::Violation;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The rule against reading a value older than one that was known before the read began.
+/// The name of the violation in which a read returns an older value than was already known when the read began.
 pub const STALE: &str = "stale-read";
-/// The rule against reading a value whose write was never attempted.
+/// The name of the violation in which a read returns a value that no client attempted to write.
 pub const UNASKED: &str = "read-unasked";
 
-/// Checks keys by index. Each key has one writer at a time.
+/// Checks reads of keys whose values only increase. Keys are identified by index, and each has one writer at a time.
 #[derive(Clone, Copy)]
 pub struct RisingCheck<'a> {
     known: &'a [AtomicU64],
@@ -24,7 +27,8 @@ pub struct RisingCheck<'a> {
 }
 
 impl<'a> RisingCheck<'a> {
-    /// Creates a checker that uses two of `numbers` for each key. Both are 0 for a key that was never written.
+    /// Creates a checker that stores its state in `numbers`, two elements per key. Both are 0 for a key that was never
+    /// written.
     pub fn new(numbers: &'a [AtomicU64]) -> RisingCheck<'a> {
         let (known, attempted) = numbers.split_at(numbers.len() / 2);
         assert_eq!(known.len(), attempted.len(), "each key has two numbers");
@@ -36,7 +40,7 @@ impl<'a> RisingCheck<'a> {
         self.attempted[key].fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// A write of this number was acknowledged, or its writer has read it.
+    /// Records that `number` is known to be written: its write was acknowledged, or its writer has read it back.
     pub fn confirm(&self, key: usize, number: u64) {
         self.known[key].fetch_max(number, Ordering::SeqCst);
     }
@@ -47,10 +51,11 @@ impl<'a> RisingCheck<'a> {
         self.known[key].load(Ordering::SeqCst)
     }
 
-    /// Checks the result of a read that began at `floor`. The number 0 means that the key was absent.
+    /// Checks the result of a read. `floor` is the key's highest known number when the read began. The number 0 means
+    /// that the key was absent.
     ///
     /// # Errors
-    /// [`STALE`] below the floor, and [`UNASKED`] above the highest attempted write.
+    /// [`STALE`] if `number` is below `floor`. [`UNASKED`] if it exceeds the highest number that any write attempted.
     #[inline]
     pub fn read(&self, key: usize, floor: u64, number: u64) -> Result<(), Violation> {
         if number == floor {
@@ -58,11 +63,11 @@ impl<'a> RisingCheck<'a> {
         }
         let attempted = self.attempted[key].load(Ordering::SeqCst);
         if number < floor {
-            let text = format!("line {key}: {number} was read after {floor} was known");
+            let text = format!("key {key}: {number} was read after {floor} was known");
             return Violation::new(STALE, text);
         }
         if number > attempted {
-            let text = format!("line {key}: {number} was read, and only {attempted} was asked for");
+            let text = format!("key {key}: {number} was read, and only {attempted} was asked for");
             return Violation::new(UNASKED, text);
         }
         self.confirm(key, number);

@@ -1,4 +1,5 @@
-//! Checks that no thread reads an older version than any thread had seen before the read began.
+//! Checks for stale reads: each read must return a version at least as new as any that a thread saw before the read
+//! began.
 
 use super::Violation;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,7 @@ impl SeenCheck {
         self.versions[key as usize].load(Ordering::SeqCst)
     }
 
-    /// A read that began at `floor` gave this version.
+    /// Checks the version that a read returned. `floor` is the key's highest known version when the read began.
     ///
     /// # Errors
     /// `stale-read` when the version is below the floor.
@@ -34,7 +35,7 @@ impl SeenCheck {
         Ok(())
     }
 
-    /// A write that began at `floor` made this version.
+    /// Checks the version that a write created. `floor` is the key's highest known version when the write began.
     ///
     /// # Errors
     /// `version-not-rising` when its version is not above the floor.
@@ -47,10 +48,10 @@ impl SeenCheck {
         Ok(())
     }
 
-    /// Checks a read that began at `floor` and found no entry.
+    /// Checks a read that found no entry. `floor` is the key's highest known version when the read began.
     ///
     /// # Errors
-    /// `line-lost` when it had been there: nothing here deletes.
+    /// `line-lost` if the key existed before the read began, because the workloads never delete keys.
     pub fn missing(&self, key: u32, floor: u64) -> Result<(), Violation> {
         if floor == 0 {
             return Ok(());
@@ -60,7 +61,7 @@ impl SeenCheck {
 
     fn learn(&self, key: u32, version: u64) {
         let known = &self.versions[key as usize];
-        // Most reads see no new version. Loading first avoids contention on the CPU cache line.
+        // Most reads see no new version, so check before writing, to avoid contention on the CPU cache line.
         if known.load(Ordering::SeqCst) < version {
             known.fetch_max(version, Ordering::SeqCst);
         }

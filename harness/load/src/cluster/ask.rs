@@ -20,12 +20,12 @@ pub enum AskError {
         /// The I/O error.
         why: io::Error,
     },
-    /// The node refused.
+    /// The node answered with an error frame.
     #[error("{address} answered {code:?}: {text}")]
     Refused {
         /// The node's address.
         address: SocketAddr,
-        /// The code, if it is one that is known here.
+        /// The error code, or `None` if this build does not know it.
         code: Option<Code>,
         /// The node's error message.
         text: String,
@@ -45,7 +45,8 @@ pub enum AskError {
 pub struct Topology {
     /// The placement epoch.
     pub epoch: u64,
-    /// The number of shards, without those of a doubling that is in progress: see [`Topology::layout`].
+    /// The base number of shards. While the shard count is being doubled, this is still the old count.
+    /// [`Topology::layout`] also includes the shards that have been split off so far.
     pub shards: u32,
     /// The nodes.
     pub nodes: Vec<Node>,
@@ -60,13 +61,13 @@ impl Topology {
         Layout::new(self.shards, split).unwrap_or(Layout::even(self.shards.max(1)))
     }
 
-    /// The leader of a shard, unless it is not known.
+    /// Returns the node id of a shard's leader, or `None` if it is unknown.
     pub fn leader_of(&self, shard: u32) -> Option<u32> {
         let row = self.placement.iter().find(|row| row.shard == shard)?;
         (row.leader != 0).then_some(row.leader)
     }
 
-    /// Whether every shard has a leader.
+    /// Returns true if every shard has a leader.
     pub fn complete(&self) -> bool {
         self.shards > 0 && (0..self.layout().count()).all(|shard| self.leader_of(shard).is_some())
     }
@@ -77,21 +78,21 @@ impl Topology {
     }
 }
 
-/// A connection that waits for each answer.
+/// A blocking connection to one node.
 pub struct Ask {
     address: SocketAddr,
     stream: Socket,
     buffer: Vec<u8>,
     request: u64,
-    /// The latest layout that the node has sent, once the connection follows splits.
+    /// The latest shard layout that the node has sent. It is `None` until `follow` subscribes to layout changes.
     layout: Option<Layout>,
 }
 
 impl Ask {
-    /// Connects and says hello to `engine` of the node; every wait lasts at most `wait_max`.
+    /// Connects to a node and sends `Hello` to its engine with index `engine`. Every wait lasts at most `wait_max`.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
     pub fn connect(
         address: SocketAddr,
         engine: u32,
@@ -104,7 +105,7 @@ impl Ask {
     /// Like [`Ask::connect`], with credentials.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
     pub fn connect_as(
         address: SocketAddr,
         credentials: &Credentials,
@@ -117,10 +118,11 @@ impl Ask {
         Ok((ask, welcome))
     }
 
-    /// Says hello in at most this protocol version. With version 1 the node sends only the error codes of that version.
+    /// Sends `Hello`, offering at most the given protocol version. With version 1 the node sends only the error codes
+    /// of that version.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
     pub fn greet(
         &mut self,
         credentials: &Credentials,
@@ -141,10 +143,10 @@ impl Ask {
         self.decoded(Welcome::KIND, &welcome, Welcome::decode)
     }
 
-    /// Connects, with TLS if `credentials` have it, and sends nothing.
+    /// Connects without sending a hello. Uses TLS if `credentials` include TLS settings.
     ///
     /// # Errors
-    /// [`AskError::Unreachable`].
+    /// [`AskError::Unreachable`] if an operation on the socket fails.
     pub fn without_hello(
         address: SocketAddr,
         credentials: &Credentials,
@@ -155,10 +157,10 @@ impl Ask {
         Ok(Ask { address, stream, buffer: Vec::new(), request: 0, layout: None })
     }
 
-    /// Sends one frame and waits for its answer: the kind and the body.
+    /// Sends one frame, and returns the kind and body of its reply.
     ///
     /// # Errors
-    /// [`AskError`]; an error frame is [`AskError::Refused`].
+    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid frame arrives.
     pub fn call(
         &mut self,
         kind: Kind,
@@ -172,7 +174,7 @@ impl Ask {
     /// Sends one frame and does not wait.
     ///
     /// # Errors
-    /// [`AskError::Unreachable`].
+    /// [`AskError::Unreachable`] if an operation on the socket fails.
     pub fn send(
         &mut self,
         kind: Kind,
@@ -185,7 +187,7 @@ impl Ask {
     /// Like [`Ask::send`], with this header and the next request id.
     ///
     /// # Errors
-    /// [`AskError::Unreachable`].
+    /// [`AskError::Unreachable`] if an operation on the socket fails.
     pub fn send_with(
         &mut self,
         header: Header,
@@ -197,10 +199,10 @@ impl Ask {
         self.stream.write_all(&frame).map_err(|why| self.unreachable(why))
     }
 
-    /// Sends requests in one write, without waiting for replies. Returns their number.
+    /// Sends requests in one write, without waiting for replies. Returns the number of requests sent.
     ///
     /// # Errors
-    /// [`AskError::Unreachable`].
+    /// [`AskError::Unreachable`] if an operation on the socket fails.
     pub fn send_all<'a>(
         &mut self,
         shard: u32,
@@ -219,15 +221,15 @@ impl Ask {
     /// Waits for the next frame.
     ///
     /// # Errors
-    /// [`AskError`]; an error frame is [`AskError::Refused`].
+    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid frame arrives.
     pub fn receive(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
         self.receive_with_header().map(|(header, body)| (header.kind, body))
     }
 
-    /// From now on every wait lasts at most `wait_max`.
+    /// Sets the timeout of all later reads and writes to `wait_max`.
     ///
     /// # Errors
-    /// [`AskError::Unreachable`].
+    /// [`AskError::Unreachable`] if an operation on the socket fails.
     pub fn wait_at_most(&self, wait_max: Duration) -> Result<(), AskError> {
         self.stream.wait_at_most(wait_max).map_err(|why| self.unreachable(why))
     }
@@ -242,10 +244,10 @@ impl Ask {
         matches!(wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX), Ok(Some(_)))
     }
 
-    /// Waits for the next frame, and gives its header too.
+    /// Waits for the next frame, and returns its header and body.
     ///
     /// # Errors
-    /// As of [`Ask::receive`].
+    /// As for [`Ask::receive`].
     pub fn receive_with_header(&mut self) -> Result<(Header, Vec<u8>), AskError> {
         loop {
             let split = wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX);
@@ -279,7 +281,7 @@ impl Ask {
     /// Requests the topology.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
     pub fn topology(&mut self) -> Result<Topology, AskError> {
         let reply = self
             .call(message::Topology::KIND, 0, |out| message::Topology { known: 0 }.encode(out))?;
@@ -294,10 +296,11 @@ impl Ask {
         })
     }
 
-    /// Declares that the connection follows splits, and returns the layout. `None` if the node is too old to split.
+    /// Subscribes to changes of the shard layout, and returns the current layout. Returns `None` if the node's version
+    /// does not support splits.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
     pub fn follow(&mut self) -> Result<Option<Layout>, AskError> {
         self.layout = None;
         match self.call(LayoutFollow::KIND, 0, |out| LayoutFollow { reserved: 0 }.encode(out)) {
@@ -307,7 +310,7 @@ impl Ask {
         Ok(self.layout)
     }
 
-    /// Returns the layout as of the last received frame, if the connection follows splits.
+    /// Returns the shard layout as of the last received frame, or `None` before `follow` has succeeded.
     pub fn layout(&self) -> Option<Layout> {
         self.layout
     }
@@ -353,7 +356,7 @@ impl Ask {
 /// Returns the status code of `GET path`. Each wait lasts at most `wait_max`.
 ///
 /// # Errors
-/// When nobody answers, or not with HTTP.
+/// If the connection fails or times out, or the response is not HTTP.
 pub fn http_status(address: SocketAddr, path: &str, wait_max: Duration) -> io::Result<u16> {
     http_get(address, path, wait_max).map(|(status, _)| status)
 }
@@ -361,7 +364,7 @@ pub fn http_status(address: SocketAddr, path: &str, wait_max: Duration) -> io::R
 /// Returns the status and the body of `GET path`.
 ///
 /// # Errors
-/// When nobody answers, or not with HTTP.
+/// If the connection fails or times out, or the response is not HTTP.
 pub fn http_get(address: SocketAddr, path: &str, wait_max: Duration) -> io::Result<(u16, Vec<u8>)> {
     let answer = super::http::Http::connect(address, wait_max)?.ask(&format!("GET {path}"), b"")?;
     Ok((answer.status, answer.body))

@@ -13,51 +13,53 @@ pub struct ClusterConfig {
     pub nodes: u32,
     /// The number of data-plane threads per node.
     pub cores: u32,
-    /// Shards of the cluster; none = the server's default.
+    /// The number of shards. `None` uses the server's default.
     pub shards: Option<u32>,
     /// The server binary. The default is the `tercetd` next to this program.
     pub tercetd: Option<PathBuf>,
-    /// The first client port. HTTP ports start 80 above it, and Redis ports 21 below. `None` chooses free ports.
+    /// Node 1's client port. Further nodes use consecutive ports. A node's HTTP port is its client port plus 80, and
+    /// its Redis port is its client port minus 21. `None` chooses free ports.
     pub first_port: Option<u16>,
-    /// True if the nodes serve the Redis protocol. Servers before feature level 18 reject that flag.
+    /// True if the nodes are started with `--resp`, to serve the Redis protocol. Server versions older than feature
+    /// level 18 reject `--resp`.
     pub resp: bool,
-    /// The directory of all nodes' directories and logs; made if it is not there.
+    /// The parent directory of all nodes' data directories and logs. It is created if necessary.
     pub data_dir: PathBuf,
-    /// Whether the data stays when the cluster is dropped.
+    /// The choice between keeping and removing the data when the cluster is dropped.
     pub keep: Keep,
     /// Further flags for every node, such as `--wal direct`.
     pub flags: Vec<String>,
-    /// The CPUs of each node, in order; shorter or empty = not pinned.
+    /// The CPUs to which each node is pinned, in node order. A node with a missing or empty entry is not pinned.
     pub cpus: Vec<Vec<usize>>,
     /// The network location of each node, in order. If empty, all nodes use the loopback interface.
     pub homes: Vec<Home>,
-    /// How many files each node may open; none = as many as this process.
+    /// Each node's limit on open files. `None` inherits this process's limit.
     pub files_max: Option<u64>,
-    /// The node secret, with which the nodes require TLS and credentials; none = an open cluster.
+    /// The node secret, which makes the nodes require TLS and credentials. `None` starts a cluster without security.
     pub secret: Option<Secret>,
 }
 
 impl ClusterConfig {
-    /// Returns the configuration with a new node secret, which it writes into the data directory.
+    /// Generates a node secret, writes it into the data directory, and returns a configuration that uses the secret.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the secret cannot be written.
     pub fn secured(self) -> Result<ClusterConfig, ClusterError> {
         let io = |why| ClusterError::Io { what: "writing the node secret".into(), why };
         Ok(ClusterConfig { secret: Some(Secret::create(&self.data_dir).map_err(io)?), ..self })
     }
 }
 
-/// A node's own IP address, and the command that runs a program in its network.
+/// A node's own IP address, and the command prefix that runs a program in the node's network.
 #[derive(Clone, Debug)]
 pub struct Home {
-    /// The address.
+    /// The node's IP address.
     pub ip: IpAddr,
     /// The command prefix, such as `ip netns exec NAME`.
     pub enter: Vec<String>,
 }
 
-/// The treatment of the data when a cluster is dropped.
+/// Selects what happens to a cluster's data when the cluster is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
     /// Keep the data.
@@ -69,13 +71,13 @@ pub enum Keep {
 /// The reason that a cluster failed to start or run.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// There is no server to start.
+    /// No `tercetd` binary was found.
     #[error("no tercetd beside this program. Build it (make release), or name it with --tercetd")]
     NoServer,
     /// An operation on a file, a port or a process failed.
     #[error("{what}: {why}")]
     Io {
-        /// The operation.
+        /// A description of the operation that failed.
         what: String,
         /// The I/O error.
         why: io::Error,
@@ -83,21 +85,21 @@ pub enum ClusterError {
     /// A node exited unexpectedly.
     #[error("node {node} ended with {status}. The end of its log:\n{tail}")]
     Ended {
-        /// The node.
+        /// The id of the node that exited.
         node: u32,
-        /// Its exit status.
+        /// The node's exit status.
         status: ExitStatus,
-        /// The last lines of its log.
+        /// The last lines of the node's log.
         tail: String,
     },
     /// A wait for a node or a leader timed out.
     #[error("{what} within {} s. The end of node {node}'s log:\n{tail}", super::START_MAX.as_secs())]
     Late {
-        /// The event that did not happen.
+        /// A description of the awaited event that did not happen in time.
         what: String,
         /// The node whose log is shown.
         node: u32,
-        /// The last lines of its log.
+        /// The last lines of the node's log.
         tail: String,
     },
 }

@@ -16,14 +16,14 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Docker's own profile forbids io_uring.
+/// The seccomp profile for the containers. Docker's default profile forbids io_uring.
 const SECCOMP: &str = include_str!("../../../../docker/seccomp.json");
-/// The server, in the image.
+/// The path of the server binary inside the image.
 const TERCETD: &str = "/usr/bin/tercetd";
 /// The number of addresses at the start of the subnet that nodes do not use.
 const ADDRESSES_BEFORE: u32 = 10;
 
-/// A network, and the containers in it. Dropping it removes them.
+/// A Docker network and its containers. Both are removed when this value is dropped.
 #[derive(Debug)]
 pub struct Containers {
     image: String,
@@ -33,10 +33,10 @@ pub struct Containers {
 }
 
 impl Containers {
-    /// Makes the network.
+    /// Checks that the image exists, and creates the Docker network.
     ///
     /// # Errors
-    /// [`ClusterError::Io`], with what Docker says.
+    /// [`ClusterError::Io`], with Docker's error message.
     pub fn new(image: &str) -> Result<Containers, ClusterError> {
         docker(&["image", "inspect", image]).map_err(|why| ClusterError::Io {
             what: format!("looking for the image {image}, which `make docker` builds"),
@@ -54,10 +54,10 @@ impl Containers {
         Ok(Containers { image: image.to_owned(), name, network })
     }
 
-    /// Starts a cluster in the network. The cluster must be dropped before `self`.
+    /// Starts a cluster in the Docker network. The cluster must be dropped before `self`.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if the data directory cannot be prepared or the cluster does not start.
     pub fn start(&self, mut config: ClusterConfig) -> Result<Cluster, ClusterError> {
         let io = |why| ClusterError::Io { what: "preparing the nodes' directory".into(), why };
         config.data_dir = config.data_dir.canonicalize().map_err(io)?;
@@ -105,7 +105,8 @@ impl Containers {
     fn remove(&self) -> Result<(), ClusterError> {
         let left = docker(&["ps", "-aq", &format!("--filter=network={}", self.name)])?;
         for container in left.lines() {
-            // The container may already be removing itself. If it remains, removing the network fails and reports that.
+            // Ignore errors, because `docker run --rm` may already be removing the container. If the container
+            // survives, removing the network below fails and reports it.
             let _ = docker(&["rm", "--force", "--volumes", container]);
         }
         docker(&["network", "rm", &self.name]).map(drop)

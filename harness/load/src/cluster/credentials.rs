@@ -1,4 +1,5 @@
-//! The credentials with which the harness connects to a cluster, for the library, raw frames and HTTP alike.
+//! The credentials that the harness uses to connect to a cluster, whether through the client library, raw frames or
+//! HTTP.
 
 use super::Socket;
 use client::{Config, ConnectionString};
@@ -17,21 +18,22 @@ struct Secure {
     string: ConnectionString,
     connector: Connector,
     token: String,
-    /// The host name from which each address was resolved. With `ca-file`, a node's certificate must have that name.
+    /// Maps each IP address to the host name from which it was resolved. If the connection string has `ca-file`, the
+    /// TLS handshake checks the node's certificate against this name.
     hosts: Mutex<BTreeMap<IpAddr, String>>,
 }
 
 /// The addresses of some nodes, and the credentials for them.
 #[derive(Clone, Default, Debug)]
 pub struct Servers {
-    /// The nodes' ports.
+    /// The nodes' socket addresses.
     pub addresses: Vec<SocketAddr>,
-    /// The credentials.
+    /// The credentials for connecting to the nodes.
     pub credentials: Credentials,
 }
 
 impl Credentials {
-    /// Returns the credentials of plain TCP.
+    /// Returns empty credentials, which select plain TCP.
     pub fn none() -> &'static Credentials {
         static NONE: Credentials = Credentials(None);
         &NONE
@@ -50,7 +52,8 @@ impl Credentials {
         Ok(Credentials(Some(Arc::new(Secure { string, connector, token, hosts }))))
     }
 
-    /// Returns credentials that trust the same CAs and present another token. An empty one presents nothing.
+    /// Returns credentials that trust the same CAs but present `token`. With an empty token, the client does not
+    /// authenticate.
     ///
     /// # Panics
     /// If these are the credentials of plain TCP.
@@ -80,7 +83,7 @@ impl Credentials {
         Ok(addresses)
     }
 
-    /// Opens a connection on which no wait takes longer than `wait_max`.
+    /// Opens a connection, with `wait_max` as the timeout of every blocking operation.
     ///
     /// # Errors
     /// When nobody listens.

@@ -8,7 +8,7 @@ impl Cluster {
     /// Like [`Cluster::spawn_another`], for a cluster in which each node has its own IP address.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the node's process cannot be started.
     pub fn spawn_at(&mut self, home: Home) -> Result<u32, ClusterError> {
         assert_eq!(self.config.homes.len(), self.nodes.len(), "all nodes have homes");
         let addresses = addresses_at(std::slice::from_ref(&home));
@@ -19,7 +19,8 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Sets the address on which a stopped node will listen. No node's `--peers` changes.
+    /// Sets the IP address on which a stopped node will listen after its next start. The list of initial members that
+    /// is passed as `--peers` keeps the old address.
     pub fn readdress(&mut self, node: u32, ip: IpAddr) {
         let process = self.process_mut(node);
         assert!(process.child.is_none(), "node {node} runs");

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A connection.
+/// A blocking HTTP/1.1 connection.
 pub struct Http {
     socket: BufReader<Socket>,
     credentials: Credentials,
@@ -15,16 +15,16 @@ pub struct Http {
 /// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Its status.
+    /// The HTTP status code.
     pub status: u16,
-    /// Its headers, their names in lower case.
+    /// The response headers as (name, value), with names in lower case.
     pub headers: Vec<(String, String)>,
-    /// Its body, once that is read.
+    /// The response body. It is empty if only the head has been read.
     pub body: Vec<u8>,
 }
 
 impl Http {
-    /// Connects. No later wait takes longer than `wait_max`.
+    /// Connects. `wait_max` is the timeout for each later read and write.
     ///
     /// # Errors
     /// If the connection cannot be opened. The other methods fail on a timeout or a malformed response.
@@ -32,10 +32,10 @@ impl Http {
         Http::connect_as(address, Credentials::none(), wait_max)
     }
 
-    /// Like [`Http::connect`], with credentials. Each request carries their token, if they have one.
+    /// Like [`Http::connect`], but with credentials. If they include a token, it is sent with every request.
     ///
     /// # Errors
-    /// When nobody listens.
+    /// If the connection cannot be opened.
     pub fn connect_as(
         address: SocketAddr,
         credentials: &Credentials,
@@ -64,7 +64,7 @@ impl Http {
         self.write(&[head.as_bytes(), b"\r\n", body].concat())
     }
 
-    /// Sends bytes as they are.
+    /// Writes raw bytes to the connection, without HTTP framing.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.socket.get_mut().write_all(bytes)
     }
@@ -118,7 +118,7 @@ impl Http {
 }
 
 impl Answer {
-    /// A header, by its name in lower case.
+    /// Returns the value of a header. `name` must be in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
@@ -128,7 +128,7 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The text at a JSON pointer of its body; empty if there is none.
+    /// Returns the string at a JSON pointer in the response body, or an empty string if there is none.
     pub fn text(&self, pointer: &str) -> String {
         self.json().pointer(pointer).and_then(Value::as_str).unwrap_or_default().into()
     }

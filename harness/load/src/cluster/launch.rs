@@ -16,13 +16,13 @@ pub const LAUNCH: &str = "__launch";
 /// A program to start.
 #[derive(Clone, Debug)]
 pub struct Launch {
-    /// The program.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// Its arguments.
+    /// The program's arguments.
     pub arguments: Vec<String>,
-    /// The file to which its output is appended.
+    /// The file to which the program's output is appended.
     pub log: PathBuf,
-    /// The CPUs that it may use; empty = all of ours.
+    /// The CPUs to which the program is pinned. If empty, it inherits this process's affinity.
     pub cpus: Vec<usize>,
 }
 
@@ -104,7 +104,8 @@ pub fn usable_cpus() -> Vec<usize> {
     }
 }
 
-/// Finds a program next to this one, or one directory up, because tests run in `deps`.
+/// Finds a program in this executable's directory or in its parent. The parent is searched because Cargo puts test
+/// binaries in the `deps` subdirectory.
 pub fn sibling_program(name: &str) -> Option<PathBuf> {
     let me = std::env::current_exe().ok()?;
     let near = me.parent()?;

@@ -2,17 +2,18 @@
 //!
 //! # How it works
 //!
-//! Ports are found by binding port 0, and stay reserved. Each node gets a data directory and a log of its
-//! own under one directory. A node is ready when `GET /readyz` says 200; the cluster is ready when the
-//! topology names a leader for every shard.
+//! Free ports are found by binding port 0, and stay reserved until the cluster is dropped. Each node has its own data
+//! directory and log under a common directory. A node is ready when `GET /readyz` returns 200. The cluster is ready
+//! when every shard has a leader.
 //!
-//! A cluster with a [`Secret`] requires TLS and credentials, and its helpers act as the administrator.
+//! A cluster with a [`Secret`] requires TLS and credentials. The methods of `Cluster` then authenticate as the
+//! administrator.
 //!
 //! # Invariants
 //!
-//! - No process outlives its [`Cluster`]: dropping it stops them, and the kernel stops them when the
-//!   thread that started them dies. So start and restart nodes on a thread that lives as long.
-//! - Every wait is bounded, and what failed says so with the end of the node's log.
+//! - No node outlives its [`Cluster`], because dropping the cluster stops the nodes. The kernel also stops a node when
+//!   the thread that started it exits, so start and restart nodes on a thread that lives as long as the cluster.
+//! - Every wait has a timeout, whose error includes the last lines of the node's log.
 
 pub mod ask;
 mod config;
@@ -60,7 +61,7 @@ pub const STOP_MAX: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Lines of a log that are shown when its node fails.
+/// The number of lines from the end of a node's log that are shown when the node fails.
 const LOG_TAIL_LINES: usize = 20;
 
 /// One node's process.
@@ -68,17 +69,17 @@ const LOG_TAIL_LINES: usize = 20;
 pub struct Process {
     /// The node's id, from 1.
     pub node: u32,
-    /// Where clients connect.
+    /// The address of the node's client port.
     pub address: SocketAddr,
-    /// Where HTTP is served.
+    /// The address of the node's HTTP port.
     pub http: SocketAddr,
-    /// The address of its Redis port, if the cluster has those.
+    /// The address of the node's Redis port, if the cluster serves the Redis protocol.
     pub resp: Option<SocketAddr>,
-    /// Its directory.
+    /// The node's data directory.
     pub data_dir: PathBuf,
-    /// Its log.
+    /// The path of the node's log file.
     pub log: PathBuf,
-    /// The time from its latest start to readiness, in milliseconds.
+    /// The time from the node's latest start until it was ready, in milliseconds.
     pub startup_ms: f64,
     child: Option<Child>,
     /// The process id of the server in a container, where `child` is only `docker run`.
@@ -119,7 +120,7 @@ pub struct Cluster {
     nodes: Vec<Process>,
     /// Bound sockets that reserve the nodes' ports, even while a node is down.
     reserved: Vec<OwnedFd>,
-    /// From the last node's start to a leader for every shard, in milliseconds.
+    /// The time from the last node's start until every shard had a leader, in milliseconds.
     pub leaders_ms: f64,
 }
 
@@ -127,7 +128,7 @@ impl Cluster {
     /// Starts all nodes and waits until every shard has a leader.
     ///
     /// # Errors
-    /// [`ClusterError`]; nothing is left running.
+    /// [`ClusterError`] if a node fails to start, or the leaders are not elected in time. No node is left running.
     pub fn start(config: ClusterConfig) -> Result<Cluster, ClusterError> {
         assert!(config.nodes > 0, "a cluster has at least one node");
         let tercetd = config.tercetd.clone().or_else(|| sibling_program("tercetd"));
@@ -154,8 +155,8 @@ impl Cluster {
         }
         let since = Instant::now();
         for node in 1..=cluster.config.nodes {
-            // The node may have waited for another that has exited. Report that exit first, because its log has the
-            // cause.
+            // This node may fail to become ready because another node has exited. So check for exits before returning
+            // this node's error: the exited node's log has the cause.
             let ready = cluster.wait_ready(node);
             (1..=cluster.config.nodes).try_for_each(|other| cluster.check(other))?;
             ready?;
@@ -165,7 +166,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The nodes, by id from 1.
+    /// Returns the nodes in order of id. Node 1 is at index 0.
     pub fn nodes(&self) -> &[Process] {
         &self.nodes
     }
@@ -175,12 +176,12 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address).collect()
     }
 
-    /// Returns the administrator's credentials, which are empty for an open cluster.
+    /// Returns the administrator's credentials, which are empty if the cluster runs without security.
     pub fn credentials(&self) -> &Credentials {
         self.config.secret.as_ref().map_or(Credentials::none(), |secret| &secret.admin)
     }
 
-    /// Returns the client ports with the administrator's credentials.
+    /// Returns the nodes' client addresses, together with the administrator's credentials.
     pub fn servers(&self) -> Servers {
         Servers { addresses: self.addresses(), credentials: self.credentials().clone() }
     }
@@ -190,17 +191,17 @@ impl Cluster {
         self.config.secret.as_ref()
     }
 
-    /// Starts nodes with this secret from now on, and acts as its administrator.
+    /// Uses this node secret for all later node starts, and its administrator's credentials for all later requests.
     pub fn secure_with(&mut self, secret: Secret) {
         self.config.secret = Some(secret);
     }
 
-    /// Where the nodes' data and logs are.
+    /// Returns the directory that contains the nodes' data and logs.
     pub fn data_dir(&self) -> &Path {
         &self.config.data_dir
     }
 
-    /// Leaves the data and the logs where they are, whatever was configured.
+    /// Keeps the data and logs when the cluster is dropped, overriding `ClusterConfig::keep`.
     pub fn keep_data(&mut self) {
         self.config.keep = Keep::Data;
     }
@@ -216,22 +217,23 @@ impl Cluster {
             .ask("GET /status", b"")
     }
 
-    /// Sets the server binary for all later starts.
+    /// Sets the `tercetd` binary that is used whenever a node is started from now on.
     pub fn serve_with(&mut self, tercetd: PathBuf) {
         self.tercetd = tercetd;
     }
 
-    /// Sends a signal to a node that runs. After SIGSTOP, it returns when all threads of the node have stopped.
+    /// Sends a signal to a node, if the node is running. For SIGSTOP, waits until all of the node's threads have
+    /// stopped.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the signal cannot be sent.
     pub fn signal(&self, node: u32, signal: Signal) -> Result<(), ClusterError> {
         let Some(child) = &self.process(node).child else { return Ok(()) };
         let io = |why| ClusterError::Io { what: format!("a signal to node {node}"), why };
         system::signal(child, signal).map_err(io)
     }
 
-    /// The process id of a node that runs.
+    /// Returns a node's process id, or `None` if the node is not running.
     pub fn pid(&self, node: u32) -> Option<u32> {
         self.process(node).child.as_ref().map(Child::id)
     }
@@ -239,7 +241,7 @@ impl Cluster {
     /// Ends a node with SIGKILL and waits until it is gone.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if killing the process or waiting for it fails.
     pub fn kill(&mut self, node: u32) -> Result<(), ClusterError> {
         let Some(mut child) = self.process_mut(node).child.take() else { return Ok(()) };
         let io = |why| ClusterError::Io { what: format!("killing node {node}"), why };
@@ -248,10 +250,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends a node with SIGTERM, then, after [`STOP_MAX`], with SIGKILL. `None`: it had to be killed.
+    /// Stops a node with SIGTERM and returns its exit status. After [`STOP_MAX`], kills it with SIGKILL and returns
+    /// `None`.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if signalling the node or waiting for its exit fails.
     pub fn stop_node(&mut self, node: u32) -> Result<Option<ExitStatus>, ClusterError> {
         self.signal(node, Signal::TERM)?;
         self.wait_ended(node)
@@ -277,7 +280,7 @@ impl Cluster {
     /// time.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if the node cannot be started, exits, or is not ready in time.
     pub fn restart(&mut self, node: u32, flags: &[&str]) -> Result<Duration, ClusterError> {
         assert!(self.process(node).child.is_none(), "node {node} runs already");
         self.spawn(node, flags)?;
@@ -288,15 +291,15 @@ impl Cluster {
     /// the cluster.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the node's process cannot be set up or started.
     pub fn spawn_another(&mut self) -> Result<u32, ClusterError> {
         self.spawn_another_with(&[])
     }
 
-    /// Like [`Cluster::spawn_another`], with further flags.
+    /// Like [`Cluster::spawn_another`], but passes additional command-line flags to the node.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the node's process cannot be set up or started.
     pub fn spawn_another_with(&mut self, flags: &[&str]) -> Result<u32, ClusterError> {
         let ports = addresses(1, None, &mut self.reserved);
         let ports = ports
@@ -311,17 +314,17 @@ impl Cluster {
     /// Removes the data directory of a stopped node.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the directory cannot be removed.
     pub fn lose_disk(&mut self, node: u32) -> Result<(), ClusterError> {
         assert!(self.process(node).child.is_none(), "node {node} runs");
         let io = |why| ClusterError::Io { what: format!("removing node {node}'s data"), why };
         fs::remove_dir_all(&self.process(node).data_dir).map_err(io)
     }
 
-    /// Starts a node and does not wait.
+    /// Starts a node without waiting for it to become ready.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if the node's process cannot be set up or started.
     pub fn spawn(&mut self, node: u32, flags: &[&str]) -> Result<(), ClusterError> {
         let io = |what: &str, why| ClusterError::Io { what: format!("{what} of node {node}"), why };
         let process = &mut self.nodes[node as usize - 1];
@@ -352,10 +355,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node says that it is ready. Gives the time since its start.
+    /// Waits until the node's `/readyz` returns 200. Returns the time since the node was started.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if the node exits, or is not ready within `START_MAX`.
     pub fn wait_ready(&mut self, node: u32) -> Result<Duration, ClusterError> {
         loop {
             self.check(node)?;
@@ -372,10 +375,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node names a living leader for every shard.
+    /// Waits until some node reports a running leader for every shard.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if a shard still has no running leader after `START_MAX`.
     pub fn wait_leaders(&mut self) -> Result<Topology, ClusterError> {
         let until = Instant::now() + START_MAX;
         loop {
@@ -400,7 +403,7 @@ impl Cluster {
     /// Waits until every node knows that the cluster has reached a feature level.
     ///
     /// # Errors
-    /// [`ClusterError::Late`].
+    /// [`ClusterError::Late`] if a node does not report `level` within `START_MAX`.
     pub fn wait_level(&self, level: u32) -> Result<(), ClusterError> {
         let until = Instant::now() + START_MAX;
         for node in 1..=self.nodes.len() as u32 {
@@ -414,7 +417,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Describes each replica whose state differed from that of the others at a state check.
+    /// Returns a message for each replica that `/status` reports as diverged, meaning that its state differed from that
+    /// of the other replicas in its Raft group.
     pub fn diverged(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         for status in self.nodes.iter().filter_map(|node| self.status(node.node)) {
@@ -444,7 +448,7 @@ impl Cluster {
         .topology()
     }
 
-    /// Returns the first running leader of the shard that a running node reports.
+    /// Asks the running nodes for the shard's leader, and returns the first answer that names a running node.
     pub fn leader_of(&self, shard: u32) -> Option<u32> {
         let living = self.nodes.iter().filter(|node| node.child.is_some());
         let says = |node: &Process| self.topology_of(node.node).ok()?.leader_of(shard);
@@ -477,7 +481,8 @@ impl Cluster {
         &self.config.data_dir
     }
 
-    /// Returns the longest snapshot slice that each node reports for any core, in milliseconds of CPU time.
+    /// Returns, for each node, the longest time that any core spent on one slice of a snapshot, in milliseconds of CPU
+    /// time.
     pub fn snapshot_stalls_ms(&self) -> Vec<f64> {
         let of_node = |node: &Process| {
             let status = self.status(node.node)?;
@@ -502,7 +507,7 @@ impl Cluster {
     /// Stops all nodes gracefully, and returns those that had to be killed.
     ///
     /// # Errors
-    /// [`ClusterError::Io`].
+    /// [`ClusterError::Io`] if signalling a node or waiting for its exit fails.
     pub fn stop(&mut self) -> Result<Vec<u32>, ClusterError> {
         let all = 1..=self.nodes.len() as u32;
         for node in all.clone() {
@@ -567,7 +572,7 @@ impl Cluster {
     /// Checks that a started node is still running.
     ///
     /// # Errors
-    /// [`ClusterError::Ended`], with the end of its log.
+    /// [`ClusterError::Ended`] if the node has exited. The error includes the last lines of its log.
     pub fn check(&mut self, node: u32) -> Result<(), ClusterError> {
         let Some(child) = &mut self.process_mut(node).child else { return Ok(()) };
         let Ok(Some(status)) = child.try_wait() else { return Ok(()) };
@@ -593,7 +598,7 @@ impl Drop for Cluster {
         // A failure can be ignored: the kernel stops the remaining nodes when this process exits.
         let _ = self.stop();
         if std::thread::panicking() {
-            // The logs explain a failed test.
+            // Keep the data and logs, to help diagnose the failed test.
             return;
         }
         for process in &self.nodes {

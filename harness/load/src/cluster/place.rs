@@ -6,26 +6,26 @@
 
 use std::str::FromStr;
 
-/// The requested pinning.
+/// The requested pinning of threads to CPUs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Pin {
-    /// Pin when there is a CPU for every thread.
+    /// Pin threads to CPUs only if every thread can have its own CPU.
     #[default]
     Auto,
-    /// Pin nothing.
+    /// Do not pin any thread to a CPU.
     None,
-    /// Assign these CPUs round-robin: first to the nodes' threads, then to the generator.
+    /// Assign these CPUs round-robin: first to the nodes' threads, then to the load generator.
     Cpus(Vec<usize>),
 }
 
-/// The CPUs of the nodes and the generator. An empty list means no pinning.
+/// The CPUs of the nodes and of the load generator. An empty list means no pinning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     /// The CPUs of each node.
     pub nodes: Vec<Vec<usize>>,
-    /// The generator's CPU.
+    /// The load generator's CPU.
     pub generator: Vec<usize>,
-    /// A sentence that describes the placement and its reason.
+    /// A sentence that says which CPUs were chosen, and why.
     pub description: String,
 }
 
@@ -54,12 +54,12 @@ impl FromStr for Pin {
     }
 }
 
-/// Formats a list of CPUs as a flag value.
+/// Formats CPU numbers as a comma-separated list for a command-line flag.
 pub fn list(cpus: &[usize]) -> String {
     cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Says where `nodes` nodes of `cores` threads each, and the generator, run on the `usable` CPUs.
+/// Assigns the `usable` CPUs to the load generator and to `nodes` nodes of `cores` threads each.
 pub fn place(pin: &Pin, nodes: u32, cores: u32, usable: &[usize]) -> Placement {
     let threads = nodes as usize * cores as usize + 1;
     let deal = match pin {

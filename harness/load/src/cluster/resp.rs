@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A connection.
+/// A blocking RESP2 connection.
 pub struct Resp {
     socket: BufReader<Socket>,
 }
@@ -24,7 +24,8 @@ pub enum Reply {
 }
 
 impl Resp {
-    /// Connects, with TLS if the credentials have a CA. It does not send `AUTH`. No later wait takes longer than `wait_max`.
+    /// Connects, with TLS if the credentials have a CA. Does not send `AUTH`. `wait_max` is the timeout for later I/O
+    /// on the connection.
     ///
     /// # Errors
     /// When the connection cannot be opened.

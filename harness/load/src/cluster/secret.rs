@@ -8,13 +8,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tls::NodeSecret;
 
-/// The name under which `tercet init` writes a node secret.
+/// The name of the file to which `tercet init` writes a node secret.
 pub(super) const FILE_NAME: &str = "node-secret.pem";
 
 /// A node secret, and the credentials of its administrator.
 #[derive(Clone, Debug)]
 pub struct Secret {
-    /// The file that the nodes read.
+    /// The path of the secret's file, which the nodes read.
     pub file: PathBuf,
     /// The CA's fingerprint and the initial admin token.
     pub admin: Credentials,

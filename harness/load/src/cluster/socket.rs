@@ -13,10 +13,10 @@ pub enum Socket {
 }
 
 impl Socket {
-    /// Limits each later read and write to `wait_max`.
+    /// Sets `wait_max` as the timeout for subsequent reads and writes.
     ///
     /// # Errors
-    /// When `wait_max` is zero.
+    /// If `wait_max` is zero.
     pub fn wait_at_most(&self, wait_max: Duration) -> io::Result<()> {
         let tcp = match self {
             Socket::Plain(tcp) => tcp,

@@ -1,4 +1,4 @@
-//! Ports, signals and file systems.
+//! Helpers for the ports, signals and file systems of a local cluster.
 
 use super::{ClusterConfig, Home};
 use rustix::io::{Errno, retry_on_intr};
@@ -10,16 +10,18 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Child;
 
-/// With fixed ports: how far the HTTP ports are above the clients'.
+/// The offset from a node's client port up to its HTTP port, when ports are fixed.
 const HTTP_ABOVE: u32 = 80;
-/// With fixed ports: how far the Redis ports are below the clients'. With 7400 they start at 7379, clear of a local Redis at 6379.
+/// The offset from a node's client port down to its Redis port, when ports are fixed. Client port 7400 gives 7379,
+/// which avoids a local Redis at 6379.
 const RESP_BELOW: u16 = 21;
-/// Where clients connect to a node with an IP address of its own.
+/// The client port of a node that has its own IP address.
 pub const CLIENTS_PORT: u16 = 7400;
 
 /// Sends a signal to a process. It is no error if the process has exited.
 ///
-/// SIGSTOP is waited for: it goes to one thread, and the others run on until that thread is scheduled.
+/// After SIGSTOP, this waits until the process has stopped. The kernel delivers the signal to one thread, and the other
+/// threads keep running until that thread is scheduled.
 pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     let pid = Pid::from_child(child);
     let mut sent = kill_process(pid, signal);
@@ -33,14 +35,17 @@ pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Returns the client addresses and then the HTTP addresses of nodes that have their own IP addresses.
+/// Returns all client addresses followed by all HTTP addresses, for a cluster in which each node has its own IP
+/// address.
 pub(super) fn addresses_at(homes: &[Home]) -> Vec<SocketAddr> {
     let at = |port: u16| homes.iter().map(move |home| SocketAddr::new(home.ip, port));
     at(CLIENTS_PORT).chain(at(CLIENTS_PORT + HTTP_ABOVE as u16)).collect()
 }
 
-/// Returns the nodes' client addresses, then their HTTP addresses. Their sockets are added to `reserved`. While those
-/// are open, the kernel does not assign the ports as ephemeral ones. The sockets do not listen, so a node still can.
+/// Reserves two loopback ports for each node. Returns all client addresses, followed by all HTTP addresses.
+///
+/// Each port is reserved by adding a bound socket to `reserved`. While that socket is open, the kernel does not hand
+/// out the port as an ephemeral port. The socket does not listen, so the node can still bind the port and listen on it.
 pub(super) fn addresses(
     nodes: u32,
     first_port: Option<u16>,
@@ -57,7 +62,8 @@ pub(super) fn addresses(
     (0..2 * nodes).map(|at| reserve(port(at)?, reserved)).collect()
 }
 
-/// Returns the Redis address of the node whose clients connect to `clients`. On loopback it is reserved, as by [`addresses`].
+/// Returns the Redis address of the node whose client address is `clients`. A loopback port is also reserved, as in
+/// [`addresses`].
 pub(super) fn resp_address(
     clients: SocketAddr,
     config: &ClusterConfig,
@@ -71,7 +77,8 @@ pub(super) fn resp_address(
     reserve(if config.first_port.is_some() { fixed? } else { 0 }, reserved)
 }
 
-/// Binds a loopback port, or any free one for 0, without listening. It stays free for a server while `reserved` has its socket.
+/// Reserves a loopback port for a server by binding it without listening. Port 0 selects any free port. The socket is
+/// added to `reserved`, and the reservation lasts until the socket is dropped.
 ///
 /// # Errors
 /// When the port cannot be bound.
@@ -90,7 +97,7 @@ pub(super) fn with_files_max(files: u64) -> Vec<String> {
     vec!["sh".into(), "-c".into(), format!("ulimit -n {files}; exec \"$0\" \"$@\"")]
 }
 
-/// The kind of file system under `dir`, by its common name.
+/// Returns the common name of the file system that contains `dir`, such as "ext4".
 pub fn file_system(dir: &Path) -> String {
     let Ok(stat) = rustix::fs::statfs(dir) else { return "unknown".into() };
     match stat.f_type as u64 & 0xffff_ffff {

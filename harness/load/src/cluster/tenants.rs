@@ -1,4 +1,4 @@
-//! Changes to the policy of a secure cluster, which return once every node enforces them.
+//! Functions that change a secure cluster's policy. Each returns once every node enforces the change.
 
 use super::ask::Ask;
 use super::{
@@ -15,7 +15,7 @@ impl Cluster {
     /// Adds a principal with a role of the same name, and returns its credentials.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if the policy change fails or does not reach every running node in time.
     ///
     /// # Panics
     /// If the name is invalid or taken.
@@ -40,7 +40,7 @@ impl Cluster {
     /// Changes the policy as the administrator, and waits until all running nodes have the change.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// [`ClusterError`] if the policy change fails or does not reach every running node in time.
     pub fn change_policy(&self, mut change: impl FnMut(&mut Policy)) -> Result<(), ClusterError> {
         let failed = |why| ClusterError::Io {
             what: "changing the policy".into(),
@@ -54,7 +54,7 @@ impl Cluster {
         };
         let replaced = loop {
             match client.auth().update(&mut update) {
-                // A new cluster takes a moment to reach the level that has a policy.
+                // A new cluster takes a moment to reach the feature level that supports access policies.
                 Err(why) if why.code() == Some(Code::LevelTooLow) && Instant::now() < until => {
                     sleep(POLL_INTERVAL)
                 }
@@ -68,7 +68,7 @@ impl Cluster {
     /// Waits until all running nodes have at least this version of the policy.
     ///
     /// # Errors
-    /// [`ClusterError::Late`].
+    /// [`ClusterError::Late`] if a node does not get that version in time.
     pub fn await_policy(&self, version: u64) -> Result<(), ClusterError> {
         let until = Instant::now() + START_MAX;
         for process in self.nodes.iter().filter(|process| process.child.is_some()) {
@@ -83,7 +83,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks the node's engines and its HTTP side, each of which has a copy of the policy.
+    /// Returns true if the node's engines and its HTTP server all have at least this policy version. Each keeps its own
+    /// copy of the policy.
     fn has_policy(&self, process: &Process, version: u64) -> bool {
         let of_engine = |engine| {
             let connected = Ask::connect_as(

@@ -13,11 +13,11 @@ pub struct Usage {
     pub rss_anon_bytes: u64,
     /// CPU time of all threads, user and system, in seconds.
     pub cpu_seconds: f64,
-    /// CPU time of the children that it has waited for, in seconds.
+    /// The CPU time of the process's reaped children, in seconds.
     pub children_cpu_seconds: f64,
     /// Voluntary context switches of all threads.
     pub switches_voluntary: u64,
-    /// Context switches of all threads that were preempted.
+    /// Involuntary context switches (preemptions) of all threads.
     pub switches_involuntary: u64,
     /// Bytes that went to the disk.
     pub write_bytes: u64,
@@ -33,7 +33,8 @@ impl Usage {
         let io = fs::read_to_string(proc.join("io")).unwrap_or_default();
         usage.write_bytes = number_after(&io, "write_bytes:");
         let stat = fs::read_to_string(proc.join("stat")).unwrap_or_default();
-        // After the last ')' the fields are plain: utime and stime are the 12th and 13th, and the children's follow.
+        // Skip past the program's name, which ends at the last ')' and can contain spaces. The 12th to 15th fields
+        // after it are utime, stime, cutime and cstime.
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         let mut ticks = fields.skip(11).filter_map(|field| field.parse::<u64>().ok());
         let mut seconds = || ticks.by_ref().take(2).sum::<u64>() as f64 / TICKS_PER_S;

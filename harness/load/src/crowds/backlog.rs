@@ -17,15 +17,15 @@ use wire::message::QueueChange;
 use wire::queues::{Action, Draft, Fill, Row, SubQueue};
 
 const PAYLOAD_BYTES: usize = 1 << 10;
-/// The maximum number of messages per queue: half of the queue's limit.
+/// The most messages that the benchmark puts into one queue. It is half of the server's limit for a queue.
 const QUEUE_MESSAGES_MAX: u64 = 1 << 20;
 /// The number of messages per send.
 const BATCH_MESSAGES: u64 = RECEIVE_MESSAGES_MAX as u64;
 /// The memory that a node may use beyond the queue budget, for its in-memory log and its buffers.
 const OVERHEAD_MIB_MAX: f64 = 512.0;
-/// The space that page files may use beyond their messages.
+/// The disk space that page files may use beyond the size of their messages, in MiB.
 const SLACK_MIB_MAX: f64 = 64.0;
-/// How long filling, catching up or draining may take.
+/// The time limit for each phase: filling, catching up or draining.
 const PHASE_MAX: Duration = Duration::from_secs(600);
 /// The time limit for the nodes to reclaim disk space.
 const RECLAIM_MAX: Duration = Duration::from_secs(90);
@@ -39,9 +39,10 @@ const VICTIM: u32 = 1;
 pub struct Size {
     /// The number of messages, each of 1 KiB.
     pub messages: u64,
-    /// The nodes' `--queue-memory`.
+    /// The value of each node's `--queue-memory` setting, in MiB.
     pub memory_mib: u32,
-    /// The duration of the phase that produces and consumes at full backlog.
+    /// The duration of the steady phase, in which messages are produced and consumed while the backlog is at its full
+    /// size.
     pub steady: Duration,
 }
 
@@ -49,9 +50,10 @@ pub struct Size {
 struct Lane {
     bulk: Bulk,
     name: Vec<u8>,
-    /// The number of its oldest message. No other queue has numbers near it.
+    /// The number in the payload of the queue's first message, which is delayed until the end of the benchmark. Each
+    /// queue numbers its messages from a separate range.
     oldest: u64,
-    /// The numbers of the other queued messages.
+    /// The numbers of the messages that are in the queue, excluding `oldest`.
     queued: Range<u64>,
 }
 
@@ -125,7 +127,8 @@ pub fn backlog(
 }
 
 impl Backlog<'_> {
-    /// Repeats `step` on each lane until it moves no message. Returns messages per second.
+    /// Repeats `step` on all queues in parallel, until it reports 0 messages for each. Returns the throughput in
+    /// messages per second.
     fn rate(
         &mut self,
         step: impl Fn(&mut Lane, Duration) -> Result<u64, CrowdError> + Sync,
@@ -192,7 +195,7 @@ impl Backlog<'_> {
         Ok(took.as_secs_f64())
     }
 
-    /// Each group of a node, with the index that it has applied.
+    /// Returns (Raft group id, applied index) for each replica on a node.
     fn applied(&self, node: u32) -> Vec<(u64, u64)> {
         let status = self.cluster.status(node).unwrap_or_default();
         let groups = status["groups"].as_array().into_iter().flatten();
@@ -225,7 +228,7 @@ impl Backlog<'_> {
         Ok(since.elapsed())
     }
 
-    /// Returns the size of the files whose path contains `part`, on the node where it is largest.
+    /// Sums the sizes of the files whose path contains `part` on each node. Returns the largest sum, in MiB.
     fn disk_mib(&self, part: &str) -> f64 {
         let nodes = self.cluster.nodes().iter().map(|node| disk_bytes(&node.data_dir, part));
         nodes.max().unwrap_or(0) as f64 / MIB
@@ -274,7 +277,7 @@ impl Lane {
         wrong.or(lost).map_or(Ok(count), |what| Err(CrowdError::Broken(what)))
     }
 
-    /// Ends the delay of the only message that is left, and takes it.
+    /// Ends the delay of the queue's last remaining message, and consumes that message.
     fn take_oldest(&mut self) -> Result<(), CrowdError> {
         let (action, side, group, tag, name) =
             (Action::Delay, SubQueue::Live, &[], &[], &self.name);

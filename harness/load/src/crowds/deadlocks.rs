@@ -1,7 +1,7 @@
 //! Measures the time from the acquire that completes a deadlock cycle to the refusal of its victim.
 //!
-//! For comparison, the same thread times a write next to each deadlock, after the same pause. So idle cores and stalls
-//! of the host affect both alike.
+//! As a baseline, the same thread times a plain write before each single-shard deadlock. Both measurements follow a
+//! pause of the same length, so sleeping cores and stalls of the host affect them alike.
 
 use super::wait_queue::await_waiters;
 use super::{CrowdError, Figure, ms_since, name_in, percentile};
@@ -12,18 +12,18 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// The time for which the first transaction waits before the second completes the cycle.
+/// The delay between the first transaction starting to wait and the second transaction completing the deadlock cycle.
 const HEAD_START: Duration = Duration::from_millis(3);
-/// The time limit for refusing a victim.
+/// The time limit for the cluster to break a deadlock by refusing the victim's acquire.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// The wait timeout of the unrelated waiters.
+/// The timeout of the background waiters, which wait for a lock that is not part of any deadlock.
 const WAIT: Duration = Duration::from_secs(300);
 
-/// Creates `cycles` deadlocks across two shards, and as many within one shard while `waiters` wait for another lock
-/// there.
+/// Measures `cycles` deadlocks that span two shards, and then `cycles` deadlocks within one shard. During the second
+/// series, `waiters` other calls wait for an unrelated lock in that shard.
 ///
 /// # Errors
-/// [`CrowdError`].
+/// [`CrowdError`] if the cluster is unavailable, or a lock call has an unexpected result.
 pub fn deadlocks(
     cluster: &mut Cluster,
     cycles: u32,
@@ -61,7 +61,7 @@ pub fn deadlocks(
     ])
 }
 
-/// How long a write takes, in milliseconds.
+/// Pauses for `HEAD_START`, then writes a key. Returns the write's latency in milliseconds.
 fn write(client: &Client, key: &str) -> Result<f64, CrowdError> {
     sleep(HEAD_START);
     let since = Instant::now();

@@ -52,7 +52,7 @@ pub fn many(cluster: &mut Cluster, locks: u64) -> Result<Vec<Figure>, CrowdError
             &format!("{held} locks are held: acquired a second"),
             held as f64 / acquired.as_secs_f64(),
         ),
-        Figure::of("  memory of a node for each, journal in memory included, bytes", each),
+        Figure::of("  memory of a node for each, WAL in memory included, bytes", each),
         Figure::at_least("  all of them listed: locks", listed as f64, held as f64),
         Figure::of("  within, s", list_took),
         Figure::of("  longest slice of a snapshot, ms", stall),

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use wire::random::Random;
 use wire::{Request, name};
 
-/// How long one answer may take.
+/// The timeout for one reply.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// The number of requests in flight on a pipelined connection.
 pub const PIPELINE_DEPTH: u64 = 128;
@@ -66,20 +66,20 @@ pub struct Figure {
     pub limit: Limit,
 }
 
-/// The limit for a figure.
+/// The bound that a measured figure must satisfy.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
-    /// No limit.
+    /// The figure has no limit.
     None,
-    /// No more than this.
+    /// An inclusive upper limit.
     AtMost(f64),
-    /// No less than this.
+    /// An inclusive lower limit.
     AtLeast(f64),
 }
 
 impl Figure {
-    /// A figure that has no limit.
+    /// Creates a figure without a limit.
     pub fn of(what: &str, is: f64) -> Figure {
         Figure { what: what.into(), is, limit: Limit::None }
     }
@@ -123,19 +123,19 @@ pub fn percentile(of: &mut [f64], percent: f64) -> f64 {
     of.get(at).copied().unwrap_or(f64::NAN)
 }
 
-/// How long ago something was, in milliseconds.
+/// Returns the milliseconds elapsed since `then`.
 fn ms_since(then: Instant) -> f64 {
     then.elapsed().as_secs_f64() * 1e3
 }
 
-/// A name that lives in a shard.
+/// Returns a name that starts with `prefix` and hashes to `shard`.
 fn name_in(shard: u32, shards: u32, prefix: &str) -> String {
     let mut names = (0..).map(|n: u32| format!("{prefix}-{n}"));
     let found = names.find(|name| name::shard(name.as_bytes(), shards) == shard);
     found.expect("numbers go on for ever")
 }
 
-/// A connection to the leader of a shard.
+/// Opens a connection to the leader of a shard.
 fn to_leader(cluster: &mut Cluster, shard: u32, random: &mut Random) -> Result<Ask, CrowdError> {
     let topology = cluster.wait_leaders()?;
     let leader = topology.leader_of(shard).expect("it waited for the leaders");

@@ -1,8 +1,8 @@
 //! Measures the write of a key that a thousand near caches hold.
 //!
-//! Each near cache is the client's real [`CachedEntries`], with its own lease and requests. One thread drives them all over
-//! one connection. The scenario `invalidation` gives each a thread, so it also measures the time to wake a thousand
-//! threads.
+//! Each near cache is the client's real [`CachedEntries`], with its own lease and requests. One thread drives them all
+//! over one connection, so the result excludes the time to wake a thousand threads. The load scenario `invalidation`
+//! includes that time, because it gives each near cache a thread.
 
 use super::{ANSWER_MAX, CrowdError, Figure, ms_since, name_in, percentile, to_leader};
 use crate::cluster::Cluster;
@@ -17,7 +17,7 @@ use wire::random::Random;
 
 /// The number of timed writes.
 const WRITES: usize = 200;
-/// The key's shard.
+/// The shard of the key that this measurement writes.
 const SHARD: u32 = 0;
 /// The capacity of each near cache, in bytes.
 const COPIES_BYTES: usize = 4 << 10;
@@ -34,8 +34,8 @@ pub fn run(cluster: &mut Cluster, count: usize) -> Result<Vec<Figure>, CrowdErro
         writer.cache().put(key, "written").wait().map(|_| ms_since(since))
     };
     write()?;
-    // This call waits until a new cluster reaches the feature level of near caches. The raw requests below would not
-    // wait.
+    // Wait until the new cluster reaches the feature level that near caches need. This library call retries until then,
+    // whereas the raw requests below would fail.
     writer.cache().show(key).wait()?;
     let mut holders = LeaseHolders::connect(cluster, count, key.as_bytes())?;
     let mut took = Vec::new();
@@ -51,7 +51,7 @@ pub fn run(cluster: &mut Cluster, count: usize) -> Result<Vec<Figure>, CrowdErro
     }
     Ok(vec![
         Figure::at_most(
-            &format!("a write of a line that {count} agents have: p50, ms"),
+            &format!("a write of a key that {count} near caches have: p50, ms"),
             percentile(&mut took, 50.0),
             5.0,
         ),
@@ -59,13 +59,13 @@ pub fn run(cluster: &mut Cluster, count: usize) -> Result<Vec<Figure>, CrowdErro
     ])
 }
 
-/// Near caches that all read one key. Each always has a request for invalidations open.
+/// Near caches that all read one key. Each one always has a pending poll for invalidations.
 struct LeaseHolders<'k> {
     key: &'k [u8],
     all: Vec<CachedEntries<Vec<u8>>>,
     ask: Ask,
     unsent: Vec<Request<'k>>,
-    /// The near cache and the kind of each open request, by request id.
+    /// Maps the id of each pending request to the index of its near cache and the request's kind.
     open: HashMap<u64, (usize, Asked)>,
     begun: Instant,
 }
@@ -111,7 +111,10 @@ impl<'k> LeaseHolders<'k> {
                 self.handle_next_reply()?;
             }
         }
-        Err(CrowdError::Broken(format!("{} agents were given no copy", self.without_copy().len())))
+        Err(CrowdError::Broken(format!(
+            "{} near caches were given no copy",
+            self.without_copy().len()
+        )))
     }
 
     fn follow(&mut self, holder: usize) {
@@ -125,13 +128,13 @@ impl<'k> LeaseHolders<'k> {
         self.open.insert(self.ask.last_request() + self.unsent.len() as u64, (holder, asked));
     }
 
-    /// Handles the next reply. Sends the queued requests first if it has to wait.
+    /// Handles the next reply. If none has arrived yet, first sends the queued requests.
     fn handle_next_reply(&mut self) -> Result<(), CrowdError> {
         if !self.ask.has_frame() {
             self.ask.send_all(SHARD, self.unsent.drain(..))?;
         }
         let (header, body) = self.ask.receive_with_header()?;
-        let nonsense = || CrowdError::Broken(format!("no agent asked for {header:?}"));
+        let nonsense = || CrowdError::Broken(format!("no near cache asked for {header:?}"));
         let (holder, asked) = self.open.remove(&header.request).ok_or_else(nonsense)?;
         let (now, copies) = (self.now(), &mut self.all[holder]);
         copies.drain_changes();
@@ -140,7 +143,9 @@ impl<'k> LeaseHolders<'k> {
                 copies.on_filled(id, version, keep_ms, value.to_vec());
             }
             (Asked::Follow { epoch, sent }, Some(Reply::News(updates))) => {
-                copies.on_news(now, (SHARD, epoch, sent), &updates).map_err(|_| nonsense())?;
+                copies
+                    .on_invalidations(now, (SHARD, epoch, sent), &updates)
+                    .map_err(|_| nonsense())?;
                 self.follow(holder);
             }
             _ => return Err(nonsense()),

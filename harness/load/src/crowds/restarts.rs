@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-/// The interval between writes, over all shards.
+/// The interval between consecutive writes, counting the writes to all shards together.
 const WRITE_EVERY: Duration = Duration::from_millis(1);
-/// The duration of the writes before the first restart, and after the last.
+/// The time for which writes run before the first restart, and again after the last restart.
 const QUIET: Duration = Duration::from_millis(500);
 
 /// The limits that a rolling restart must meet.
@@ -31,17 +31,18 @@ pub(super) struct Writes {
     pub gap_ms: f64,
 }
 
-/// Restarts each node once.
+/// Restarts each node once while clients hold locks and write to every shard, and returns the measurements.
 ///
 /// # Errors
-/// [`CrowdError`].
+/// [`CrowdError`] if the clients cannot be set up or a node cannot be restarted.
 pub fn restarts(cluster: &mut Cluster, limits: RestartLimits) -> Result<Vec<Figure>, CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
     let config = Config::new(cluster.addresses().iter().map(ToString::to_string));
     let (patient, client) =
         (config.clone().connect()?, config.deadline(limits.deadline).connect()?);
     let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
-    // A new cluster takes a moment to reach its feature level.
+    // Warm up each shard with `patient`, which has the default deadline. A new cluster takes a moment to raise its
+    // feature level, and that wait must not count against `limits.deadline`.
     names.iter().try_for_each(|it| patient.lock(it).acquire().wait()?.release().wait())?;
     let guards: Vec<_> =
         names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;
@@ -93,8 +94,8 @@ fn restart_each(cluster: &mut Cluster) -> Result<f64, CrowdError> {
     Ok(ms_since(begun))
 }
 
-/// Writes at a fixed rate until `over` is set. Replies are awaited in order, so a write that later ones overtake also
-/// counts as a gap.
+/// Writes `key` at a fixed rate until `over` is set, and records the longest gap between successful replies. Replies
+/// are awaited in send order, so one slow write causes a gap even if later writes complete before it.
 pub(super) fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
     let ((begun, calls), mut last, mut writes) =
         (std::sync::mpsc::channel(), Instant::now(), Writes::default());

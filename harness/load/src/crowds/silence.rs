@@ -22,7 +22,7 @@ const OPENERS: usize = 4;
 /// Abandons `sessions` sessions, each holding a lock, and writes to their shard until all have expired.
 ///
 /// # Errors
-/// [`CrowdError`].
+/// [`CrowdError`] if a call to the cluster fails, or the sessions do not expire in time.
 pub fn silence(cluster: &mut Cluster, sessions: usize) -> Result<Vec<Figure>, CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
     let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
@@ -93,7 +93,7 @@ fn open_sessions(
     ask_all(ask, 0, locks)
 }
 
-/// How long each write took, in milliseconds.
+/// Writes a key repeatedly until `over` is set. Returns the latency of each write, in milliseconds.
 fn write_until(client: &Client, name: &str, over: &AtomicBool) -> Result<Vec<f64>, CrowdError> {
     let mut took = Vec::new();
     while !over.load(Ordering::Relaxed) {

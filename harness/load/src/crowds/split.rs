@@ -1,7 +1,7 @@
-//! The pause in writes that a split causes, next to the pause that a failover causes in the same cluster.
+//! Compares the pause in writes during a shard split with the pause during a failover of the same cluster.
 //!
-//! All state is in shard 0, which is split first. The measurement ends when that split is recorded. Shard 1 is split next, so
-//! only shards 2 and 3 count as the other shards.
+//! All data is in shard 0, which is split first. The measurement ends when the cluster's layout shows that split.
+//! Shards 2 and 3 are the unaffected baseline. Shard 1 is excluded because it splits next.
 
 use super::restarts::write;
 use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ms_since, name_in, percentile};
@@ -14,23 +14,26 @@ use wire::layout::Layout;
 
 /// The number of shards before the split.
 pub const SHARDS: u32 = 4;
-/// The interval between the writes to one key.
+/// The interval between consecutive writes to the same key.
 const WRITE_EVERY: Duration = Duration::from_millis(2);
-/// The time for which writes run before and after a failover, and without any event.
+/// The time for which writers run before a leader is killed, and again afterwards. The baseline run without a split
+/// lasts five times as long.
 const QUIET: Duration = Duration::from_secs(1);
-/// The time after a restart within which leadership returns to its preferred node.
+/// The time allowed after a restart for leadership to return to the preferred node.
 const REBALANCE_TIME: Duration = Duration::from_secs(7);
-/// A shorter gap in writes is no pause, as in a rolling restart. Nor is one of up to twice the longest gap without a split.
+/// The gap between writes that is always tolerated on the shards that are not being split, in milliseconds. The rolling
+/// restart benchmark uses the same value. On a noisy host, the limit rises to twice the longest gap of the baseline
+/// run.
 const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
 const SPLIT_MAX: Duration = Duration::from_secs(600);
 
-/// The cache entries of the shard that is split.
+/// The amount of cache data in the shard that is split.
 #[derive(Clone, Copy, Debug)]
 pub struct State {
-    /// The size of all values.
+    /// The total size of all cache values, in bytes.
     pub bytes: u64,
-    /// The size of one value.
+    /// The size of each cache value, in bytes.
     pub value_bytes: u32,
 }
 
@@ -88,7 +91,7 @@ fn failover_ms(cluster: &mut Cluster, client: &Client, key: &String) -> Result<f
     Ok(gaps[0])
 }
 
-/// Writes the state to shard 0. Returns the number of entries.
+/// Fills shard 0 with the amount of cache data that `state` specifies. Returns the number of entries.
 fn fill(client: &Client, state: State) -> Result<u64, CrowdError> {
     let (count, layout) = (state.bytes / u64::from(state.value_bytes), Layout::even(SHARDS));
     let keys = (0_u64..).map(|number| format!("split/{number}"));
@@ -103,7 +106,7 @@ fn fill(client: &Client, state: State) -> Result<u64, CrowdError> {
     Ok(count)
 }
 
-/// Returns the time until the first split was recorded, in milliseconds.
+/// Asks the cluster to double its shard count. Returns the milliseconds until its layout shows the split of shard 0.
 fn split_first_shard(cluster: &Cluster) -> Result<f64, CrowdError> {
     let (transport, addresses) = cluster.servers().admin()?;
     let begun = Instant::now();
@@ -117,7 +120,7 @@ fn split_first_shard(cluster: &Cluster) -> Result<f64, CrowdError> {
     Ok(ms_since(begun))
 }
 
-/// Writes to each key while `event` runs. Returns the longest gap between the acknowledgements of each key.
+/// Writes to each key repeatedly while `event` runs. Returns, per key, the longest gap between two acknowledged writes.
 fn gaps_ms<T>(
     client: &Client,
     keys: &[String],

@@ -1,4 +1,4 @@
-//! Measures a lock with ten thousand waiters. Each releases the lock as soon as it is granted.
+//! Measures a lock with ten thousand waiters. Each waiter releases the lock as soon as it gets it.
 
 use super::{CrowdError, Figure};
 use crate::cluster::Cluster;
@@ -6,15 +6,15 @@ use client::{Client, Config};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-/// The number of clients, which share the waits evenly.
+/// The number of clients. The waiting acquires are divided evenly among them.
 const CLIENTS: u64 = 10;
-/// How long a wait may last.
+/// The timeout for waiting for the lock.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// Passes a lock through a wait queue of `waiters` waiters.
+/// Queues `waiters` waiters on one lock, and measures how the lock passes from each to the next.
 ///
 /// # Errors
-/// [`CrowdError`].
+/// A [`CrowdError`] if the cluster or a client call fails.
 pub fn run(cluster: &mut Cluster, waiters: u64) -> Result<Vec<Figure>, CrowdError> {
     let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
     let connect = || Config::new(addresses.clone()).deadline(WAIT_MAX).connect();
@@ -27,7 +27,7 @@ pub fn run(cluster: &mut Cluster, waiters: u64) -> Result<Vec<Figure>, CrowdErro
         let lock = client.lock("crowd/line").wait(WAIT_MAX);
         let waits: Vec<_> = (0..waiters / CLIENTS).map(|_| lock.clone().acquire()).collect();
         all_wait.wait();
-        // The guard is dropped, and with it the lock released.
+        // Dropping each guard releases the lock.
         waits.into_iter().try_for_each(|wait| wait.wait().map(drop))
     };
     let took = std::thread::scope(|scope| {
@@ -64,5 +64,5 @@ pub(super) fn await_waiters(client: &Client, lock: &str, waiters: u64) -> Result
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    Err(CrowdError::Broken(format!("{waiters} did not stand in line within {WAIT_MAX:?}")))
+    Err(CrowdError::Broken(format!("{waiters} did not join the wait queue within {WAIT_MAX:?}")))
 }

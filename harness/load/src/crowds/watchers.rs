@@ -1,7 +1,9 @@
 //! Measures the effect of HTTP monitoring on lock latency: a thousand event streams, and a scrape of each node every
 //! second.
 //!
-//! `locks` runs at 64 x 1 in pairs of rounds, with watchers and without, in changing order. The figure is the median of the pairs' ratios.
+//! The `locks` scenario runs with 64 connections and one request in flight on each. Rounds come in pairs, one with
+//! monitoring and one without, in alternating order. Each pair gives a ratio of p99 latencies, and the result is the
+//! median ratio.
 
 use super::{CrowdError, Figure};
 use crate::cluster::Cluster;
@@ -17,13 +19,13 @@ const STREAMS: usize = 1_000;
 const PAIRS: u64 = 21;
 const ROUND: Duration = Duration::from_secs(2);
 const SCRAPE_EVERY: Duration = Duration::from_secs(1);
-/// The limit for the p99 with watchers, as a percentage of the p99 without.
+/// The maximum p99 latency with watchers, as a percentage of the p99 latency without watchers.
 const P99_PERCENT_MAX: f64 = 103.0;
 
-/// Runs the benchmark.
+/// Measures lock performance with and without watchers, in paired rounds.
 ///
 /// # Errors
-/// [`CrowdError`].
+/// [`CrowdError`] if a round fails.
 pub fn watchers(cluster: &Cluster) -> Result<Vec<Figure>, CrowdError> {
     let mut pairs = Vec::new();
     for pair in 0..PAIRS {

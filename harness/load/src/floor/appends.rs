@@ -1,4 +1,4 @@
-//! Several appenders at once on one disk.
+//! Measures durable appends by several concurrent writers on one disk.
 
 use node::bench::appends;
 use node::storage::wal::Writer;
@@ -6,10 +6,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The results of the appenders.
+/// The measured rate and latency of concurrent appends to disk.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Appends {
-    /// Appends a second of one appender, on average.
+    /// The mean number of appends per second for one appender.
     pub per_s: f64,
     /// The median latency of an append, in microseconds.
     pub p50_us: f64,

@@ -18,13 +18,13 @@ const LATENCY_NS_MAX: u64 = 60_000_000_000;
 /// The parameters of an echo measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct EchoConfig {
-    /// Connections.
+    /// The number of connections.
     pub connections: usize,
     /// The number of requests in flight per connection.
     pub depth: usize,
-    /// Bytes of a request.
+    /// The size of a request, in bytes.
     pub request_bytes: usize,
-    /// Bytes of a reply.
+    /// The size of a reply, in bytes.
     pub reply_bytes: usize,
     /// The client's pause before each request.
     pub pause: Duration,
@@ -37,18 +37,18 @@ pub struct EchoConfig {
 /// The results of an echo measurement.
 #[derive(Clone, Debug)]
 pub struct Echo {
-    /// Replies a second.
+    /// The throughput, in replies per second.
     pub ops_per_s: f64,
-    /// The median, in microseconds.
+    /// The median round-trip latency, in microseconds.
     pub p50_us: f64,
     /// All latencies, in nanoseconds.
     pub latencies: Histogram<u64>,
 }
 
-/// Measures an echo.
+/// Measures the throughput and latency of a loopback echo.
 ///
 /// # Errors
-/// When there is no ring or no loopback.
+/// If an I/O ring or a loopback connection cannot be created.
 pub fn measure(config: &EchoConfig) -> io::Result<Echo> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
@@ -190,7 +190,7 @@ mod tests {
             })
             .unwrap();
             assert!(echo.ops_per_s > 100.0, "{}", echo.ops_per_s);
-            // Two wake-ups and two system calls take longer than this on any machine.
+            // A round trip needs two wake-ups and two system calls, which take over 1 us on any machine.
             assert!(echo.p50_us > 1.0, "{} us", echo.p50_us);
         }
     }

@@ -43,44 +43,46 @@ use wire::message::{
 };
 use wire::queues::{Body, Receipt};
 
-/// The approximate length of a name.
+/// The approximate length of a lock name, queue name or key, in bytes.
 const NAME_BYTES: usize = 20;
-/// Sizes are rounded up to this, so that scenarios share measurements.
+/// Frame sizes are rounded up to a multiple of this many bytes, so that scenarios with similar sizes share a
+/// measurement.
 const ROUND_BYTES: usize = 64;
 
 /// The best rate and latency that the hardware allows for a scenario.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Floor {
-    /// Operations a second, at most.
+    /// The highest possible throughput, in operations per second.
     pub ops_per_s: f64,
     /// The lowest possible median latency with one request at a time, in microseconds.
     pub p50_us: f64,
-    /// Echoes a second at the scenario's connections and depth.
+    /// The loopback echo's replies per second, at the scenario's connection count and pipeline depth.
     pub echo_ops_per_s: f64,
     /// The median latency of an echo with one request at a time, in microseconds.
     pub echo_p50_us: f64,
-    /// Records a second that each node's disk takes; 0 where nothing is written.
+    /// The number of records per second that each node can append durably. It is 0 for a read-only scenario.
     pub append_ops_per_s: f64,
-    /// The median of one append while all nodes append, in microseconds; 0 where nothing is written.
+    /// The median latency of one append while all nodes append, in microseconds. It is 0 for a read-only scenario.
     pub append_p50_us: f64,
-    /// Like `p50_us`, with a pause before each request. Set only for a scenario that pauses.
+    /// Like `p50_us`, but measured with a pause before each request. Set only for a scenario that pauses between
+    /// requests.
     pub rested_p50_us: Option<f64>,
 }
 
-/// The largest append, in bytes: an appender's segment.
+/// The largest append, in bytes. It equals the size of an appender's segment file.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 /// The approximate size of a node's append under load.
 const APPEND_BYTES_BUSY: usize = 64 << 10;
 
-/// Measures floors, and caches each measurement.
+/// Measures and caches floors: the best rate and latency that the hardware allows for a scenario.
 pub struct FloorMeter {
-    /// Where the appenders write: a directory on the nodes' disk.
+    /// The directory to which the appenders write. It must be on the nodes' disk.
     pub dir: PathBuf,
     /// The number of concurrent appenders.
     pub nodes: u32,
     /// The kind of WAL writer.
     pub writer: Writer,
-    /// How long each measurement takes.
+    /// The duration of each measurement.
     pub length: Duration,
     echoes: BTreeMap<(usize, usize, usize, usize), Echo>,
     appends: BTreeMap<usize, Appends>,
@@ -92,14 +94,14 @@ impl FloorMeter {
         FloorMeter { dir, nodes, writer, length, echoes: BTreeMap::new(), appends: BTreeMap::new() }
     }
 
-    /// Forgets all measurements, so that the next floors are measured again, each part for `length`.
+    /// Discards the cached measurements, and sets the duration of each new measurement to `length`.
     pub fn reset(&mut self, length: Duration) {
         self.length = length;
         self.echoes.clear();
         self.appends.clear();
     }
 
-    /// The floor of a scenario.
+    /// Returns the best rate and latency that the hardware allows for a scenario.
     ///
     /// # Errors
     /// When the ring or the disk fails.
@@ -137,7 +139,8 @@ impl FloorMeter {
         Ok(floor)
     }
 
-    /// Measures the host's stalls while `processors` CPUs are busy and all appenders write.
+    /// Detects periods in which the whole host stops running, while `processors` CPUs are kept busy and all appenders
+    /// write.
     ///
     /// # Errors
     /// When the ring or the disk fails.
@@ -149,7 +152,8 @@ impl FloorMeter {
         appended.map(|_| stalls)
     }
 
-    /// The floor p50 of a write, with a pause before each of its parts.
+    /// Measures the lowest possible median latency of a write when a pause precedes each echo and each append, in
+    /// microseconds.
     fn p50_after_pauses(&self, request_bytes: usize, reply_bytes: usize) -> io::Result<f64> {
         let (connections, depth, pause) = (1, 1, DELIVERY_PAUSE);
         let (warmup, length) = (Duration::ZERO, self.length);
@@ -161,7 +165,7 @@ impl FloorMeter {
         Ok(echo_us + (echo_us + append.p50_us))
     }
 
-    /// Measures the echo for these connections, depth and frame sizes.
+    /// Measures a loopback echo server with the given connection count, pipeline depth and frame sizes.
     ///
     /// # Errors
     /// When the ring fails.
@@ -216,7 +220,7 @@ impl Drop for FloorMeter {
     }
 }
 
-/// The mean bytes of a scenario's requests and replies, rounded up.
+/// Returns the mean request size and the mean reply size of a scenario, in bytes, rounded up.
 pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
     use Step::{Ack, Acquire, AcquirePermit, AcquireShared, Get, Pop, Push, Put, Release};
     let together = [Step::Send, Step::Receive, Step::AckBatch];

@@ -1,15 +1,17 @@
 //! Detects stalls of the whole host under load.
 //!
-//! A quota of processor time, a container's or a hypervisor's, stops everything for the rest of its period once it is spent.
-//! A virtual disk may be paid from the same quota. Every request that is under way then waits as long.
+//! When a container or virtual machine exhausts its CPU quota, all its threads are suspended until the next quota
+//! period. Virtual disk I/O may count against the same quota. Such a stall adds to the latency of every request in
+//! flight.
 //!
-//! One thread for each processor reads the clock. A stall is a time in which none of them did. Other programs can cause one too.
+//! To detect stalls, one thread per CPU reads the clock in a loop. A stall is a long interval in which no thread read
+//! it. Other programs that occupy the CPUs can also cause one.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The shortest gap that counts as a stall. It is longer than a scheduler time slice.
+/// The shortest gap that counts as a stall. This threshold exceeds a scheduler time slice.
 const STALL_MIN: Duration = Duration::from_millis(8);
 
 /// The stalls that were observed on a host.
@@ -17,11 +19,12 @@ const STALL_MIN: Duration = Duration::from_millis(8);
 pub struct Stalls {
     /// The duration of the observation.
     pub length: Duration,
-    /// How long each stall took.
+    /// The duration of each stall.
     pub each: Vec<Duration>,
 }
 
-/// Keeps `processors` CPUs busy while `work` runs, and returns their stalls. `clock` starts at zero.
+/// Keeps `processors` CPUs busy while `work` runs. Returns the result of `work`, and the stalls in which none of those
+/// CPUs made progress. `clock` must start at zero.
 pub fn measure_during<T: Send>(
     processors: usize,
     clock: impl Fn() -> Duration + Sync,

@@ -1,10 +1,12 @@
-//! Slots that send, receive and ack messages in batches.
+//! Slots that send, receive and ack messages in batches. A slot is one pipeline position of a connection.
 //!
 //! A slot sends a batch, then receives and acks the same number of messages, so the queue neither grows nor runs dry.
-//! In a paced scenario, the even connections only send, with random pauses, and the odd ones only consume. A payload's
-//! stamp is its send time, from which the receiver computes the dwell time.
+//! Paced scenarios differ: even-numbered connections only send, with random pauses, and odd-numbered ones only consume.
 //!
-//! The queues are plain ones, so a message group has one message in flight, as in a topic with the default policy.
+//! Each payload carries its send time, from which the receiver computes the dwell time: the time from send to delivery.
+//!
+//! The scenarios use plain queues, not topics. A message group therefore has one message in flight, as it would in a
+//! topic with the default policy.
 
 use super::LoadConfig;
 use super::core::Core;
@@ -15,34 +17,35 @@ use wire::message::{QueueReceive, QueueRows, QueueSend, QueueSettle};
 use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Request, WireError};
 
-/// The largest payload with which the largest batch still fits in one send.
+/// The maximum payload size of a message, chosen so that the largest batch fits in one send request.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;
-/// How long a receive waits, in milliseconds.
+/// The time for which a receive waits for messages, in milliseconds.
 const RECEIVE_WAIT_MS: u32 = 250;
-/// The batch size of the noisy tenant. The other tenants send single messages.
+/// The batch size of the one producer that floods the queue in the `QueueFair` scenario. The other producers send
+/// single messages.
 const NOISY_MESSAGES: u32 = 100;
-/// A tenant's mean pause, in nanoseconds.
+/// The mean pause between a tenant's sends in the fairness scenarios, in nanoseconds.
 const TENANT_PAUSE_NS: u64 = 10_000_000;
-/// The mean pause of other producers, in nanoseconds.
+/// The mean pause between a producer's sends in `queue-push-delivery`, in nanoseconds.
 const PAUSE_NS: u64 = DELIVERY_PAUSE.as_nanos() as u64;
 
-/// A slot's messages.
+/// The state of the batch of messages that one slot is sending, receiving or acking.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Batch {
     /// The number of messages per send.
     sends: u32,
     /// The number of messages that the slot still has to receive.
     owed: u32,
-    /// The encoded drafts or receipts of the request in flight.
+    /// The encoded messages to send, or receipts to acknowledge, of the request in flight.
     rows: Vec<u8>,
-    /// The checker's numbers for the messages in `rows`.
+    /// The numbers by which the checker identifies the messages in `rows`.
     numbers: Vec<u64>,
-    /// The number and delivery time of the last delivered message of the slot's group.
+    /// The most recent delivery from the message group that this slot sends to, as (message number, delivery time).
     delivered: Option<(u64, u64)>,
 }
 
 impl Batch {
-    /// Returns a batch for each slot, or none if the scenario sends no batches.
+    /// Creates a batch for each pipeline slot of each connection, or none if the scenario sends no batches.
     pub fn all(config: &LoadConfig) -> Vec<Batch> {
         let Some(sends) = config.scenario.sends() else { return Vec::new() };
         let mut all = vec![Batch { sends, ..Batch::default() }; config.connections * config.depth];
@@ -54,7 +57,7 @@ impl Batch {
         all
     }
 
-    /// Returns the slot's next step after a reply.
+    /// Returns the pipeline slot's next step after a reply: send, receive or acknowledge.
     pub fn next(&self) -> Step {
         match (self.rows.is_empty(), self.owed) {
             (false, _) => Step::AckBatch,
@@ -63,7 +66,7 @@ impl Batch {
         }
     }
 
-    /// The request of a step.
+    /// Builds the send, receive or ack request for `step`.
     pub fn request<'a>(&'a self, step: Step, call: Call, name: &'a [u8]) -> Request<'a> {
         match step {
             Step::Send => QueueSend { call, version: 0, name, drafts: &self.rows }.into(),
@@ -74,7 +77,7 @@ impl Batch {
     }
 }
 
-/// A receive that does not wait.
+/// Builds a request that receives up to `most` messages without waiting.
 pub(super) fn receive(call: Call, name: &[u8], most: u32) -> QueueReceive<'_> {
     let (visibility_ms, side, fill) = (VISIBILITY_MS, SubQueue::Live, Fill::Spread);
     QueueReceive { call, wait_ms: 0, visibility_ms, most, side, fill, ahead: 0, overflow: 0, name }
@@ -102,7 +105,7 @@ impl Core {
         }
     }
 
-    /// Makes the messages that a slot sends next.
+    /// Encodes the batch of messages that a slot sends next, and registers them with the queue checker.
     pub(super) fn pack(&mut self, index: u32) {
         let (batch, own) = (&mut self.batches[index as usize], index.to_le_bytes());
         let group: &[u8] = if self.scenario.has_groups() { &own } else { &[] };
@@ -158,7 +161,8 @@ impl Core {
                     }
                     match sender.delivered.replace((number, self.now_ns)) {
                         Some((last, _)) if number < last => Some("group-out-of-order"),
-                        // Both arrived in one loop iteration, so the first cannot have been acked yet.
+                        // Two messages of the group arrived in one loop iteration. The first cannot have been acked
+                        // yet, so both are in flight at once, which is a violation.
                         Some((_, at_ns)) if at_ns == self.now_ns => Some("group-in-two-hands"),
                         _ => None,
                     }

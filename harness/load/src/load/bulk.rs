@@ -1,6 +1,6 @@
-//! A session that fills or drains queues of one shard, by a few large requests at a time, and waits for their answers.
+//! A blocking session that fills or drains the queues of one shard, with a few large requests in flight.
 //!
-//! When the leader is busy or gone, all of them are sent again under the same sequences.
+//! If the leader is busy or unreachable, all requests in flight are resent with the same sequence numbers.
 
 use super::SessionId;
 use super::batches::{ack, receive};
@@ -27,19 +27,19 @@ const RETRYABLE: [Code; 6] = [
     Code::LevelTooLow,
 ];
 
-/// The session. Dropping it closes it.
+/// A session for bulk queue operations on one shard. It is closed on drop.
 pub struct Bulk {
     servers: Servers,
     shard: u32,
     session: SessionId,
     sequence_next: u64,
     ask: Option<Ask>,
-    /// How often requests were sent again.
+    /// The number of times that requests were resent.
     pub retries: u64,
 }
 
 impl Bulk {
-    /// Creates the session, which connects at its first request.
+    /// Creates a client for bulk requests to `shard`. It does not connect until its first request.
     pub fn new(servers: &Servers, shard: u32, session: SessionId) -> Bulk {
         Bulk { servers: servers.clone(), shard, session, sequence_next: 1, ask: None, retries: 0 }
     }
@@ -47,18 +47,18 @@ impl Bulk {
     /// Sends the messages that are encoded in `drafts`.
     ///
     /// # Errors
-    /// [`AskError`], also when one of them is not queued.
+    /// [`AskError`] if the request fails, or any message is not queued.
     pub fn send(&mut self, name: &[u8], drafts: &[u8]) -> Result<(), AskError> {
         let answers =
             self.calls(1, |_, call| QueueSend { call, version: 0, name, drafts }.into())?;
         self.all_done(&answers)
     }
 
-    /// Makes `receives` concurrent receives, passes each message to `show`, and acks them all. Returns the number of
-    /// messages.
+    /// Makes `receives` concurrent receive calls, passes each message to `show`, and acks them all. Returns the number
+    /// of messages.
     ///
     /// # Errors
-    /// [`AskError`], also when an acknowledgement is refused.
+    /// [`AskError`] if a request fails, or an acknowledgement is refused.
     pub fn consume(
         &mut self,
         name: &[u8],
@@ -88,7 +88,7 @@ impl Bulk {
     /// omitted.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`AskError`] if a call is refused with a code that is not retryable, or the retries run out of time.
     pub fn calls<'a>(
         &mut self,
         count: usize,

@@ -17,7 +17,7 @@ impl Ciphers {
         Ciphers { sessions, ciphertext: Vec::new(), plaintext: Vec::new() }
     }
 
-    /// Replaces the session of a connection. `None` is for plain TCP.
+    /// Replaces the TLS session of a connection. `None` means plain TCP.
     pub fn attach(&mut self, conn: usize, session: Option<Session>) {
         self.sessions[conn] = session;
     }
@@ -31,7 +31,8 @@ impl Ciphers {
         bytes: &mut Vec<u8>,
     ) -> io::Result<()> {
         let Some(session) = &mut self.sessions[conn] else { return streams.send(conn, bytes) };
-        // Encrypting only when the ring takes the result keeps the shared buffer empty, and makes records as large as possible.
+        // Encrypt only when the ring can accept the ciphertext at once. That leaves the shared buffer empty for the
+        // next connection, and makes TLS records as large as possible.
         if bytes.is_empty() || !streams.can_send(conn) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The generator's state: connections, sessions, slots, and the requests that they make.
+//! The load generator's state: connections, sessions and slots. Each slot has one request in flight at a time.
 
 use super::batches::Batch;
 use super::dataset::Dataset;
@@ -22,17 +22,17 @@ const MESSAGES_EXPECTED: usize = 4 << 20;
 const FILL_SLOTS: usize = 512;
 /// The maximum number of requests in flight per connection while keys are preloaded.
 const FILL_DEPTH_MAX: usize = 64;
-/// The sizes of a session's windows.
+/// The capacities of a session's two windows of unanswered calls: one for ordinary calls, and one for calls that wait.
 const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
-/// The phase of a load.
+/// The phase of a load generator run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// The keys are preloaded.
+    /// The keys are being preloaded.
     Fill,
-    /// The load runs and is not measured.
+    /// The warm-up: requests are sent, but not measured.
     Warm,
-    /// The load is measured.
+    /// The phase in which results are recorded.
     Measure,
     /// No slot starts a new cycle. Slots release the locks and messages that they hold.
     WindDown,
@@ -41,19 +41,22 @@ pub(super) enum Phase {
 /// One client's session in its shard.
 pub(super) struct Session {
     pub id: SessionId,
-    /// The ordinary call window and the wait window.
+    /// The session's windows of unanswered calls: first for ordinary calls, then for calls that wait.
     windows: [Window; 2],
-    /// The send time of the last confirmed heartbeat or open. The session is certain to live for one TTL from then.
+    /// The send time of the last heartbeat or `SessionOpen` that the server confirmed. The session lives for at least
+    /// one TTL from then. After that, a reconnect replaces the session.
     pub alive_ns: u64,
-    /// The send time of the last heartbeat whose reply guaranteed a full TTL.
+    /// The send time of the last heartbeat that the server confirmed, if any. It is a violation if the server ends the
+    /// session within one TTL of this time.
     pub promised_ns: Option<u64>,
 }
 
-/// One connection.
+/// The generator's state for one connection to a shard leader.
 pub(super) struct Conn {
-    /// The shard that its names will have after all planned splits.
+    /// The partition of lock, queue and key names that this connection uses. A lane is numbered by the shard that will
+    /// own its names after all planned splits.
     pub lane: u32,
-    /// The current shard of the connection's names.
+    /// The shard that currently owns the names in `lane`.
     pub shard: u32,
     pub sessions: std::ops::Range<u32>,
     /// True if the socket is connected.
@@ -67,7 +70,7 @@ pub(super) struct Conn {
     pub heard_ns: u64,
 }
 
-/// The generator's state, without its I/O.
+/// The load generator's state, without its I/O.
 pub(super) struct Core {
     pub scenario: Scenario,
     pub phase: Phase,
@@ -77,25 +80,26 @@ pub(super) struct Core {
     pub measure_ns: std::ops::Range<u64>,
     pub conns: Vec<Conn>,
     pub sessions: Vec<Session>,
-    /// Abandoned sessions, with their lanes. They are closed at the end, to release what they hold.
+    /// The sessions that were replaced during the load, as (`Conn::lane`, session id). They are closed after the load,
+    /// to release their locks and messages.
     pub ended: Vec<(u32, SessionId)>,
     pub session_ttl_ms: u32,
     pub slots: Vec<Slot>,
-    /// The number of slots per connection while keys are preloaded. `depth` applies after that.
+    /// The number of request slots per connection while keys are preloaded. After preloading, there are `depth` slots.
     pub fill_depth: usize,
     pub depth: usize,
     /// For each shard, the keys that have not been preloaded yet.
     pub unfilled: Vec<std::ops::Range<u32>>,
     pub locks: Names,
-    /// The kind of owner of single locks.
+    /// The kind of owner (session or transaction) for locks that are not part of a lock set.
     pub owners: Owners,
-    /// The note of every acquire.
+    /// The note attached to every acquire: the host name and process id.
     pub note: Vec<u8>,
     /// Each slot's lock set. Empty if slots hold at most one lock.
     pub lock_sets: Vec<LockSet>,
     /// For each lock, the send time of its last release, in nanoseconds. Empty except in `locks-contended`.
     pub released_ns: Vec<u64>,
-    /// When the load began, in milliseconds since 1970.
+    /// The start time of the load, in milliseconds since the Unix epoch.
     pub epoch_ms: u64,
     pub queues: Vec<Vec<u8>>,
     /// Each slot's message batch. Empty if the scenario sends no batches.
@@ -108,17 +112,17 @@ pub(super) struct Core {
     pub violations: Violations,
     pub record: Record,
     pub reconnects: u64,
-    /// Successes in this phase.
+    /// The number of successful requests in the current phase.
     pub ops: u64,
-    /// Connections with something to send.
+    /// The indexes of the connections that have unsent frames.
     pub dirty: Vec<u32>,
-    /// Connections to close: their node does not lead any more.
+    /// The indexes of the connections to close, because their node no longer leads their shard.
     pub to_close: Vec<u32>,
     /// The slots whose requests were encoded since the last flush. The flush records their send time.
     pub fresh: Vec<u32>,
-    /// Slots that are parked or sent again later.
+    /// The indexes of the slots that wait for room in their session's window, for a retry, or for the end of a pause.
     pub waiting: Vec<u32>,
-    /// Open loop: slots that are free.
+    /// The indexes of the idle slots in which an open loop can start a request.
     pub free: VecDeque<u32>,
     pub random: Random,
 }
@@ -184,9 +188,9 @@ impl Core {
         core
     }
 
-    /// Adds a connection to one of the first `used` shards, with its slots.
+    /// Adds a connection and its request slots, and assigns the connection to one of the first `used` shards.
     fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
-        // The two slots of a deadlock pair are on adjacent connections to the same shard.
+        // Two request slots that deadlock with each other use adjacent connections to the same shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
         let shard = (number / beside) as u32 % used;
         let first = (number * sessions_each) as u32;
@@ -230,7 +234,7 @@ impl Core {
         }
     }
 
-    /// The slots of a connection that take part in this phase.
+    /// Returns the indexes of a connection's slots that are active in the current phase.
     pub fn slots_of(&self, conn: usize) -> std::ops::Range<usize> {
         let each = self.slots.len() / self.conns.len();
         let active = if self.phase == Phase::Fill { self.fill_depth } else { self.depth };
@@ -242,7 +246,7 @@ impl Core {
         self.random.draw()
     }
 
-    /// Draws the key for a slot's following step, and prefetches its name and checker state.
+    /// Picks a random key for a slot's next step, and prefetches the key's name and checker state into the CPU cache.
     #[inline]
     fn draw_key(&mut self, index: u32, shard: u32) {
         let keys = self.dataset.keys.in_shard(shard);
@@ -288,7 +292,8 @@ impl Core {
         self.take_sequence(index);
     }
 
-    /// Assigns the step's sequence number and sends the request, or parks the slot until the window has room.
+    /// Sends a slot's request. A write first takes a sequence number from its session's window; if the window is full,
+    /// the slot is parked until there is room.
     pub fn take_sequence(&mut self, index: u32) {
         let at = usize::from(self.uses_wait_window(self.slots[index as usize].step));
         let slot = &mut self.slots[index as usize];
@@ -304,14 +309,15 @@ impl Core {
         self.send(index);
     }
 
-    /// Encodes the slot's request onto its connection; when that is down, it is sent once it is up.
+    /// Encodes the slot's request into its connection's output buffer. If the connection is down, the request is sent
+    /// after the reconnect.
     pub fn send(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.state = State::Asked;
         slot.generation = slot.generation.wrapping_add(1);
         let conn = &mut self.conns[slot.conn as usize];
         if !conn.up {
-            // The latency includes the wait for the reconnect.
+            // Use the step's start as its send time, so that its latency includes the wait for the reconnect.
             if slot.sent_ns == 0 {
                 slot.sent_ns = slot.begun_ns.max(1);
             }
@@ -344,7 +350,8 @@ impl Core {
         for index in self.fresh.drain(..) {
             let slot = &mut self.slots[index as usize];
             if slot.step == Step::Release {
-                // Only from this moment may the lock be granted to another slot.
+                // End the slot's claim in the lock checker now that the release is sent. Until this point, a
+                // conflicting grant to another slot is a violation.
                 self.check_locks.given_up(slot.lock, index + 1);
             }
             if slot.sent_ns != 0 {
@@ -386,7 +393,8 @@ impl Core {
         }
     }
 
-    /// Sends the parked and postponed requests that are ready.
+    /// Resumes each slot in `waiting` that can now continue, because its session's window has room or its retry delay
+    /// or pause has ended.
     pub fn retry_waiting(&mut self) {
         let mut at = 0;
         while at < self.waiting.len() {
@@ -427,7 +435,7 @@ impl Core {
         self.waiting.iter().map(due).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether no slot is busy.
+    /// Returns true if every slot is idle.
     pub fn all_idle(&self) -> bool {
         self.slots.iter().all(|slot| slot.state == State::Idle)
     }
@@ -445,7 +453,7 @@ impl Session {
         [Window::new(1), Window::new(Call::WAIT_WINDOW_START | 1)]
     }
 
-    /// Returns the window that `sequence` belongs to.
+    /// Returns the session's call window for the sequence number `sequence`.
     #[inline]
     pub fn window_of(&mut self, sequence: u64) -> &mut Window {
         &mut self.windows[usize::from(Call::is_in_wait_window(sequence))]

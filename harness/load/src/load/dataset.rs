@@ -11,53 +11,54 @@
 use super::keys::Keys;
 use super::slot::MARKS_BYTES;
 
-/// The smallest value that has room for the second stamp.
+/// The minimum size of a value that has room for a second copy of its stamp (the write's unique id).
 const TWICE_BYTES: usize = MARKS_BYTES + 8;
 
-/// The keys, and one payload buffer that is stamped for each write.
+/// The load's cache keys, and one reusable payload buffer. Each write puts a unique number, its stamp, in the buffer.
 #[derive(Clone, Debug)]
 pub struct Dataset {
-    /// The keys.
+    /// The cache keys that the load reads and writes.
     pub keys: Keys,
-    /// The run's random id. Messages carry it, and stamps count up from it.
+    /// The run's random id. It is included in every message, and is the starting value of the counter that identifies
+    /// writes.
     pub run: u64,
     payload: Vec<u8>,
     stamps: u64,
 }
 
 impl Dataset {
-    /// `payload_bytes` is at least [`MARKS_BYTES`].
+    /// Creates a dataset whose values have `payload_bytes` bytes, which must be at least [`MARKS_BYTES`].
     pub fn new(keys: Keys, run: u64, payload_bytes: usize) -> Dataset {
         assert!(payload_bytes >= MARKS_BYTES, "a value has room for its marks");
         let payload = (0..payload_bytes).map(|at| (at % 251) as u8).collect();
         Dataset { keys, run, payload, stamps: run }
     }
 
-    /// A stamp that no other write has.
+    /// Returns a new stamp: a number that uniquely identifies one write.
     pub fn new_stamp(&mut self) -> u64 {
         self.stamps = self.stamps.wrapping_add(1);
         self.stamps
     }
 
-    /// Writes the markers into the payload.
+    /// Writes `what` (a key index or message number) and `stamp` into the shared payload buffer.
     pub fn stamp(&mut self, what: u64, stamp: u64) {
         mark(&mut self.payload, what, stamp);
     }
 
-    /// Returns a marked copy of the payload.
+    /// Returns a copy of the payload, with `what` (a key index or message number) and `stamp` written into it.
     pub fn value(&self, what: u64, stamp: u64) -> Vec<u8> {
         let mut value = self.payload.clone();
         mark(&mut value, what, stamp);
         value
     }
 
-    /// Writes the markers into the payload and returns it.
+    /// Like `stamp`, and returns the payload buffer.
     pub fn stamped(&mut self, what: u64, stamp: u64) -> &[u8] {
         self.stamp(what, stamp);
         &self.payload
     }
 
-    /// The payload, as it was marked last.
+    /// Returns the payload buffer as the last call of `stamp` left it.
     pub fn payload(&self) -> &[u8] {
         &self.payload
     }

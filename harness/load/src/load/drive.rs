@@ -1,4 +1,5 @@
-//! The generator's event loop: I/O, phase changes, and the arrivals of an open loop.
+//! The load generator's event loop. It performs I/O, changes phases, and starts an open-loop load's requests on
+//! schedule.
 
 use super::ciphers::Ciphers;
 use super::core::{Core, Phase};
@@ -23,11 +24,11 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const TURN_DOWN_MAX: Duration = Duration::from_millis(2);
 /// The interval between progress reports.
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
-/// The time limit for slots to release their locks and messages.
+/// The time limit at the end of a run for the generator's request slots to release their locks and messages.
 const WIND_DOWN_NS: u64 = 20_000_000_000;
 /// The time limit for preloading the keys.
 const FILL_NS: u64 = 120_000_000_000;
-/// How late a timer of this thread may be, in nanoseconds; the default is 50 us.
+/// The timer slack of the generator's thread, in nanoseconds. The kernel's default is 50 us.
 const TIMER_SLACK_NS: u64 = 1_000;
 
 struct Drive<'a> {
@@ -91,7 +92,7 @@ pub(super) fn run(
     })
 }
 
-/// The number of shards once a doubling that is in progress has ended.
+/// Returns the cluster's shard count. While the count is being doubled, returns the final count.
 fn shards(servers: &Servers) -> Result<u32, LoadError> {
     let since = Instant::now();
     while since.elapsed() < CONNECT_MAX {
@@ -116,7 +117,7 @@ impl Drive<'_> {
         Ok(())
     }
 
-    /// Makes all connections.
+    /// Opens all of the load's connections.
     fn connect(&mut self) -> Result<(), LoadError> {
         for conn in 0..self.core.conns.len() {
             self.request_connection(conn);
@@ -143,7 +144,8 @@ impl Drive<'_> {
         self.router.ask(Job { conn, lane: it.lane, sessions: ids.collect() });
     }
 
-    /// Resumes on a reconnected socket, unless its sessions may have expired meanwhile.
+    /// Handles the router's result for a reconnect. If a session has ended or may have expired, replaces the session
+    /// and requests another connection. Otherwise resumes the load on the new socket.
     fn attach(&mut self, found: Found) -> Result<(), LoadError> {
         self.core.now_ns = self.clock();
         let ended = match found.stream {
@@ -151,7 +153,8 @@ impl Drive<'_> {
             Some(_) => self.core.replace_expired_sessions(found.conn),
         };
         if ended {
-            // Not attached, so there is nothing to close.
+            // Replacing a session queued this connection for closing. Cancel that, because the new socket was never
+            // attached to the ring.
             self.core.to_close.retain(|conn| *conn as usize != found.conn);
             self.request_connection(found.conn);
             return Ok(());
@@ -174,7 +177,7 @@ impl Drive<'_> {
         u64::try_from(self.since.elapsed().as_nanos()).expect("a run is shorter than centuries")
     }
 
-    /// Starts the first phase.
+    /// Starts the load's first phase, which is the fill phase if one is needed.
     fn begin(&mut self) {
         self.core.now_ns = self.clock();
         if self.core.fill_depth > 0 {
@@ -203,7 +206,7 @@ impl Drive<'_> {
         self.phase_end_ns = from;
         self.arrivals_from_ns = core.now_ns;
         self.arrival_next = 0;
-        // Start the first slot of every connection before any second one, so that an open loop spreads over the
+        // Start slot 0 of every connection, then slot 1, and so on, so that an open-loop load spreads over all
         // connections.
         for at in 0..core.depth {
             for conn in 0..core.conns.len() {
@@ -302,7 +305,7 @@ impl Drive<'_> {
         false
     }
 
-    /// Open loop: begins the steps that are due, in free slots.
+    /// In an open-loop run, starts the operations whose scheduled time has come, while request slots are free.
     fn arrive(&mut self) {
         let Some(rate) = self.config.rate else { return };
         if self.core.phase == Phase::Fill || self.core.phase == Phase::WindDown {
@@ -353,7 +356,7 @@ impl Drive<'_> {
     fn progress(&self) -> Progress {
         let core = &self.core;
         let (phase, done) = match core.phase {
-            Phase::Fill => ("writing lines", 0.0),
+            Phase::Fill => ("writing keys", 0.0),
             Phase::Warm => ("warming up", 0.0),
             Phase::Measure => {
                 let length = (core.measure_ns.end - core.measure_ns.start).max(1);
@@ -382,7 +385,7 @@ impl Drive<'_> {
         Ok(())
     }
 
-    /// Waits for the ring and handles its events.
+    /// Waits for I/O on the connections, and handles the resulting events.
     fn wait(&mut self) -> Result<(), LoadError> {
         let turn_max = if self.down > 0 { TURN_DOWN_MAX } else { TURN_MAX };
         let mut until_ns = self.phase_end_ns.min(self.core.waiting_until());

@@ -16,7 +16,7 @@ use wire::message::{Delivery, QueueAck, QueuePop, SessionClose, SessionOpen};
 use wire::queues::Fill;
 use wire::{Call, Code};
 
-/// Calls that may be unanswered on a connection.
+/// The maximum number of calls in flight on a connection.
 const CALLS_AT_ONCE: usize = 128;
 /// The number of receives in flight during a bulk drain.
 const RECEIVES_AT_ONCE: usize = 16;
@@ -34,7 +34,7 @@ pub(super) fn abandon(core: &mut Core, servers: &Servers) {
     }
 }
 
-/// Closes all sessions and drains the queues. Gives the number of messages that were left.
+/// Closes all sessions and drains the queues. Returns the number of drained messages.
 pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadError> {
     let until = Instant::now() + FINISH_MAX;
     let mut drained = 0;
@@ -94,7 +94,7 @@ fn drainer(core: &mut Core) -> SessionId {
     id
 }
 
-/// Connects to the leader of a lane's shard, and returns that shard too.
+/// Connects to the leader of the shard that currently owns the names of `lane`. Returns the connection and the shard.
 fn leader_of(servers: &Servers, lane: u32, id: SessionId) -> Result<(Ask, u32), AskError> {
     let nobody =
         AskError::Unexpected { address: servers.addresses[0], what: "no node answers".into() };
@@ -111,7 +111,7 @@ fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskErr
         }
         for _ in some {
             match ask.receive() {
-                // Closed already, by an earlier try.
+                // `SessionUnknown` means that an earlier attempt already closed the session.
                 Err(AskError::Refused { code: Some(Code::SessionUnknown), .. }) | Ok(_) => {}
                 Err(error) => return Err(error),
             }

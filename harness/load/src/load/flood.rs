@@ -1,4 +1,5 @@
-//! A noisy tenant: gets at a fixed rate on one connection, which ignores the delay that `busy` asks for.
+//! A noisy tenant. It sends cache reads at a fixed rate on one connection, and ignores the retry delay in `busy`
+//! errors.
 
 use super::names::Names;
 use super::router::{leader, topology};
@@ -10,14 +11,14 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::message::CacheGet;
 
-/// The pause between two bursts.
+/// The pause between two bursts of requests.
 const BURST_EVERY: Duration = Duration::from_millis(1);
-/// The maximum number of requests in a burst. It limits catching up after a stall.
+/// The maximum number of requests in a burst. It limits how fast the sender catches up after a stall.
 const BURST_MAX: u64 = 256;
-/// The time that the node has for each answer.
+/// The timeout for one reply.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// The answers that a flood got.
+/// The counts of served and refused requests in one flood.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Flood {
     /// The number of requests that were served.
@@ -28,7 +29,7 @@ pub struct Flood {
     pub seconds: f64,
 }
 
-/// Sends `rate` gets a second, of a key under `prefix`, to the leader of shard 0 until `stop` is set.
+/// Reads a key under `prefix` from the leader of shard 0, `rate` times a second, until `stop` is set.
 ///
 /// # Errors
 /// When the connection fails, or the node answers with an unexpected error.
@@ -58,7 +59,7 @@ pub fn run(
                         flood.served += 1
                     }
                     Err(AskError::Refused { code: Some(Code::Busy), .. }) => flood.refused += 1,
-                    // Leadership moves in a cluster's first seconds.
+                    // Reconnect to the new leader. Leadership moves during a cluster's first seconds.
                     Err(AskError::Refused {
                         code: Some(Code::NotLeader | Code::Unavailable),
                         ..

@@ -4,7 +4,7 @@ use super::names::Names;
 use node::bench::prefetch::touch;
 use std::ops::Range;
 
-/// Keys in fixed-size rows, numbered shard by shard.
+/// A table of keys in fixed-size rows. The keys of each shard have consecutive indexes.
 #[derive(Clone, Debug)]
 pub struct Keys {
     /// Each row has the key, zero padding, and the key's length in the last byte.
@@ -33,8 +33,8 @@ impl Keys {
         Keys { ends: ends.collect(), rows, row_bytes }
     }
 
-    /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every load of a cluster
-    /// uses the same keys, so that its memory does not grow from load to load.
+    /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every load on a cluster
+    /// uses the same keys, so that the cluster's memory does not grow from load to load.
     pub fn numbered(prefix: &str, count: usize, shards: u32) -> Keys {
         let mut names = Names::new(shards);
         for key in 0..count {

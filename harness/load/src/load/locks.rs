@@ -20,33 +20,37 @@ use super::{LoadConfig, Owners};
 use crate::scenario::{Scenario, Span, Step};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The number of lock names per slot in [`Scenario::Multilock`], which keeps contention the same at every depth. With
-/// fewer names, most slots would hold one lock while waiting for another, and more depth would lower the throughput.
+/// The number of lock names per slot in [`Scenario::Multilock`]. The names grow with the slot count, so that contention
+/// is the same at every pipeline depth.
+///
+/// With fewer names, most slots would hold one lock while waiting for another, and a deeper pipeline would lower the
+/// throughput.
 const MULTILOCK_NAMES: usize = 3;
-/// The most locks that a slot takes together.
+/// The maximum number of locks that a slot holds at once.
 const LOCK_SET_MAX: usize = 3;
 
-/// Locks that a slot takes together, by one transaction.
+/// A set of locks that one request slot acquires in a single transaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LockSet {
     /// The transaction's number in its session.
     pub transaction: u64,
-    /// When it began, in milliseconds since 1970.
+    /// The start time of the transaction, in milliseconds since the Unix epoch.
     pub begun_ms: u64,
-    /// When its first acquire was sent, in nanoseconds.
+    /// The time at which the transaction's first acquire was sent, in nanoseconds.
     begun_ns: u64,
     /// The locks in acquisition order, with the fencing tokens of those that are held.
     locks: [(u32, u64); LOCK_SET_MAX],
     held: usize,
 }
 
-/// The time, in milliseconds since 1970.
+/// Returns the current time, in milliseconds since the Unix epoch.
 pub(super) fn since_1970_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).expect("a clock shows no time so far away")
 }
 
-/// Returns the contended lock names, in the first `used` shards. There are none if each slot has its own lock.
+/// Generates the names of the contended locks, spread over the first `used` shards. Returns no names if each request
+/// slot has its own lock.
 pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -> Names {
     let mut names = Names::new(shards);
     match config.scenario {
@@ -83,8 +87,9 @@ pub(super) fn note() -> Vec<u8> {
 }
 
 impl Core {
-    /// Returns whether `step` is an acquire on behalf of a transaction. As in the library, such a call is numbered in its
-    /// session's wait window, so that it holds back no other call while it waits.
+    /// Returns true if `step` takes its sequence number from the session's separate window for waiting calls. That
+    /// applies to acquires on behalf of a transaction, as in the client library. The separate window keeps a long wait
+    /// from blocking the session's other calls.
     #[inline]
     pub(super) fn uses_wait_window(&self, step: Step) -> bool {
         match step {
@@ -95,7 +100,7 @@ impl Core {
         }
     }
 
-    /// Chooses the lock that a slot's step is about.
+    /// Chooses the lock for a slot's next request.
     pub(super) fn choose_lock(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(lock_set) = self.lock_sets.get_mut(index as usize) else {
@@ -114,7 +119,8 @@ impl Core {
             lock_set.begun_ms = self.epoch_ms + self.now_ns / 1_000_000;
             if self.scenario == Scenario::Multilock {
                 let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
-                // Sort three draws and add their positions, so that the names are distinct.
+                // Choose three distinct names in ascending order: sort three random indexes, then add 0, 1 and 2 to
+                // them.
                 let mut drawn: [usize; LOCK_SET_MAX] = std::array::from_fn(|_| {
                     self.random.below((names.len() + 1 - LOCK_SET_MAX) as u64) as usize
                 });
@@ -136,7 +142,7 @@ impl Core {
         }
     }
 
-    /// Returns the next step of a slot with a lock set, after a success.
+    /// Records a successful acquire or release in the slot's lock set, and returns the slot's next step.
     pub(super) fn next_in_lock_set(&mut self, index: u32) -> Step {
         let slot = &self.slots[index as usize];
         let wanted = self.scenario.locks_together();
@@ -160,13 +166,14 @@ impl Core {
         Step::Release
     }
 
-    /// Returns the next step of a slot with a lock set, after a failure.
+    /// Records a failed acquire or release in the slot's lock set, and returns the slot's next step.
     pub(super) fn after_lock_set_failure(&mut self, index: u32) -> Step {
         if self.slots[index as usize].step == Step::Release {
             self.lock_sets[index as usize].held -= 1;
         } else if self.scenario == Scenario::Deadlock {
             let pair = [index, self.partner(index)];
-            // A retried request may have arrived too late to complete the cycle.
+            // Check for an unbroken deadlock only if both requests were sent exactly once. A retried request may have
+            // arrived too late to complete the cycle.
             match pair.iter().all(|slot| self.slots[*slot as usize].attempts == 1) {
                 true => self.violations.take(self.check_cycles.timed_out(self.pair(index))),
                 false => self.check_cycles.left(self.pair(index)),
@@ -186,7 +193,8 @@ impl Core {
         self.check_cycles.left(pair);
     }
 
-    /// Begins the step of a slot in a deadlock pair. A slot that holds its first lock waits for its partner.
+    /// Starts the next step of one of two slots that are to deadlock. Once a slot holds its first lock, it waits for
+    /// its partner slot.
     pub(super) fn meet(&mut self, index: u32) {
         if !self.is_at_meeting(index) {
             self.begin(index, self.now_ns);
@@ -220,7 +228,8 @@ impl Core {
         let [own, other] = [index, partner].map(|slot| &self.slots[slot as usize]);
         let closed_ns = own.sent_ns.max(other.sent_ns);
         if other.state == State::Asked && other.attempts == 0 {
-            // The partner's request was never sent, so there was no cycle.
+            // The partner's request was never sent, so no cycle existed. Clear the checker's cycle, so that it reports
+            // the refusal below as a violation.
             let _ = self.check_cycles.timed_out(pair);
         }
         let verdict = self.check_cycles.refused(pair, index + 1);
@@ -250,14 +259,14 @@ impl Core {
         ((index / depth) ^ 1) * depth + index % depth
     }
 
-    /// Returns the checker's id for a pair: the lower of its slot indexes.
+    /// Returns the id by which the checker knows a slot and its partner slot: the lower of their two indexes.
     fn pair(&self, index: u32) -> u32 {
         index.min(self.partner(index))
     }
 }
 
 impl LockSet {
-    /// Returns `Release` while locks are held, and then `Acquire`.
+    /// Returns the next step: `Release` if any locks are still held, otherwise `Acquire`.
     fn give_back(&self) -> Step {
         if self.held > 0 { Step::Release } else { Step::Acquire }
     }

@@ -78,19 +78,19 @@ use std::time::Duration;
 /// A session's id.
 pub type SessionId = [u8; 16];
 
-/// Connections times depth, at most.
+/// The maximum total number of requests in flight: connections times depth.
 pub const SLOTS_MAX: usize = 65_536;
 /// The maximum number of contended locks.
 pub const NAMES_MAX: usize = 1_024;
-/// The maximum number of requests in flight per connection: the size of a session's window.
+/// The maximum number of requests in flight per connection. It equals the number of replies that a session retains.
 pub const DEPTH_MAX: usize = wire::limits::WINDOW_REPLIES_MAX as usize;
 
-/// The parameters of a load.
+/// The parameters of a load generator run.
 #[derive(Clone, Debug)]
 pub struct LoadConfig {
     /// The scenario to run.
     pub scenario: Scenario,
-    /// Connections.
+    /// The number of connections.
     pub connections: usize,
     /// The number of requests in flight per connection.
     pub depth: usize,
@@ -98,17 +98,17 @@ pub struct LoadConfig {
     pub measure: Duration,
     /// The duration of the warm-up.
     pub warmup: Duration,
-    /// Bytes of a payload or value, at least [`slot::MARKS_BYTES`].
+    /// The size of a message payload or cache value, in bytes. It is at least [`slot::MARKS_BYTES`].
     pub payload_bytes: usize,
     /// The number of keys in the cache scenarios.
     pub keys: usize,
     /// The number of contended locks, in the scenarios that have any.
     pub names: usize,
-    /// The kind of owner of single locks.
+    /// The kind of owner (session or transaction) for locks that are acquired one at a time.
     pub owners: Owners,
-    /// Open loop at this many requests a second; none = closed loop.
+    /// The request rate of an open loop, per second. `None` selects a closed loop.
     pub rate: Option<f64>,
-    /// CPUs of the generator; empty = any.
+    /// The CPUs to which the generator is pinned. If empty, it is not pinned.
     pub cpus: Vec<usize>,
     /// The RNG seed.
     pub seed: u64,
@@ -116,24 +116,25 @@ pub struct LoadConfig {
     pub timeouts: Timeouts,
 }
 
-/// The cluster that a load runs on, and the interface that it uses.
+/// The target cluster of a load, and the interface through which the load reaches it.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
     /// The client ports of some nodes.
     pub addresses: &'a [SocketAddr],
     /// The credentials that the cluster requires.
     pub credentials: &'a Credentials,
-    /// The interface.
+    /// The interface through which requests are sent.
     pub via: Via,
-    /// The prefix of all names. The scenarios of near caches and watches ignore it.
+    /// The prefix of all names that the load uses. The near-cache and watch scenarios ignore the prefix.
     pub prefix: &'a str,
     /// True if [`clients::library::write_keys`] has written the keys, so that the load need not write them first.
     pub has_keys: bool,
-    /// The number of shards that splits may lead to during the load; 0 = there will be none. [`Via::Wire`] needs it in advance.
+    /// The highest shard count that splits may reach during the load, or 0 if no split is planned. [`Via::Wire`] needs
+    /// this count in advance.
     pub shards_planned: u32,
 }
 
-/// An interface of the cluster.
+/// The interface through which the load is sent to the cluster.
 #[derive(
     Clone,
     Copy,
@@ -150,21 +151,25 @@ pub enum Via {
     /// The binary protocol, from the load generator.
     #[default]
     Wire,
-    /// The Rust library. A connection is a thread, the depth is its number of futures, and all share one client.
+    /// The Rust library. Each configured connection is a thread that runs `depth` futures. All threads share one
+    /// client.
     Library,
     /// HTTP, with a thread and a session for each connection.
     Http,
 }
 
-/// The kind of owner of a lock that is not part of a lock set.
+/// The kind of owner on whose behalf the load acquires individual locks. It does not apply to lock sets.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Owners {
-    /// The slot's session. The library sends such requests only to a cluster below feature level 6.
+    /// The lock is owned by the request slot's session. The client library does this only on a cluster below feature
+    /// level 6.
     Sessions,
-    /// A transaction that takes no other lock, so that deadlock detection ignores it. `Client::lock` sends such requests.
+    /// A transaction that declares that it takes no other lock. It cannot deadlock, so deadlock detection ignores it.
+    /// `Client::lock` sends such requests.
     #[default]
     SingleLock,
-    /// A transaction that may take other locks, so that deadlock detection follows it. `Transaction::lock` sends such requests.
+    /// A transaction that may take other locks, so deadlock detection tracks it. `Transaction::lock` sends such
+    /// requests.
     Watched,
 }
 
@@ -180,7 +185,7 @@ pub struct Timeouts {
 }
 
 impl Default for Timeouts {
-    /// Sessions outlive any election, and only a socket error causes a reconnect.
+    /// Returns timeouts so long that sessions outlive any election, and only a socket error causes a reconnect.
     fn default() -> Timeouts {
         Timeouts {
             session_ttl_ms: 30_000,
@@ -190,20 +195,20 @@ impl Default for Timeouts {
     }
 }
 
-/// The results of a load.
+/// The results of a load generator run.
 #[derive(Clone, Default, Debug)]
 pub struct LoadReport {
-    /// The interface that was loaded.
+    /// The interface through which the load was sent.
     pub via: Via,
-    /// The figures.
+    /// The measured latencies and error counts.
     pub record: Record,
     /// The violated guarantees.
     pub violations: Violations,
     /// The number of reconnects.
     pub reconnects: u64,
-    /// Messages that were delivered more than once.
+    /// The number of message redeliveries.
     pub redelivered: u64,
-    /// Messages that were left in the queues and drained at the end.
+    /// The number of messages that were left in the queues and drained at the end.
     pub drained: u64,
     /// The number of deadlock cycles that were created on purpose.
     pub cycles: u64,
@@ -211,16 +216,16 @@ pub struct LoadReport {
     pub victims: u64,
     /// The hit counts, if the load used near caches.
     pub hits: Option<Hits>,
-    /// System calls of the generator.
+    /// The number of system calls that the generator made to submit or await I/O on its ring.
     pub enters: u64,
 }
 
-/// The progress of a load.
+/// The progress of a load generator run.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     /// The display name of the phase.
     pub phase: &'static str,
-    /// How much of the measuring is done, 0 to 1.
+    /// The completed fraction of the measurement, from 0 to 1.
     pub done: f64,
     /// The number of requests answered in this phase. Always 0 for loads through the library or HTTP.
     pub ops: u64,
@@ -229,7 +234,7 @@ pub struct Progress {
 /// A progress listener's decision to continue or stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Go {
-    /// Go on.
+    /// Continue the load.
     On,
     /// Stop at once.
     Stop,
@@ -238,22 +243,22 @@ pub enum Go {
 /// A callback that receives the progress ten times a second.
 pub type Listener<'a> = &'a mut (dyn FnMut(Progress) -> Go + Send);
 
-/// Why a load could not run.
+/// The reason that a load could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// A setting is out of range.
     #[error("{0}")]
     Config(String),
-    /// The ring could not be created.
+    /// The I/O ring could not be created.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// The ring broke.
+    /// An I/O operation on the generator's ring failed.
     #[error("the generator's ring failed: {0}")]
     Io(#[from] io::Error),
     /// No node answers.
     #[error("no node of the cluster answers within {} s", CONNECT_MAX.as_secs())]
     NoCluster,
-    /// The progress listener stopped the load.
+    /// The progress callback stopped the run.
     #[error("interrupted")]
     Interrupted,
     /// Closing the sessions or draining the queues failed.
@@ -271,7 +276,7 @@ pub enum LoadError {
         why: io::Error,
     },
     /// Some near caches did not cache the key in time.
-    #[error("{without} of {near_caches} near caches were given no copy of the line in time")]
+    #[error("{without} of {near_caches} near caches were given no copy of the key in time")]
     NoCopies {
         /// The number of near caches without the key.
         without: usize,
@@ -280,11 +285,12 @@ pub enum LoadError {
     },
 }
 
-/// How long the first connections may take.
+/// The time limit for establishing the initial connections.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
 impl<'a> Access<'a> {
-    /// Returns the generator's access to a cluster that exists only for the benchmark.
+    /// Returns the defaults for a dedicated benchmark cluster: the binary protocol, no credentials, and the prefix
+    /// `bench/`.
     pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
         let credentials = Credentials::none();
         let (via, prefix) = (Via::Wire, "bench/");
@@ -302,7 +308,7 @@ impl<'a> Access<'a> {
 }
 
 impl Via {
-    /// Returns the interface that `scenario` uses when this one is asked for: `http` is `mixed` over HTTP.
+    /// Returns the interface that `scenario` actually uses: HTTP for the scenario `http`, and otherwise `self`.
     pub fn of(self, scenario: Scenario) -> Via {
         if scenario == Scenario::Http { Via::Http } else { self }
     }
@@ -319,7 +325,8 @@ impl fmt::Display for Via {
 }
 
 impl LoadConfig {
-    /// Returns a closed loop of 1 s without warm-up, with the usual payload, keys and names.
+    /// Returns a configuration for a closed loop of 1 s without warm-up. It has 100,000 keys, and the default payload
+    /// size and number of contended locks.
     pub fn new(scenario: Scenario, (connections, depth): (usize, usize)) -> LoadConfig {
         LoadConfig {
             scenario,
@@ -338,7 +345,7 @@ impl LoadConfig {
         }
     }
 
-    /// Checks the ranges for a load by the generator.
+    /// Validates the settings for a load over the binary protocol.
     ///
     /// # Errors
     /// [`LoadError::Config`], naming what is out of range.
@@ -346,7 +353,7 @@ impl LoadConfig {
         self.check_via(Via::Wire)
     }
 
-    /// Checks the ranges for a load through `via`.
+    /// Validates the settings for a load through `via`.
     ///
     /// # Errors
     /// [`LoadError::Config`], naming what is out of range.
@@ -398,10 +405,10 @@ impl LoadConfig {
     }
 }
 
-/// Loads the cluster at `addresses` with [`Access::new`].
+/// Runs the load generator against the cluster at `addresses`, with the defaults of [`Access::new`].
 ///
 /// # Errors
-/// [`LoadError`]. Violated guarantees are in the report, not here.
+/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report lists them.
 pub fn run(
     config: &LoadConfig,
     addresses: &[SocketAddr],
@@ -410,10 +417,10 @@ pub fn run(
     run_with(config, &Access::new(addresses), progress)
 }
 
-/// Loads a cluster.
+/// Runs the load generator against a cluster.
 ///
 /// # Errors
-/// [`LoadError`]. Violated guarantees are in the report, not here.
+/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report lists them.
 pub fn run_with(
     config: &LoadConfig,
     access: &Access<'_>,

@@ -11,7 +11,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// Creates an empty set for a cluster of `shards` shards.
+    /// Creates an empty set of names for a cluster of `shards` shards.
     pub fn new(shards: u32) -> Names {
         Names { by_shard: vec![Vec::new(); shards as usize], ..Names::default() }
     }
@@ -35,14 +35,15 @@ impl Names {
         index
     }
 
-    /// Adds a name that begins with `prefix` and lives in `shard`. Gives its index.
+    /// Adds a name that begins with `prefix` and hashes to `shard`. Returns its index.
     pub fn add_in(&mut self, prefix: &str, shard: u32) -> u32 {
         let name = self.find_in(shard, |n| format!("{prefix}-{n}"));
         self.add(name.as_bytes())
     }
 
-    /// Adds two names with a common `{tag}` that hashes to `shard`. `prefix` opens the tag, and `ends` are the suffixes
-    /// after it.
+    /// Adds two names that share a hash tag (`{tag}`), and so both belong to `shard`. `prefix` must contain the tag's
+    /// opening brace. Each name consists of `prefix`, a number that selects the shard, the closing brace, and one of
+    /// `ends`.
     pub fn add_tagged(&mut self, prefix: &str, shard: u32, ends: [&str; 2]) {
         let tagged = self.find_in(shard, |n| format!("{prefix}-{n}}}"));
         for end in ends {
@@ -59,19 +60,19 @@ impl Names {
         found.expect("numbers go on for ever")
     }
 
-    /// A name by its index.
+    /// Returns the name at `index`.
     pub fn get(&self, index: u32) -> &[u8] {
         let index = index as usize;
         let start = if index == 0 { 0 } else { self.ends[index - 1] as usize };
         &self.bytes[start..self.ends[index] as usize]
     }
 
-    /// The names that live in `shard`.
+    /// Returns the indexes of the names that hash to `shard`.
     pub fn in_shard(&self, shard: u32) -> &[u32] {
         &self.by_shard[shard as usize]
     }
 
-    /// How many names there are.
+    /// Returns the number of names.
     pub fn len(&self) -> usize {
         self.ends.len()
     }

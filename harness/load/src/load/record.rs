@@ -1,4 +1,5 @@
-//! The measurements of a load: latencies by step, errors by code, and the longest gap between successes.
+//! The measurements of a load run: latencies by step, errors by code, and the longest gap between successful
+//! operations.
 
 use crate::scenario::{Span, Step};
 use hdrhistogram::Histogram;
@@ -7,13 +8,15 @@ use std::sync::LazyLock;
 
 /// The upper bound of the latency histograms, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
-/// Significant figures of a latency.
+/// The precision of the latency histograms, in significant decimal digits.
 const FIGURES: u8 = 3;
 
 static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
 
-/// The figures of one load. Each histogram takes about 230 KB and is created at its first use, because every thread of a load
-/// has a record.
+/// The latency histograms and error counts of one load.
+///
+/// Each histogram takes about 230 KB, and every thread of a load has its own record. To save memory, a histogram is
+/// allocated at its first use.
 #[derive(Clone, Debug)]
 pub struct Record {
     steps: Vec<Option<Histogram<u64>>>,
@@ -22,7 +25,8 @@ pub struct Record {
     pub errors: BTreeMap<String, u64>,
     /// The number of requests that succeeded after a retry.
     pub retries: u64,
-    /// Arrivals of an open loop that found no free slot before the end.
+    /// The number of requests that an open loop scheduled but never started, because no slot became free before the
+    /// end.
     pub unserved: u64,
     /// The longest time without a single success while measuring, in nanoseconds.
     pub silence_ns_max: u64,
@@ -51,8 +55,10 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Record {
-    /// Merges the records of concurrent threads. The smallest of their longest gaps is an upper bound for the combined
-    /// gap.
+    /// Merges the records of concurrent threads.
+    ///
+    /// The merged `silence_ns_max` is the minimum over the threads. That is an upper bound for the true value, because
+    /// a period in which no thread succeeds is a gap in every thread's record.
     pub fn merge(records: Vec<Record>) -> Record {
         let silence = records.iter().map(|record| record.silence_ns_max).min();
         let mut all = Record { silence_ns_max: silence.unwrap_or(0), ..Record::default() };
@@ -106,7 +112,7 @@ impl Record {
         }
     }
 
-    /// All errors together.
+    /// Returns the total number of errors.
     pub fn errors_total(&self) -> u64 {
         self.errors.values().sum()
     }
@@ -116,7 +122,7 @@ impl Record {
         self.steps[step as usize].as_ref().unwrap_or(&EMPTY)
     }
 
-    /// How long a span took.
+    /// Returns the histogram of a span's durations, in nanoseconds.
     pub fn of_span(&self, span: Span) -> &Histogram<u64> {
         self.spans[span as usize].as_ref().unwrap_or(&EMPTY)
     }
@@ -130,7 +136,7 @@ impl Record {
         all
     }
 
-    /// Successes a second.
+    /// Returns the number of successful requests per second.
     pub fn ops_per_s(&self) -> f64 {
         let ops: u64 = self.steps.iter().flatten().map(Histogram::len).sum();
         if self.measured_ns == 0 { 0.0 } else { ops as f64 * 1e9 / self.measured_ns as f64 }

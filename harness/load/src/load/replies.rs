@@ -7,24 +7,25 @@ use crate::scenario::{Span, Step};
 use wire::message::{Alive, Delivery, Done, Error, ShardLayout, Value};
 use wire::{Code, Header};
 
-/// After this long a step is given up, in nanoseconds.
+/// The time after which a refused request is no longer retried, in nanoseconds.
 const GIVE_UP_NS: u64 = 15_000_000_000;
-/// The retry delay after a refusal that suggests none, in nanoseconds.
+/// The retry delay after a refusal that does not suggest a delay, in nanoseconds.
 const RETRY_NS: u64 = 5_000_000;
-/// The number of attempts at an unavailable shard after which its leader is looked up again.
+/// After this many attempts at an unavailable shard, the load generator looks up the shard's leader again.
 const TRIES_HERE: u32 = 20;
 /// The bit that marks the request id of a heartbeat. The other bits hold the session and the send time ([`heartbeat`]).
 const HEARTBEAT: u64 = 1 << 63;
 /// The number of low bits in a heartbeat's request id that hold the milliseconds since the load began.
 const HEARTBEAT_MS_BITS: u32 = 40;
 
-/// The request id of a heartbeat that leaves now.
+/// Returns the request id for a heartbeat of `session` that is sent at `now_ns`.
 pub(super) fn heartbeat(session: u32, now_ns: u64) -> u64 {
     HEARTBEAT | (u64::from(session) << HEARTBEAT_MS_BITS) | (now_ns / 1_000_000)
 }
 
 impl Core {
-    /// Handles received bytes. On an error they are not valid frames, and the caller must close the connection.
+    /// Handles received bytes. An error means that they are not valid frames, and the caller must then close the
+    /// connection.
     pub fn on_bytes(&mut self, conn: usize, bytes: &[u8]) -> Result<(), wire::WireError> {
         let mut partial = std::mem::take(&mut self.conns[conn].partial);
         if partial.is_empty() {
@@ -62,7 +63,8 @@ impl Core {
         }
         let index = header.request as u32;
         let Some(slot) = self.slots.get(index as usize) else {
-            // The frame concerns the whole connection, which the node is about to close.
+            // Ignore a frame that belongs to no slot. It concerns the whole connection, which the node is about to
+            // close.
             return Ok(());
         };
         let awaited = slot.conn as usize == conn
@@ -82,7 +84,8 @@ impl Core {
         self.on_answer(index, body)
     }
 
-    /// Shards have split. If the connection's lane has moved, the connection is made again, to the child.
+    /// Handles a new shard layout after a split. If the connection's names have moved to a child shard, reconnects to
+    /// that shard.
     #[cold]
     fn on_layout(&mut self, conn: usize, body: &[u8]) -> Result<(), wire::WireError> {
         let layout = ShardLayout::decode(body)?.layout().ok_or(wire::WireError::Malformed)?;
@@ -104,7 +107,7 @@ impl Core {
         u64::from(self.session_ttl_ms) * 1_000_000
     }
 
-    /// Handles a heartbeat's reply, which extends the session if it lists the session's shard.
+    /// Handles the reply to a heartbeat. The session is extended if the reply lists the session's shard.
     fn on_alive(
         &mut self,
         conn: usize,
@@ -154,7 +157,8 @@ impl Core {
                 let delivery = Delivery::decode(body)?;
                 let marks = self.dataset.marks(delivery.payload);
                 let marks = marks.filter(|(_, run)| *run == self.dataset.run);
-                // A message without this run's markers was never pushed by this load.
+                // A payload without this run's id was not pushed by this load. Use an invalid number, so that the
+                // checker reports it.
                 let number = marks.map_or(u64::MAX, |(number, _)| number);
                 slot.popped = (number, delivery.id, delivery.delivery);
                 self.check_queue.delivered(number, delivery.delivery)
@@ -258,7 +262,7 @@ impl Core {
                 self.lose_lock_set(other);
             }
         }
-        // Restart the slots. They take sequence numbers now, and send once the connection is back.
+        // Restart the session's request slots. Each takes a sequence number now, and sends after the reconnect.
         let conn = self.slots[index as usize].conn as usize;
         self.conns[conn].up = false;
         let active = self.slots_of(conn);
@@ -285,7 +289,8 @@ impl Core {
                 self.record.success(slot.step, slot.begun_ns, self.now_ns);
                 self.record.retries += u64::from(slot.attempts > 1);
                 let released_ns = self.released_ns.get(slot.lock as usize).copied().unwrap_or(0);
-                // An acquire that was sent before the last release had to wait for that release.
+                // If this acquire was sent before the lock's last release, it waited for that release, so record the
+                // hand-over time.
                 if slot.step == Step::Acquire && slot.sent_ns < released_ns {
                     self.record.span(Span::HandOver, released_ns, self.now_ns);
                 }
@@ -302,7 +307,7 @@ impl Core {
         self.end(index, next);
     }
 
-    /// Records a span that ends now, if the measurement is running.
+    /// Records the latency from `begun_ns` until now under `span`. Does nothing outside the measured interval.
     pub(super) fn note_span(&mut self, span: Span, begun_ns: u64) {
         if self.measure_ns.contains(&self.now_ns) {
             self.record.span(span, begun_ns, self.now_ns);
@@ -350,7 +355,8 @@ impl Core {
         self.end_sessions(conn, "guard-ran-out", |it| now_ns >= it.alive_ns.saturating_add(ttl_ns))
     }
 
-    /// Replaces all sessions of a connection, after one of them could not be reopened because it had ended.
+    /// Replaces all sessions of a connection, after one of them could not be reopened because it had ended. Returns
+    /// true if any session was replaced.
     pub fn sessions_refused(&mut self, conn: usize) -> bool {
         let sessions = self.conns[conn].sessions.clone();
         if sessions.clone().all(|session| self.is_guarded(session)) {
@@ -413,7 +419,7 @@ impl Core {
     }
 }
 
-/// Whether a list of little-endian shards names `shard`.
+/// Returns true if `shards`, a list of little-endian `u32` shard numbers, contains `shard`.
 fn named(shards: &[u8], shard: u32) -> bool {
     shards.chunks_exact(4).any(|four| four == shard.to_le_bytes())
 }

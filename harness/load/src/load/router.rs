@@ -16,28 +16,30 @@ use wire::topology::engine_of_group;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause after a round in which no connection succeeded.
 const ROUND_EVERY: Duration = Duration::from_millis(3);
-/// Calls that may be unanswered on a connection while sessions are opened.
+/// The maximum number of `SessionOpen` requests in flight on a connection.
 const OPENS_AT_ONCE: usize = 128;
 
 /// A request to connect to the leader of a shard.
 pub struct Job {
-    /// The connection.
+    /// The index of the connection to establish.
     pub conn: usize,
-    /// The lane, which decides the shard.
+    /// The set of lock, queue and key names that the connection uses. The number is that of the shard that will own
+    /// those names after all planned splits. The router derives their current shard from it.
     pub lane: u32,
-    /// The sessions to open there; opening one again is harmless.
+    /// The sessions to open in the shard. Reopening a session that is already open is harmless.
     pub sessions: Vec<SessionId>,
 }
 
 /// The result of a [`Job`].
 pub struct Found {
-    /// The connection.
+    /// The index of the connection that the job was for.
     pub conn: usize,
     /// The socket after the handshake, and its shard. `None` if a session has ended and cannot be reopened.
     pub stream: Option<(Socket, u32)>,
 }
 
-/// The thread and its two queues, both bounded by the number of connections.
+/// The handle of the router thread, with its job and result queues. Both queues are bounded by the number of
+/// connections.
 pub struct Router {
     jobs: Option<SyncSender<Job>>,
     found: Receiver<Found>,
@@ -45,7 +47,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Starts the thread for at most `connections` jobs at a time.
+    /// Starts the router thread. Its queues have room for `connections` jobs.
     pub fn start(servers: Servers, connections: usize, session_ttl_ms: u32) -> Router {
         let (jobs, to_do) = sync_channel(connections);
         let (done, found) = sync_channel(connections);
@@ -55,18 +57,18 @@ impl Router {
         Router { jobs: Some(jobs), found, thread: Some(thread) }
     }
 
-    /// Asks for a connection.
+    /// Queues a job for the router thread.
     pub fn ask(&self, job: Job) {
         let jobs = self.jobs.as_ref().expect("the router runs until it is dropped");
         jobs.send(job).expect("the router runs until it is dropped");
     }
 
-    /// Returns a finished job, if there is one.
+    /// Returns the result of a finished connection job, if there is one. Does not block.
     pub fn found(&self) -> Option<Found> {
         self.found.try_recv().ok()
     }
 
-    /// Waits for a connection.
+    /// Waits up to `wait_max` for a finished job.
     pub fn wait(&self, wait_max: Duration) -> Option<Found> {
         self.found.recv_timeout(wait_max).ok()
     }
@@ -76,7 +78,7 @@ impl Drop for Router {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // The thread has already printed any panic.
+            // Ignore the result: if the thread panicked, it has already printed the message.
             let _ = thread.join();
         }
     }
@@ -159,7 +161,8 @@ fn connect(
         }
         for _ in some {
             let reply = ask.receive();
-            // After a split, the parent's reply says nothing about sessions whose names moved to the child.
+            // If a split has just moved this connection's names to a child shard, the reply came from the wrong shard.
+            // Fail, so that the job is retried with the new layout.
             if ask.layout().is_some_and(|layout| shard_in(layout) != shard) {
                 return Err(unknown("the shard has split"));
             }
@@ -174,10 +177,10 @@ fn unknown(what: &str) -> AskError {
     AskError::Unexpected { address: SocketAddr::from(([0, 0, 0, 0], 0)), what: what.into() }
 }
 
-/// A connection to the engine that leads `shard`.
+/// Connects to the engine that leads `shard`.
 ///
 /// # Errors
-/// [`AskError`], also when no leader is known.
+/// [`AskError`] if no leader is known, its address cannot be resolved, or the connection fails.
 pub fn leader(
     topology: &Topology,
     credentials: &Credentials,

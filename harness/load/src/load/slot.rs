@@ -1,4 +1,5 @@
-//! A slot: one request at a time, and all that is needed to send it again.
+//! Slots. A slot is one pipeline position of a connection. It has at most one request in flight, and keeps the state
+//! needed to resend that request.
 
 use super::Dataset;
 use super::batches::Batch;
@@ -12,11 +13,11 @@ use wire::message::{
 };
 use wire::{Call, Header, Kind, Request};
 
-/// How long an acquire waits, in milliseconds.
+/// The time for which an acquire waits for its lock, in milliseconds.
 pub(super) const ACQUIRE_WAIT_MS: u32 = 10_000;
-/// How long a pop waits for a message, in milliseconds.
+/// The time for which a pop waits for a message, in milliseconds.
 pub(super) const POP_WAIT_MS: u32 = 1_000;
-/// How long a popped message is hidden from others, in milliseconds.
+/// The visibility timeout of a popped message, in milliseconds.
 pub const VISIBILITY_MS: u32 = 60_000;
 /// The size of the markers at the start of a value: its key index or message number, and its stamp.
 pub const MARKS_BYTES: usize = 16;
@@ -26,11 +27,11 @@ pub const MARKS_BYTES: usize = 16;
 pub enum State {
     /// No request is in flight.
     Idle,
-    /// The request is begun, but its session's window is full.
+    /// The request cannot be sent yet, because its session's window of unanswered calls is full.
     Parked,
-    /// The request was sent, or waits to be, on its connection.
+    /// The request awaits its reply, or is queued for sending on its connection.
     Asked,
-    /// The request was refused for now and is sent again at this time, in nanoseconds.
+    /// The request was temporarily refused, and will be retried at this time, in nanoseconds.
     Later(u64),
     /// The next step begins at this time, in nanoseconds.
     Pauses(u64),
@@ -39,19 +40,19 @@ pub enum State {
 /// The state of one request in flight.
 #[derive(Clone, Debug)]
 pub struct Slot {
-    /// Its connection.
+    /// The index of the slot's connection.
     pub conn: u32,
-    /// Its session.
+    /// The index of the slot's session.
     pub session: u32,
-    /// Its state.
+    /// The progress of the current request.
     pub state: State,
     /// The step that is under way, or the next one.
     pub step: Step,
-    /// Incremented at each send, to recognize replies to earlier attempts.
+    /// A counter that is incremented at each send, so that replies to earlier attempts can be recognized.
     pub generation: u32,
     /// The step's sequence number, or 0 if it has none.
     pub sequence: u64,
-    /// How often the step was sent.
+    /// The number of times that the step's request has been sent.
     pub attempts: u32,
     /// The step's scheduled start, in nanoseconds. Latency counts from here.
     pub begun_ns: u64,
@@ -59,24 +60,24 @@ pub struct Slot {
     pub sent_ns: u64,
     /// The index of the slot's own lock, or of the current step's lock if locks are contended.
     pub lock: u32,
-    /// The lock's fence.
+    /// The fencing token of the held lock.
     pub fence: u64,
     /// The checker's number for the message that is being pushed.
     pub message: u64,
-    /// The message that was popped: number, id, delivery.
+    /// The last popped message, as (the checker's number, message id, delivery number).
     pub popped: (u64, u64, u32),
     /// The key index of the current step.
     pub key: u32,
-    /// The key index of the following step. It is drawn early so that its state can be prefetched.
+    /// The key index of the next step. It is chosen early so that the key's state can be prefetched into the CPU cache.
     pub key_next: u32,
-    /// The present put's stamp.
+    /// The unique stamp in the value of the current put.
     pub stamp: u64,
     /// The highest known version of the key when the step began.
     pub floor: u64,
 }
 
 impl Slot {
-    /// An idle slot.
+    /// Creates an idle slot.
     pub fn new(conn: u32, session: u32, step: Step, lock: u32) -> Slot {
         Slot {
             conn,
@@ -113,7 +114,7 @@ impl Slot {
         }
     }
 
-    /// Returns the kind of a successful reply.
+    /// Returns the message kind that a successful reply to the current step has.
     pub fn answer(&self) -> Kind {
         match self.step {
             Step::Pop => wire::message::Delivery::KIND,
@@ -130,13 +131,14 @@ pub(super) struct RequestInputs<'a> {
     pub session: [u8; 16],
     /// All of the session's calls below this sequence number have been answered.
     pub answered_below: u64,
-    /// The shard.
+    /// The shard to which the request is addressed.
     pub shard: u32,
     /// The locks' names.
     pub locks: &'a Names,
-    /// The age that the transaction of a single lock states, in milliseconds since 1970; 0 if it takes no other lock.
+    /// The transaction's start time, in milliseconds since the Unix epoch. It is used only for acquires without a
+    /// `lock_set`. Zero declares that the transaction takes no other lock.
     pub begun_ms: u64,
-    /// The note of an acquire.
+    /// The note attached to an acquire: the host name and process id.
     pub note: &'a [u8],
     /// The slot's lock set, if it acquires several locks in one transaction.
     pub lock_set: Option<&'a LockSet>,

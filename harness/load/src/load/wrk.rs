@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The prefix of all keys.
+/// The prefix of all keys that the `wrk` workloads use.
 pub const PREFIX: &str = "http/";
 
-/// The requests of a run.
+/// The kind of requests that a `wrk` run sends.
 #[derive(Clone, Copy, Debug)]
 pub enum Workload {
     /// Writes of random keys.
@@ -20,17 +20,17 @@ pub enum Workload {
     Get,
     /// Writes of random keys, each with a new `Idempotency-Key`.
     Keyed,
-    /// Acquires of new locks without a session, and their releases.
+    /// Requests that acquire new locks without a session, and then release them.
     Locks,
 }
 
-/// The reason that a run has no result.
+/// The reason why a `wrk` run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WrkError {
-    /// The program could not be started, or its script could not be written.
+    /// `wrk` could not be started, or its script could not be written.
     #[error("cannot run wrk: {0}. Check that the package wrk is installed")]
     Start(#[from] io::Error),
-    /// The program printed no result.
+    /// `wrk` printed no result.
     #[error("wrk failed: {0}")]
     Output(String),
     /// Some requests failed, or none was answered.
@@ -41,7 +41,7 @@ pub enum WrkError {
     Requests(Workload, Measured),
 }
 
-/// The result of a run.
+/// The result of one `wrk` run.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Measured {
     /// The number of responses.
@@ -53,17 +53,18 @@ pub struct Measured {
     unanswered: u64,
 }
 
-/// A runner of `wrk` against one cluster.
+/// Runs the HTTP load generator `wrk` against one cluster.
 pub struct Wrk {
     script: PathBuf,
     ports: Vec<SocketAddr>,
     keys: usize,
-    /// The number of runs so far, which keeps their lock names and idempotency keys apart.
+    /// The number of runs so far. Each run includes its number in its lock names and idempotency keys, so that runs do
+    /// not collide.
     runs: AtomicU64,
 }
 
 impl Workload {
-    /// Returns the name that the script and the reports use.
+    /// Returns the workload's name, as used by `wrk.lua` and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Workload::Put => "put",
@@ -92,7 +93,8 @@ impl Wrk {
         Ok(Wrk { script, ports, keys, runs: AtomicU64::new(0) })
     }
 
-    /// Runs a workload with one thread per node. The connections are rounded down to the same number for each node.
+    /// Runs a workload with one thread per node. The connection count is rounded down so that each node gets the same
+    /// number.
     ///
     /// # Errors
     /// If `wrk` cannot run, or if any request fails.
@@ -126,7 +128,7 @@ impl Wrk {
 
 impl Drop for Wrk {
     fn drop(&mut self) {
-        // A leftover script only keeps its directory from being removed.
+        // Ignore errors: at worst, a leftover script prevents the removal of its directory.
         let _left = std::fs::remove_file(&self.script);
     }
 }

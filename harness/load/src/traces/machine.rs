@@ -1,4 +1,4 @@
-//! The engine's own state machine under a trace.
+//! Replays a trace of cache keys against the engine's real state machine.
 
 use engine::entry::kind;
 use engine::level::Level;
@@ -6,26 +6,27 @@ use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_entry_cos
 use engine::secret::Secret;
 use engine::status::ShadowStatus;
 use engine::time::Elapsed;
+use wire::cache::namespaces::Policy;
 use wire::message::{CacheConfigure, CachePut, Eviction, Expect, SessionOpen};
-use wire::namespaces::Policy;
 use wire::request::Call;
 
-/// The number of requests between two checks for eviction, which model the leader's loop iterations.
+/// The number of requests between two checks for eviction. It models one loop iteration of a shard leader.
 const TURN: usize = 32;
 const SESSION: [u8; 16] = [1; 16];
 const VALUE: [u8; 100] = [7; 100];
 
-/// Returns the number of hits with a capacity of `room` entries.
+/// Replays the trace on Tercet's cache with a capacity of `room` entries, and returns the number of hits.
 pub fn tercet(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::S3Fifo).0
 }
 
-/// Like [`tercet`], in a namespace whose eviction policy is LRU.
+/// Like [`tercet`], but replays the trace in a namespace whose eviction policy is LRU.
 pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::Lru).0
 }
 
-/// Returns the number of hits under a policy, and the state machine's estimate for the other policy.
+/// Replays the trace with the given eviction policy (S3-FIFO or LRU) and a capacity of `room` entries. Returns the
+/// number of hits, and the state machine's estimate of how the other of the two policies would have done.
 pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
     let bytes_max = room as u64 * new_entry_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);

@@ -17,9 +17,9 @@ use wire::random::Random;
 /// A synthetic trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Synthetic {
-    /// A hundred thousand keys, by Zipf's law with exponent 0.8.
+    /// 100,000 keys, drawn from a Zipf distribution with exponent 0.8.
     Flat,
-    /// Like `Flat`, with exponent 0.99.
+    /// Like `Flat`, but with a Zipf exponent of 0.99.
     Steep,
     /// A hot set, interrupted by scans of keys that are read once.
     Scan,
@@ -42,7 +42,7 @@ impl Synthetic {
         Synthetic::Phases,
     ];
 
-    /// Its name in reports.
+    /// Returns the trace's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Synthetic::Flat => "zipf 0.8",

@@ -27,7 +27,7 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// Evicts the least recently read key.
+/// Simulates LRU eviction on a trace, with room for `room` keys. Returns the number of hits.
 pub fn lru(trace: &[u32], room: usize) -> usize {
     let (mut there, mut order, mut hits) = (HashMap::new(), BTreeMap::new(), 0);
     for (at, key) in trace.iter().enumerate() {
@@ -44,7 +44,7 @@ pub fn lru(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// Evicts the key that was inserted first.
+/// Simulates FIFO eviction on a trace, with room for `room` keys. Returns the number of hits.
 pub fn fifo(trace: &[u32], room: usize) -> usize {
     let (mut there, mut order, mut hits) = (HashSet::new(), VecDeque::new(), 0);
     for key in trace {
@@ -62,7 +62,8 @@ pub fn fifo(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// S3-FIFO as its paper has it (Yang et al., 2023): a small queue, a main one, and the keys that left the small one.
+/// S3-FIFO as published (Yang et al., 2023): a small queue, a main queue, and a ghost queue of keys evicted from the
+/// small one.
 pub fn s3_fifo(trace: &[u32], room: usize) -> usize {
     let (mut reads, mut hits) = (HashMap::<u32, u8>::new(), 0);
     let (mut small, mut main) = (VecDeque::new(), VecDeque::new());

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The same as `tercetd`'s.
+/// The allocator that `tercetd` uses too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -54,11 +54,11 @@ struct Args {
     /// Simulate an administrator and tenants with permissions and quotas in place of the ordinary clients.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways"])]
     auth: bool,
-    /// Count messages, bytes and moves in clusters of these sizes, with 10 shards per node, in place of running seeds. Fails if
-    /// the cost of a write differs by more than 10 % from that in the first.
+    /// Instead of running seeds, count messages, bytes and replica moves in clusters of these sizes, with 10 shards per
+    /// node. Fails if the cost of a write differs by more than 10 % from its cost in the first cluster.
     #[arg(long, value_name = "NODES,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(3..=400), exclusive = true)]
     fleet: Vec<u32>,
-    /// Double the shards once or twice during the faults, and aim faults at the steps of each split.
+    /// Double the number of shards once or twice during the fault phase, and inject faults at the steps of each split.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth"])]
     splits: bool,
     /// The first seed.
@@ -82,7 +82,7 @@ impl Args {
     }
 }
 
-/// The number of seeds from which a run must reach every cell of the coverage table.
+/// A run of at least this many seeds must reach every cell of the coverage table.
 const CELLS_AFTER: u64 = 1_000;
 
 thread_local! {
@@ -90,7 +90,7 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// The results of the seeds that have ended.
+/// The combined results of the simulation runs that have finished.
 #[derive(Default)]
 struct Totals {
     failed: Vec<u64>,
@@ -102,7 +102,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// Prints a seed's result and adds it.
+    /// Prints a seed's result and adds it to the totals.
     fn add(&mut self, seed: u64, result: Result<Report, Failure>) {
         let _together = std::io::stdout().lock();
         println!("seed {seed}");
@@ -180,7 +180,7 @@ fn fleets(sizes: &[u32]) -> ExitCode {
     ExitCode::from(u8::from(change > 0.1))
 }
 
-/// Runs the seeds on `--jobs` threads.
+/// Simulates the selected seeds on `--jobs` threads, and returns their combined results.
 fn run(args: &Args) -> Totals {
     let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
     let seeds = (first..)
@@ -200,7 +200,7 @@ fn run(args: &Args) -> Totals {
         }
         lock().1.on_cpu += on_cpu();
     };
-    // The speed is that of one core.
+    // `--speed` measures one core, so it defaults to one job.
     let jobs = args.jobs.map_or_else(|| if args.speed { 1 } else { cores() }, usize::from);
     thread::scope(|scope| {
         for _ in 1..jobs {
@@ -215,14 +215,14 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A failed assertion ends the process in every profile, and the last line names its seed.
+/// Installs a panic hook that prints the seed as the last line, and aborts the process in every build profile.
 fn name_seed_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let mut out = std::io::stdout().lock();
         report(panic);
         if let Some(seed) = SEED.get() {
-            // Standard output may be closed: that may be the panic.
+            // Ignore a write error, because a closed standard output may be the cause of the panic.
             let _ = writeln!(out, "seed {seed}");
         }
         std::process::abort();

@@ -11,8 +11,8 @@ use engine::limits::CYCLE_AGE_MS_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 
-/// The longest that a deadlock cycle may last without faults. A newly elected leader has to detect it, and the
-/// transaction's home shard has to learn of it.
+/// The time limit for breaking a deadlock cycle while there are no faults. It allows for a newly elected leader to
+/// detect the cycle, and for the news to reach the transaction's home shard, which tracks where the transaction waits.
 const BROKEN_WITHIN: Duration = Duration::from_secs(5);
 /// The time allowed for committing the entry that aborts a wait, while the shard is available.
 const GRACE: Duration = Duration::from_millis(1_000);
@@ -20,10 +20,11 @@ const GRACE: Duration = Duration::from_millis(1_000);
 /// A waiting call: its shard, session and sequence number.
 type Call = (u32, (Id, u64));
 
-/// A wait of the youngest member of a deadlock cycle.
+/// A lock wait by the youngest transaction in a deadlock cycle.
 #[derive(Clone, Copy)]
 struct CycleWait {
-    /// Set once the wait is in no cycle: the time of that, and the shard's total unavailable time up to then.
+    /// The time at which the wait ceased to be in a cycle, and the shard's total unavailable time up to then. `None`
+    /// while it is in one.
     until: Option<(Time, Duration)>,
     /// The time that the wait has spent in a cycle while there were no faults.
     calm: Duration,
@@ -33,9 +34,9 @@ struct CycleWait {
 #[derive(Default)]
 pub(crate) struct Deadlocks {
     in_cycle: BTreeMap<Call, CycleWait>,
-    /// The total number of entries that the models had applied at the last search.
+    /// The total number of log entries that the models had applied at the last search for cycles.
     searched_at: u64,
-    /// The number of waits that were aborted as deadlocks.
+    /// The number of waits that were aborted to break a deadlock.
     pub(crate) broken: u64,
 }
 
@@ -69,30 +70,32 @@ impl Deadlocks {
         Ok(())
     }
 
-    /// Copies a parent's waits to its child at the cut of a split, with their record of earlier cycles.
+    /// Copies the cycle records of the parent shard's waits to the child shard. Called when the `SPLIT` entry is
+    /// applied, because the child inherits waits from its parent.
     pub(crate) fn fork(&mut self, parent: u32, child: u32) {
         let waits = self.in_cycle.iter().filter(|((shard, _), _)| *shard == parent);
         let inherited = Vec::from_iter(waits.map(|((_, call), it)| ((child, *call), *it)));
         self.in_cycle.extend(inherited);
     }
 
-    /// Checks a wait that was aborted as a deadlock.
+    /// Checks that a wait which was aborted to break a deadlock was a legitimate victim.
     fn check_abort(&self, now: Time, call: Call, unavailable: Duration) -> Result<(), String> {
         let (shard, (_, sequence)) = call;
         let what = format!("shard {shard}: call {sequence} is refused as a deadlock");
         let Some(in_cycle) = self.in_cycle.get(&call) else {
-            return Err(format!("{what}, and was never the youngest's of a circle"));
+            return Err(format!("{what}, and was never the youngest in a cycle"));
         };
         let Some((until, before)) = in_cycle.until else { return Ok(()) };
         let most = Duration::from_millis(u64::from(CYCLE_AGE_MS_MAX)) * 2 + GRACE;
         let ago = now.since(until);
         if ago > most + unavailable.saturating_sub(before) {
-            return Err(format!("{what}, and its circle was over {ago:?} ago"));
+            return Err(format!("{what}, and its cycle was over {ago:?} ago"));
         }
         Ok(())
     }
 
-    /// Adds time in which there were no faults and every shard could commit.
+    /// Adds `passed` to the age of every unbroken cycle. Called only for time in which there were no faults and every
+    /// shard could commit.
     ///
     /// # Errors
     /// A cycle has lasted longer than [`BROKEN_WITHIN`].
@@ -101,7 +104,7 @@ impl Deadlocks {
             in_cycle.calm += if in_cycle.until.is_none() { passed } else { Duration::ZERO };
             if in_cycle.calm > BROKEN_WITHIN {
                 return Err(format!(
-                    "a circle stands for {BROKEN_WITHIN:?}; the youngest waits in shard {shard}, by call {sequence}"
+                    "a cycle stands for {BROKEN_WITHIN:?}; the youngest waits in shard {shard}, by call {sequence}"
                 ));
             }
         }

@@ -14,10 +14,10 @@ use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Alive, Heartbeat};
 
-/// A client request that arrives at least this long after a heartbeat must not overtake the session's renewal.
+/// A session's renewal must be applied before any client request that arrives at least this long after the heartbeat.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(300);
 
-/// A session's oldest heartbeat whose renewal has not been seen yet.
+/// A session's oldest heartbeat for which the checker has not yet seen the session renewed.
 #[derive(Clone, Copy)]
 struct Pending {
     heard: Elapsed,
@@ -25,7 +25,7 @@ struct Pending {
     ttl: Duration,
 }
 
-/// The heartbeats that await a renewal, by node, group and session.
+/// The heartbeats whose session renewal is still pending, by node, group and session.
 #[derive(Default)]
 pub(crate) struct Heartbeats(BTreeMap<(u32, GroupId, [u8; 16]), Pending>);
 
@@ -58,7 +58,8 @@ impl Heartbeats {
                 let mut kept = engine.shards().iter().filter(|shard| shard.group() == group);
                 let Some(shard) = kept.next() else { continue };
                 let raft = shard.raft();
-                // The leader that applies a cut ends its term in the same loop iteration.
+                // A leader that a split has paused must not confirm sessions. Replies from just before the pause do not
+                // trip this check, because a leader that applies `SPLIT` ends its term in the same loop iteration.
                 if raft.is_leader() && !serves(shard) {
                     return Err(format!("group {group}: a paused shard confirms a session"));
                 }
@@ -66,7 +67,7 @@ impl Heartbeats {
                 if raft.is_leader() && !opened {
                     let node = node + 1;
                     return Err(format!(
-                        "group {group}: node {node} vouches before its own commit"
+                        "group {group}: node {node} confirms a heartbeat before its own commit"
                     ));
                 }
             }
@@ -74,7 +75,7 @@ impl Heartbeats {
         Ok(())
     }
 
-    /// Checks a replica's pending renewals at the end of a loop iteration.
+    /// Checks a replica's pending session renewals at the end of an event loop iteration.
     pub(crate) fn on_turn(&mut self, node: u32, shard: &Shard) -> Result<(), String> {
         let (raft, group) = (shard.raft(), shard.group());
         let mut wrong = None;
@@ -84,13 +85,13 @@ impl Heartbeats {
             let session = SessionId(key.2);
             let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
-            // A session is renewed at most once per 1/8 of its TTL, each time for 5/4 of the TTL. So at least 9/8
-            // remain.
+            // The heartbeat counts as handled if the session lasts at least 9/8 of its TTL beyond it. A renewal grants
+            // 5/4 of the TTL, and the leader skips further renewals for up to 1/8 of the TTL, which leaves 9/8.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
                 self.0.remove(&key);
             } else if overtaken(shard, heard + RENEWAL_DELAY_MAX) && !is_under_way(shard, session) {
                 wrong = Some(format!(
-                    "group {group}: node {} heard a sign of life, and forgot it: at {heard:?} the session of {ttl:?} was to last until {deadline:?}",
+                    "group {group}: node {} heard a heartbeat, and forgot it: at {heard:?} the session of {ttl:?} was to last until {deadline:?}",
                     node + 1
                 ));
             }
@@ -99,7 +100,7 @@ impl Heartbeats {
     }
 }
 
-/// Whether a replica leads, and no split has paused it.
+/// True if the replica is the leader, and its shard is not paused for a split.
 pub(crate) fn serves(shard: &Shard) -> bool {
     shard.raft().is_leader() && !matches!(shard.state(), State::Data(it) if it.is_paused())
 }

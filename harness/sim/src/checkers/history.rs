@@ -15,10 +15,10 @@ pub struct History {
     pub holds: Vec<Hold>,
     /// The number of calls that were refused because a node's build or a shard's feature level was too old.
     pub too_new: u64,
-    /// For each shard, the highest applied index and the highest token in any reply.
+    /// For each shard, the highest applied index in any reply. `tokens` likewise has the highest token.
     pub applied: [u64; SHARDS_MAX as usize],
     pub tokens: [u64; SHARDS_MAX as usize],
-    /// The coverage of requests and outcomes.
+    /// Records which combinations of request and outcome the run has covered.
     pub cells: Coverage,
     /// Near-cache reads that have not been checked against the models yet.
     pub local_reads: Vec<Record>,
@@ -55,8 +55,8 @@ pub fn check(history: &History, off_millionths: u32, room: Room) -> Result<(), S
     queue_order(&history.records)
 }
 
-/// Checks mutual exclusion. Two clients or transactions never believe at the same time that they hold a lock, unless
-/// both hold it shared or there are permits for both.
+/// Checks mutual exclusion: two clients or transactions never believe that they hold the same lock at once. The
+/// exceptions are two shared holders, and two holders of a semaphore that has enough permits for both.
 pub fn holds(holds: &[Hold]) -> Result<(), String> {
     for (at, a) in holds.iter().enumerate() {
         for b in &holds[at + 1..] {
@@ -72,7 +72,7 @@ pub fn holds(holds: &[Hold]) -> Result<(), String> {
     Ok(())
 }
 
-/// Every acknowledged push is delivered, under one id; none is delivered after its acknowledgement.
+/// Checks that every confirmed push is delivered under a single id, and that no message is delivered after its ack.
 pub fn queues(records: &[Record]) -> Result<(), String> {
     let mut ids: BTreeMap<u64, u64> = BTreeMap::new();
     // Message ids are unique only within a shard, so the key includes the queue.

@@ -34,10 +34,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::peer::{Vote, VoteReply};
 
-/// States are compared when an iteration ends at a multiple of this index. The interval grows with the size of the
-/// state.
+/// The base interval between comparisons of replica states, in log entries. A replica's state is compared if its
+/// applied index is a multiple of the interval at the end of a loop iteration. `is_compared` lengthens the interval for
+/// large states.
 const STATES_EVERY: u64 = 8;
-/// The number of messages in a state at which the comparison interval doubles.
+/// The number of queued messages at which a shard's state is compared half as often. The interval keeps doubling as the
+/// number grows.
 const ROWS_HALVE: u64 = 32;
 /// The maximum time from an entry's timestamp to the end of the iteration that appended it.
 const TURN_MAX: Duration = Duration::from_millis(1);
@@ -78,15 +80,16 @@ pub(crate) struct Invariants {
     seen: [[Option<ReplicaState>; GROUPS_MAX]; NODES_MAX as usize],
     /// The last state of replicas whose disks were lost. Their earlier acknowledgements still count towards a commit.
     lost: Vec<((u32, GroupId), ReplicaState)>,
-    /// The node that led, by group and term.
+    /// The leader's node id for each group and term.
     leaders: BTreeMap<(GroupId, u64), u32>,
-    /// The candidate that got a replica's vote, by group, term and the voter's incarnation.
+    /// The candidate that each replica voted for, keyed by group, term and the voter's incarnation.
     votes: BTreeMap<(u32, u64, [u8; 16]), u32>,
     /// The checksum of each committed entry, by group and index.
     committed: [Vec<Option<u32>>; GROUPS_MAX],
-    /// The clock of the state, by group and index.
+    /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
-    /// The hash of the state, by group and index.
+    /// The hash of the state machine's snapshot and the membership, by group and applied index. All replicas must agree
+    /// on it.
     states: BTreeMap<(GroupId, Index), u32>,
     /// Each group's committed configuration, with the highest commit index at which it was seen.
     members: [Option<(Index, Configuration)>; GROUPS_MAX],
@@ -97,9 +100,10 @@ pub(crate) struct Invariants {
     /// The checker of cross-shard deadlocks.
     pub(crate) deadlocks: Deadlocks,
     pub(crate) splits: Splits,
-    /// The checker of a run with gateways. It gets the committed entries in place of the models.
+    /// The gateway checker, in runs with gateways. If set, committed entries go to it instead of the reference models.
     pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
-    /// The checker of a run with principals. It gets the committed entries in place of the models.
+    /// The access control checker, in runs with principals. If set, committed entries go to it instead of the reference
+    /// models.
     pub(crate) auth: Option<AuthChecker>,
     scratch: Vec<u8>,
 }
@@ -109,9 +113,9 @@ pub(crate) struct Invariants {
 pub(crate) struct Triggers {
     /// The node has a new term or vote.
     pub(crate) voted: bool,
-    /// A leader committed something.
+    /// True if a leader has committed a log entry.
     pub(crate) committed: bool,
-    /// The node was elected in this group.
+    /// The group in which the node was elected leader, if any.
     pub(crate) elected: Option<GroupId>,
 }
 
@@ -176,16 +180,17 @@ impl Invariants {
         conn: ConnId,
         frame: &wire::frames::Frame<'_>,
     ) {
-        // Only the heartbeats of a session's owner must renew it.
+        // Expect a heartbeat to renew a session only if it comes from the principal that owns the session.
         let is_owner =
             self.auth.as_mut().is_none_or(|it| it.on_request(world, at, engine, conn, frame));
-        // After a split, a shard renews no earlier session of a client that does not follow the layout.
+        // After a split, ignore the heartbeats of `FIXED_CLIENT`. It does not follow layout changes, so shards stop
+        // renewing the sessions that it opened before the split.
         if is_owner && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
             self.heartbeats.on_request(now, at.node, engine, frame);
         }
     }
 
-    /// Records a new layout, because a node restarts with another number of engines.
+    /// Records the new engine layout when a node restarts with a different number of engines.
     pub(crate) fn on_regroup(&mut self, layout: Layout) {
         self.layout = layout;
     }
@@ -295,7 +300,9 @@ impl Invariants {
         Ok(triggers)
     }
 
-    /// Learns a group's committed members from a replica. A child's log begins with its parent's.
+    /// Records a group's committed membership as a replica sees it. The log of a shard that was created by a split
+    /// begins with copies of its parent's entries. The memberships in those entries are the parent's, so they are
+    /// ignored.
     fn on_members(&mut self, shard: &Shard) {
         let (group, commit) = (shard.group(), shard.raft().commit());
         let known = &mut self.members[group.0 as usize];
@@ -331,7 +338,7 @@ impl Invariants {
         }
     }
 
-    /// A lock watch is answered in the loop iteration in which its event is applied.
+    /// Checks that each lock watch is answered in the loop iteration in which its event is applied.
     fn on_watches(&self, group: GroupId, node: u32, shard: &Shard) -> Result<(), String> {
         let Some(model) = group.shard().and_then(|shard| self.models.get(shard as usize)) else {
             return Ok(());
@@ -368,7 +375,8 @@ impl Invariants {
         node: u32,
         engine: &mut Engine,
     ) -> Result<(), String> {
-        // Before its cut, a child's outbox and the messages that it receives belong to its parent.
+        // Skip a child shard's replica until it has applied the `SPLIT` entry. Before that, its outbox and the messages
+        // that it receives belong to its parent.
         let is_own = |it: &&Shard| self.splits.source(it.group(), it.applied()) == it.group();
         for shard in engine.shards().iter().filter(is_own) {
             self.outbox.on_outbox(shard)?;
@@ -438,8 +446,10 @@ impl Invariants {
         self.lost.extend(of_engine);
     }
 
-    /// Checks that no leader of an earlier term still has a lease. Later terms are ignored: a paused candidate may find
-    /// old votes and win an outdated term, in which nobody follows it.
+    /// Checks, when `node` wins an election, that no leader of an earlier term still has a lease.
+    ///
+    /// Leases of later terms are allowed. A candidate that was paused can resume, count old votes and win an outdated
+    /// term. That is harmless, because no node follows it.
     fn on_elected(
         &self,
         time: Time,
@@ -502,7 +512,8 @@ impl Invariants {
             let seen = self.of_group(at).map(|(node, seen)| ((node, at), *seen));
             seen.chain(self.lost.iter().copied()).filter(holds).count()
         };
-        // The entry may have been committed before a later membership change was appended in the same iteration.
+        // Accept a majority of either the newest membership or the one at the commit index. A membership change may
+        // have been appended after the commit, within the same loop iteration.
         let (newest, then) = (shard.raft().configuration(), log.configuration_at(now.commit));
         let held = held_by(newest);
         if held < newest.majority() && held_by(then) < then.majority() {
@@ -533,7 +544,8 @@ impl Invariants {
             }
             return Ok(());
         }
-        // A child has no entries of its own before its cut.
+        // Skip the meta shard, which has no model, and any child shard whose `SPLIT` entry is not committed yet. Until
+        // then, the child's log has only its parent's entries.
         let Some(number) = at.shard().filter(|it| *it < self.splits.layout.count()) else {
             return Ok(());
         };
@@ -551,7 +563,8 @@ impl Invariants {
         crate::model::topics::control::check_topics(&self.models)
     }
 
-    /// Applies a shard's next committed entry to its model or its shadow, and forks that at a cut.
+    /// Applies a shard's next committed entry to its model or shadow state machine. A `SPLIT` entry also creates a copy
+    /// for the child.
     fn on_entry(
         &mut self,
         time: Time,
@@ -613,7 +626,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that a node votes once per term. A vote counts when it is sent, whatever the node remembers later.
+    /// Checks that a node votes at most once per term. Votes are taken from the frames that it sends, so a vote counts
+    /// even if the node later forgets it.
     pub(crate) fn on_frame(
         &mut self,
         from: u32,
@@ -643,18 +657,20 @@ impl Invariants {
     }
 }
 
-/// An entry's checksum, without its group: a child has its parent's entries.
+/// An entry's checksum. It excludes the group id, because the child of a split has copies of its parent's entries.
 fn checksum(entry: &Entry<'_>) -> u32 {
     let EntryHeader { kind, term, time, principal, .. } = entry.header;
     let words = [kind.0.into(), term.0, time.0, principal.into()];
     crc32c_append(crc32c(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
 }
 
-/// True if states are compared at this index. The result depends only on the state, so equal replicas agree.
+/// Returns true if the replica's state should be compared at its current applied index. The choice depends only on the
+/// index and the state, so replicas with equal states choose the same indexes.
 fn is_compared(shard: &Shard, has_shadows: bool) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;
     let every = STATES_EVERY * (1 + rows / ROWS_HALVE).next_power_of_two();
-    // Idempotency records and the gateways' reply windows make a state large.
+    // Compare half as often in runs with shadow state machines, whose idempotency records and reply windows make states
+    // large.
     shard.applied().0.is_multiple_of(if has_shadows { 2 * every } else { every })
 }

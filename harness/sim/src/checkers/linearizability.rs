@@ -184,7 +184,7 @@ impl List {
 mod tests {
     use super::*;
 
-    /// A register of one number.
+    /// A model of a register that stores one number.
     #[derive(Clone, PartialEq, Eq, Hash)]
     struct Register(u64);
 
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_wrong_choice_early_is_undone() {
-        // The first write to be tried must be the last to take effect.
+        // The checker tries `Write(1)` first, but the reads require it to come last, which forces backtracking.
         let mut calls: Vec<Call<Action>> = (1..=8).map(|n| call(Write(n), 0, 100)).collect();
         calls.extend((2..=8).rev().map(|n| call(Read(n), 101 - n, 101 - n)));
         calls.push(call(Read(1), 101, 102));

@@ -1,9 +1,13 @@
-//! Checks that cross-shard messages are delivered exactly once and in order, and that no probe arrives that was not sent.
+//! Checks that cross-shard messages are delivered exactly once and in order, and that every probe that arrives was
+//! sent.
 //!
-//! The outboxes show what was sent, the logs what arrived and was discarded, and each replica what its state machine took.
+//! The checker learns the sent messages from the shards' outboxes. The committed logs show which messages were
+//! delivered, and which their senders discarded. Each replica reports the messages that its state machine accepted. The
+//! rules are:
 //!
-//! - Replicas agree on what was sent, and each message comes from a topic or from a log entry.
-//! - A state machine applies the next number in sequence, with the contents that were sent under that number.
+//! - Replicas agree on what was sent. Each message is a topic's control message, or comes from an `OUTBOX_SEND` entry.
+//! - A state machine accepts messages in the order of their numbers, each with the contents that were sent under that
+//!   number.
 //! - No message is discarded before it is received.
 //! - At the end of the run, every message has been received and discarded.
 
@@ -24,7 +28,8 @@ pub(crate) struct Outgoing {
 /// The messages from one shard to another.
 #[derive(Default)]
 struct Channel {
-    /// Messages that log entries asked to send, and that no outbox has shown yet. A full outbox refuses some.
+    /// The messages of committed `OUTBOX_SEND` entries that have not appeared in an outbox yet. Some never appear,
+    /// because a full outbox refuses them.
     asked: BTreeSet<Vec<u8>>,
     written: Vec<Vec<u8>>,
     taken: u64,
@@ -36,7 +41,7 @@ struct Channel {
 pub(crate) struct OutboxChecker {
     channels: BTreeMap<(GroupId, GroupId), Channel>,
     probes: BTreeSet<(GroupId, GroupId, Vec<u8>)>,
-    /// The number of probes that arrived.
+    /// The number of cross-shard probes that reached their destination shard.
     pub(crate) probed: u64,
 }
 
@@ -87,8 +92,9 @@ impl OutboxChecker {
         }
     }
 
-    /// Learns the sent messages from a replica's outbox. A message stays there for at least one iteration before
-    /// another shard can receive it.
+    /// Records the new messages in a replica's outbox, and checks that those recorded earlier are unchanged. Every
+    /// message is recorded before another shard can receive it, because it stays in the outbox for at least one loop
+    /// iteration.
     pub(crate) fn on_outbox(&mut self, shard: &Shard) -> Result<(), String> {
         let (from, state) = (shard.group(), shard.state());
         for (to, first) in state.outbox_heads() {
@@ -139,7 +145,7 @@ impl OutboxChecker {
         Ok(())
     }
 
-    /// Checks that a probe which arrived was sent.
+    /// Checks that a received probe matches one that was sent.
     pub(crate) fn on_probe(
         &mut self,
         to: GroupId,
@@ -153,7 +159,7 @@ impl OutboxChecker {
         }
     }
 
-    /// True if every message was received, and discarded by its sender.
+    /// True if every cross-shard message was received by its destination and then discarded by its sender.
     pub(crate) fn is_delivered(&self) -> bool {
         let all = |channel: &Channel| channel.written.len() as u64;
         self.channels
@@ -166,7 +172,7 @@ impl OutboxChecker {
         let channels = self.channels.iter().map(|((from, to), channel)| {
             let Channel { written, taken, forgotten, .. } = channel;
             let written = written.len();
-            format!("\n  mail of {from} for {to}: {written} written, {taken} taken, {forgotten} forgotten")
+            format!("\n  messages of {from} for {to}: {written} written, {taken} taken, {forgotten} forgotten")
         });
         channels.collect()
     }

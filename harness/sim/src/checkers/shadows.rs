@@ -1,4 +1,5 @@
-//! Shadow state machines, which replace the reference model in runs whose requests it does not know.
+//! Shadow state machines: one extra `Machine` per shard, with which the shard's replicas are compared. They replace the
+//! reference model in runs that use requests which the model does not implement.
 //!
 //! A shard's shadow applies each entry as soon as any node knows that it is committed, so no replica is ahead of it.
 
@@ -7,10 +8,10 @@ use engine::ids::Index;
 use engine::machine::{Applied, Machine, MachineConfig, Wake};
 use engine::shard::Shard;
 
-/// The number of entries between two snapshot round trips of a shadow.
+/// Once in this many entries, a shadow is snapshotted and restored, to check that the restored state is the same.
 const ROUND_TRIP_EVERY: u64 = 64;
 
-/// The shadow of each shard.
+/// The checker's own copy of each shard's state machine, called its shadow.
 pub(crate) struct Shadows {
     config: MachineConfig,
     machines: Vec<Machine>,
@@ -23,12 +24,12 @@ impl Shadows {
         Shadows { config, machines, applied: vec![Index::ZERO; shards as usize] }
     }
 
-    /// The machines, by shard.
+    /// The checker's copies of the state machines, indexed by shard.
     pub(crate) fn machines(&self) -> &[Machine] {
         &self.machines
     }
 
-    /// The index of the last entry that a shard's shadow has applied.
+    /// The index of the last entry applied to the checker's own copy of a shard's state machine.
     pub(crate) fn index(&self, shard: u32) -> Index {
         self.applied[shard as usize]
     }
@@ -54,14 +55,16 @@ impl Shadows {
         Ok((applied, wakes))
     }
 
-    /// Adds the child of a shard that was just cut. The child's next entry only names its members.
+    /// Adds a shadow for the child of a split, as a copy of its parent's. The child's next entry is skipped, because it
+    /// only lists the members.
     pub(crate) fn fork(&mut self, parent: u32) {
         let child = Machine::restore(self.config, &snapshot(&self.machines[parent as usize]));
         self.machines.push(child.expect("a machine wrote it"));
         self.applied.push(self.index(parent).next());
     }
 
-    /// Compares a replica, whose snapshot is `state`, with the shadow if both are at the same index.
+    /// Compares a replica's snapshot `state` with the checker's own copy of the state machine, if both have applied the
+    /// same index.
     pub(crate) fn compare(&self, replica: &Shard, state: &[u8]) -> Result<(), String> {
         let (group, index) = (replica.group(), replica.applied());
         replica.state().verify();

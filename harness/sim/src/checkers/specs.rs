@@ -1,4 +1,5 @@
-//! The sequential specifications of a cache entry and of a lock, and the extraction of each one's calls from the history.
+//! The sequential specifications of a cache entry and of a lock, and the code that extracts the calls on each key or
+//! lock from a run's history.
 
 use super::linearizability::{Call, Spec, linearize};
 use crate::workload::calls::{Action, Claim, Expect, PERMITS_MAX, POLICY_KEYS, Record, Seen};
@@ -16,11 +17,13 @@ pub enum Room {
     Scarce,
 }
 
-/// Checks that each key is linearizable, including conditional writes, and that its versions increase. A key may expire
-/// after its TTL, by a clock whose rate is off by `off_millionths`, or be evicted if room is scarce.
+/// Checks that each key is linearizable, including conditional writes, and that its versions increase.
+///
+/// A key may vanish once its TTL has passed on a clock that runs fast by `off_millionths` parts per million. With
+/// `Room::Scarce`, it may be evicted at any time.
 ///
 /// # Errors
-/// A description of the call that no order explains.
+/// If no valid linearization exists, returns a description of the call that cannot be placed.
 pub fn keys(records: &[Record], off_millionths: u32, room: Room) -> Result<(), String> {
     let mut by_key: BTreeMap<u8, Vec<Call<KeyOp>>> = BTreeMap::new();
     for record in records {
@@ -78,27 +81,31 @@ pub fn keys(records: &[Record], off_millionths: u32, room: Room) -> Result<(), S
         }
         by_key.entry(*key).or_default().push(call(record, what));
     }
-    // These keys also expire by their namespace's policy and with their owners. Only the model knows when, so it checks
-    // them.
+    // Leave `POLICY_KEYS` to the reference model. They also expire by their namespace's policy and with their owners,
+    // and only the model knows when.
     by_key.retain(|key, _| !POLICY_KEYS.contains(key));
     forget_listed(&mut by_key, records);
     by_key.values_mut().for_each(|calls| number_unseen_puts(calls, room));
-    linearize_each("line", by_key, || (KeyState { value: None, newest: 0 }, 0))
+    linearize_each("key", by_key, || (KeyState { value: None, newest: 0 }, 0))
 }
 
-/// Leaves out the keys that lists of operations write. The specification does not know those, so only the model judges the keys.
+/// Excludes the keys that `Action::Apply` may write. The specification does not cover operation lists, so only the
+/// reference model checks those keys.
 fn forget_listed(by_key: &mut BTreeMap<u8, Vec<Call<KeyOp>>>, records: &[Record]) {
     if records.iter().any(|record| matches!(record.action, Action::Apply { .. })) {
         by_key.retain(|key, _| *key >= SHARED_KEYS);
     }
 }
 
-/// Unconfirmed puts whose value nobody read are interchangeable, and an earlier one can stand in for a later one.
-/// So the search takes them in order, instead of trying every subset.
+/// Turns each unconditional put that got no reply, and whose value nobody read, into an `UnseenPut`, numbered in order
+/// of invocation.
+///
+/// Such puts are interchangeable: an earlier one can take effect wherever a later one can. So the search applies them
+/// in numbered order instead of trying every subset.
 fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room) {
     let distinct = calls.iter().filter_map(|call| match call.what {
         KeyOp::Read { value, .. } => Some(value),
-        // A put with a TTL is not interchangeable, unless any value may be evicted at any time.
+        // Keep a put with a TTL distinct from other unread puts, unless any value may be evicted at any time.
         KeyOp::Expire { value } if room == Room::Enough => value,
         _ => None,
     });
@@ -115,7 +122,7 @@ fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room) {
     }
 }
 
-/// The earliest time at which the key of a write may expire.
+/// Returns the earliest time at which the TTL set by `write` may expire.
 fn earliest_expiry(write: &Record, off_millionths: u32) -> u64 {
     let (Action::Put { ttl_ms, .. } | Action::Touch { ttl_ms, .. }) = write.action else {
         unreachable!("only puts and touches set a TTL")
@@ -125,13 +132,13 @@ fn earliest_expiry(write: &Record, off_millionths: u32) -> u64 {
     write.invoked.0 + shortest
 }
 
-/// Checks that each lock is linearizable in all modes, and that its fencing tokens increase.
+/// Checks that each lock is linearizable in all lock modes, and that its fencing tokens increase.
 ///
 /// # Errors
-/// A description of the call that no order explains.
+/// If no valid linearization exists, returns a description of the call that cannot be placed.
 pub fn locks(records: &[Record]) -> Result<(), String> {
     let mut released: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
-    // A reentrant acquire returns the existing grant, perhaps before the acquire that created it is answered.
+    // Merge acquires by fencing token: a reentrant acquire may report a grant before the original acquire does.
     let mut granted: BTreeMap<(u8, u64), Grant> = BTreeMap::new();
     let mut shared: Vec<(u8, Call<LockOp>)> = Vec::new();
     let unknown_acquires = unknown_acquires(records);
@@ -186,7 +193,7 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
         let what = LockOp::Release { fence };
         of_lock.push(match released.get(&(lock, fence)) {
             Some(record) if times == 1 => call(record, what),
-            // The grant ends with its session or its lease, at an unknown time.
+            // Without exactly one known release, the grant may end at any time, such as when its session expires.
             _ => Call { invoked, replied: None, what },
         });
     }
@@ -196,8 +203,8 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
     linearize_each("lock", locks, || Lock { holders: Vec::new(), newest: 0 })
 }
 
-/// Finds the start of the first acquire with an unknown outcome, by client and lock. That acquire may have created a
-/// grant that a later one reports.
+/// Returns, for each client and lock, the invocation time of the first acquire with an unknown outcome. That acquire
+/// may have created a grant that a later acquire reports, so the grant may date from this time.
 fn unknown_acquires(records: &[Record]) -> BTreeMap<(u32, u8), u64> {
     let mut unknown_acquires = BTreeMap::new();
     for record in records {
@@ -231,7 +238,7 @@ fn linearize_each<M: Spec>(
 struct KeyState {
     /// The version and the value, if the key exists. The version is `None` if its writer got no reply.
     value: Option<(Option<u64>, u64)>,
-    /// The newest version that is known.
+    /// The highest version that the key is known to have had.
     newest: u64,
 }
 
@@ -243,7 +250,8 @@ enum KeyOp {
         version: Option<u64>,
         expect: Expect,
     },
-    /// An unconfirmed put whose value nobody read, after `nth` others of its kind.
+    /// A put that got no reply and whose value nobody read. Such puts take effect in order, and `nth` is the number of
+    /// them that precede this one.
     UnseenPut {
         value: u64,
         nth: u32,
@@ -265,7 +273,7 @@ enum KeyOp {
     Touch {
         version: Option<u64>,
     },
-    /// The key expired or was evicted with this value; `None` = with any value.
+    /// An expiry or an eviction. It can happen only while the key has `value`, or with any value if that is `None`.
     Expire {
         value: Option<u64>,
     },
@@ -283,7 +291,7 @@ impl KeyState {
 }
 
 impl KeyState {
-    /// True if the key may meet the condition of a write.
+    /// True if the key's current state may satisfy `expect`, the condition of a conditional write.
     fn may_meet(&self, expect: Expect) -> bool {
         match expect {
             Expect::Any => true,
@@ -293,7 +301,7 @@ impl KeyState {
     }
 }
 
-/// A key, and the number of unseen puts that took effect.
+/// The specification's state is that of the key, plus the number of `UnseenPut`s that have taken effect.
 impl Spec for (KeyState, u32) {
     type Call = KeyOp;
 
@@ -356,7 +364,7 @@ impl KeyState {
     }
 }
 
-/// A grant as its callers saw it, and the number of acquires that returned it.
+/// A lock grant as clients observed it. `times` counts the acquire calls that returned this grant.
 struct Grant {
     invoked: u64,
     replied: u64,
@@ -384,7 +392,8 @@ enum LockOp {
     Acquire {
         mode: Mode,
         fence: u64,
-        /// The next lower fence that was granted. Fences rise, so the search need not try the grants in any other order.
+        /// The fencing token of the lock's previous grant, or 0. Tokens must increase, so the search tries the grants
+        /// only in that order.
         after: u64,
     },
     Release {
@@ -489,11 +498,11 @@ mod tests {
         let fine = [put(1, 0, 10, 5), put(2, 20, 30, 6), get(25, 28, 5, 1), get(40, 50, 6, 2)];
         assert_eq!(keys(&fine), Ok(()));
         let stale = [put(1, 0, 10, 5), put(2, 20, 30, 6), get(40, 50, 5, 1)];
-        assert!(keys(&stale).unwrap_err().starts_with("line 0: no order explains"));
+        assert!(keys(&stale).unwrap_err().starts_with("key 0: no order explains"));
     }
 
     #[test]
-    fn a_key_lost_is_caught_and_one_deleted_is_not() {
+    fn a_lost_key_is_caught_and_a_deleted_one_is_not() {
         assert!(keys(&[put(1, 0, 10, 5), missing(40, 50)]).is_err());
         let action = Action::Delete { key: 0, expect: Expect::Any };
         let delete = |seen| record(action.clone(), 20, 30, seen);
@@ -573,7 +582,7 @@ mod tests {
 
     #[test]
     fn many_grants_at_once_are_ordered_by_their_fences() {
-        // The highest fence was asked for first.
+        // The acquire that was invoked first gets the highest fencing token.
         let grants: Vec<_> = (0..64).map(|n| acquire(n, 100, false, 100 - n)).collect();
         assert_eq!(locks(&grants), Ok(()));
     }

@@ -1,10 +1,13 @@
-//! Follows the splits in the committed logs, and checks the order of their steps.
+//! Follows the shard splits in the committed logs, and checks the order of their steps. The *cut* is the committed
+//! `SPLIT` entry, at which the new shard (the child) forks from its parent.
 //!
 //! - Shards split one at a time and in order, so every name has exactly one owner.
-//! - The parent keeps its half only after the child has committed its own.
-//! - Up to the cut, a child's history is its parent's. [`super::invariants`] compares entries and states under [`Splits::source`].
+//! - The parent drops the child's half of the names only after the child has committed the entry that takes them over.
+//! - Up to the cut, a child's history is its parent's. So [`super::invariants`] compares a child's entries and states
+//!   with those of the group that [`Splits::source`] returns.
 //!
-//! It also reports each step to the fault injector, and counts the interleavings of replicas that a split must survive.
+//! The checker also reports each step to the fault injector. It counts rare cases in the coverage table, such as a
+//! replica that passes the cut by installing a snapshot.
 
 use crate::workload::coverage::Coverage;
 use engine::entry::{Entry, is_internal, kind};
@@ -17,29 +20,29 @@ use wire::Header;
 use wire::layout::Layout;
 use wire::peer::{SplitDone, SplitLive, SplitReady};
 
-/// A step of a split.
+/// A step of a shard split.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Step {
-    /// A replica of the child exists.
+    /// A replica of the child shard exists.
     Feeding,
-    /// A follower reports that its replica of the child is ready.
+    /// A follower reports that its replica of the child shard is ready.
     Ready,
-    /// The cut is in a log, and not committed.
+    /// The `SPLIT` entry is in a log, but not committed.
     Proposed,
     Cut,
-    /// The child has a leader.
+    /// The child shard has elected a leader.
     Elected,
     ChildTaken,
-    /// The child's leader reports to the parent's leader that the child has taken its half.
+    /// The child shard's leader reports to the parent's leader that the child has taken over its half of the range.
     Live,
     ParentTaken,
     Resumed,
     Ended,
-    /// The child's leader reports the split to the meta shard.
+    /// The child shard's leader reports the split to the meta shard.
     Done,
 }
 
-/// The first occurrence of a step in a group.
+/// The first time that a Raft group reached a given step of a split.
 #[derive(Clone, Copy)]
 pub(crate) struct Progress {
     pub(crate) step: Step,
@@ -47,32 +50,34 @@ pub(crate) struct Progress {
     pub(crate) group: GroupId,
 }
 
-/// A committed cut.
+/// The record of a committed `SPLIT` entry.
 pub(crate) struct Fork {
     parent: u32,
     pub(crate) child: u32,
     pub(crate) index: Index,
-    /// The child's first configuration.
+    /// The child shard's initial Raft configuration.
     pub(crate) members: Configuration,
 }
 
 pub(crate) struct Splits {
     bootstrap_shards: u32,
-    /// The layout that results from the committed cuts.
+    /// The shard layout that results from the committed `SPLIT` entries.
     pub(crate) layout: Layout,
-    /// The committed cuts, ordered by the child's shard number.
+    /// The committed splits, ordered by the child's shard number.
     forks: Vec<Fork>,
-    /// The phase of each shard.
+    /// Each shard's current phase in the split protocol.
     phases: Vec<Phase>,
-    /// The steps so far, each with the layout in which it happened.
+    /// The split steps reached so far, each with its shard layout and Raft group.
     reached: BTreeSet<(Layout, Step, GroupId)>,
-    /// The steps that the fault injector has not seen yet.
+    /// The split steps that the fault injector has not seen yet.
     pub(crate) new_steps: Vec<Progress>,
-    /// The last replica that each node had of each child before its cut.
+    /// Maps (node, child group) to the incarnation of the node's last replica of that child before the split was
+    /// committed.
     forming: BTreeMap<(u32, GroupId), Incarnation>,
-    /// The children's replicas that had a durable copy of their parent before the cut.
+    /// The replicas of child shards that had a durable copy of the parent's state before the split took effect.
     seeded: BTreeSet<Incarnation>,
-    /// The replicas that may have applied entries of a parent since their cross-shard messages were last checked.
+    /// The child replicas, as (node, group), that may have applied entries of their parent's log since
+    /// `takes_own_messages` was last called for them.
     were_inheriting: BTreeSet<(u32, GroupId)>,
     pub(crate) cells: Coverage,
 }
@@ -96,7 +101,7 @@ impl Splits {
         }
     }
 
-    /// The newest cut.
+    /// The most recently committed split.
     pub(crate) fn last(&self) -> Option<&Fork> {
         self.forks.last()
     }
@@ -110,7 +115,8 @@ impl Splits {
         self.phases.iter().copied().enumerate().find(|(_, phase)| *phase != Phase::Serving)
     }
 
-    /// The group that committed the entry which `group` has at `index`: itself, or an ancestor.
+    /// Returns the group that originally committed the entry at `index` in `group`'s log: `group` itself, or an
+    /// ancestor from which it was split.
     pub(crate) fn source(&self, group: GroupId, index: Index) -> GroupId {
         let Some(shard) = group.shard().filter(|shard| *shard >= self.bootstrap_shards) else {
             return group;
@@ -124,7 +130,8 @@ impl Splits {
         }
     }
 
-    /// Follows a committed entry, which left the shard's shadow as `after`. Returns the fork if it was a cut.
+    /// Checks a committed entry. `after` is the shard's shadow state machine with the entry applied. Returns the new
+    /// `Fork` if it was a `SPLIT` entry.
     pub(crate) fn on_entry(
         &mut self,
         node: u32,
@@ -171,7 +178,7 @@ impl Splits {
             cut.range
         );
         hold!(cut.index == index.0, "the cut is recorded at {}", cut.index);
-        hold!(!after.has_outbox_messages(), "the shard is cut with mail in its outbox");
+        hold!(!after.has_outbox_messages(), "the shard is cut with messages in its outbox");
         let members = Configuration::decode(&cut.members).ok_or("the cut names no members")?;
         let is_ready = members.voters().all(|voter| self.seeded.contains(&voter.incarnation));
         hold!(is_ready, "the cut names a voter whose copy of the state is not durable");
@@ -193,7 +200,8 @@ impl Splits {
         Ok(if shard == child { Step::ChildTaken } else { Step::ParentTaken })
     }
 
-    /// Inspects a replica after a loop iteration. `applied` is its index before that iteration.
+    /// Records the split steps and coverage cases that a replica shows after a loop iteration. `applied` is the
+    /// replica's applied index before that iteration.
     pub(crate) fn on_replica(&mut self, node: u32, shard: &Shard, applied: Index) {
         let (group, raft) = (shard.group(), shard.raft());
         let Some(number) = group.shard() else { return };
@@ -220,7 +228,7 @@ impl Splits {
             (applied.next()..=shard.applied()).contains(&fork.index)
                 && raft.log().entry(fork.index).is_none()
         };
-        // A replica that has just started has applied nothing before.
+        // Count the `SPLIT` entries skipped by a snapshot. Ignore a newly started replica (`applied` is zero).
         for fork in self.forks.iter().filter(is_skipped).filter(|_| applied > Index::ZERO) {
             match number {
                 _ if number == fork.parent => self.cells.add("cut", "skipped by a snapshot"),
@@ -236,7 +244,7 @@ impl Splits {
         !self.were_inheriting.remove(&(node, group))
     }
 
-    /// A group has committed another configuration.
+    /// Notes that a group has committed a new Raft configuration.
     pub(crate) fn on_members(&mut self, group: GroupId, members: &Configuration) {
         let Some(fork) = self.forks.iter().find(|it| group.shard() == Some(it.child)) else {
             return;
@@ -249,7 +257,7 @@ impl Splits {
         }
     }
 
-    /// Records the step of a split that a frame to a peer shows, if any.
+    /// Records the progress of a split, if this peer frame shows that the split has reached a step.
     pub(crate) fn on_frame(&mut self, node: u32, header: &Header) {
         let step = match header.kind {
             SplitReady::KIND => Step::Ready,

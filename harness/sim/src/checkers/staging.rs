@@ -1,8 +1,10 @@
-//! Checks the requests that a leader stages before proposing them. Each is either proposed in order or answered.
+//! Checks that a leader loses no staged request. A request is *staged* while the leader holds it back before proposing
+//! it.
 //!
-//! - A request that leaves the stage was answered, or is in the log after those staged earlier for the same reason.
-//!   A write of several keys may come later, because it can go on to wait for its next key.
-//! - It is in the log only if the leader did not change.
+//! - A request that is no longer staged must have been answered or proposed. If the leader has changed, it must have
+//!   been answered.
+//! - Requests that were staged for the same reason are proposed in the order of staging. A write of several keys may be
+//!   overtaken, because it can be staged again for its next key.
 //! - A leader that is deposed also answers every watch.
 
 use engine::engine::Engine;
@@ -22,11 +24,12 @@ struct Staged {
     calls: VecDeque<(Awaited, Caller, CallId)>,
 }
 
-/// The requests that left a shard's stage in this iteration.
+/// The requests of one shard that stopped being staged in this loop iteration.
 struct Unstaged {
-    /// Those without an answer so far. A refused request may have the call id of a proposed one, so it must not be matched.
+    /// The unstaged requests that have had no reply so far. Refused requests are excluded, because one may share its
+    /// call id with a proposed request and be mistaken for it.
     calls: Vec<(Awaited, Caller, CallId)>,
-    /// The calls that were proposed meanwhile, unless the leader has changed.
+    /// The calls that were appended to the log in this iteration. Empty if the leader has changed.
     logged: Vec<CallId>,
 }
 
@@ -35,7 +38,7 @@ struct Unstaged {
 pub(crate) struct Staging {
     /// The staged requests, by node, node incarnation and group.
     seen: BTreeMap<(u32, u64, GroupId), Staged>,
-    /// The callers of each leader's watches, by the same key.
+    /// The callers of each leader's watches, by node, node incarnation and group.
     watchers: BTreeMap<(u32, u64, GroupId), Vec<Caller>>,
     /// The requests that must be answered in the current iteration, by connection and request id.
     owed: BTreeSet<(u32, u64)>,
@@ -91,7 +94,7 @@ impl Staging {
         }
     }
 
-    /// Checks that an iteration has sent every reply that it owed.
+    /// Checks that a node sent every reply that was due in this event loop iteration.
     pub(crate) fn on_answered(&mut self, node: u32) -> Result<(), String> {
         let node = node + 1;
         let missing = self.left.drain(..).filter_map(|left| left.first_missing());
@@ -106,7 +109,8 @@ impl Staging {
 }
 
 impl Unstaged {
-    /// Returns the first request that is not in the log after those that were staged earlier for the same reason.
+    /// Returns the caller of the first request that is missing from the log or out of order in it. Requests that were
+    /// staged for the same reason must be logged in the order of staging.
     fn first_missing(&self) -> Option<Caller> {
         for same_reason in self.calls.chunk_by(|a, b| a.0 == b.0) {
             let mut logged = self.logged.clone();

@@ -1,4 +1,5 @@
-//! Checks the request timings that engines report, which are enabled in every other seed. It draws no random numbers.
+//! Checks the request timings that engines report. Timings are enabled in runs with an even seed. This module draws no
+//! random numbers.
 
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, TimePart, Timing, Trace, Traced};
@@ -6,7 +7,7 @@ use engine::timing::{Observed, TimePart, Timing, Trace, Traced};
 /// The threshold for a slow request. Most requests are faster, but many exceed it under faults.
 const SLOW_AFTER: Duration = Duration::from_millis(20);
 
-/// Chooses the timings that engines report in a seed.
+/// Chooses, from the seed, the requests whose timings the engines report.
 pub(crate) fn observed(seed: u64) -> Observed {
     match seed % 4 {
         0 => Observed { slow_after: Some(SLOW_AFTER), traced: Traced::CarriersAndOneIn(3) },
@@ -15,7 +16,7 @@ pub(crate) fn observed(seed: u64) -> Observed {
     }
 }
 
-/// Checks a timing against the rules in docs/operate/monitoring.md.
+/// Checks a request's timing breakdown against the rules in docs/operate/monitoring.md.
 pub(crate) fn check(timing: Timing) {
     let mut at: Time = timing.began();
     for (_, begin, end) in timing.parts() {

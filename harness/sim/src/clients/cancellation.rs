@@ -1,8 +1,11 @@
-//! Cancelled and abandoned calls. Nothing that such a call acquires may leak.
+//! Cancels and abandons calls, and checks that they leak no lock or delivery.
 //!
-//! A waiting call may be cancelled: later calls report it as answered, and its client learns the outcome. Any call may be abandoned:
-//! its client never learns the outcome, and the client core releases whatever it acquired. So a client that has no open call and
-//! knows of nothing that it holds must hold nothing.
+//! - A waiting call may be *cancelled*. The session's later calls report it as answered, which ends its wait. The
+//!   client still learns its outcome.
+//! - Waiting and other calls may be *abandoned*. The client never learns the outcome, and the client core releases
+//!   whatever the call acquired.
+//!
+//! So if a client has no open call and believes that it holds nothing, the reference model must agree.
 
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;
@@ -12,11 +15,11 @@ use client::core::CallId;
 use engine::time::Time;
 use std::collections::BTreeSet;
 
-/// A waiting call is cancelled in 1 of this many client steps.
+/// In each client step, a waiting call is cancelled with a probability of 1 in this number.
 const CANCELS_ONE_IN: u32 = 80;
-/// A waiting call is abandoned in 1 of this many client steps.
+/// In each client step, a waiting call is abandoned with a probability of 1 in this number.
 const ABANDONS_ONE_IN: u32 = 60;
-/// Any other call is abandoned in 1 of this many client steps.
+/// A call that does not wait is abandoned in 1 of this many client steps.
 const ABANDONS_OTHERS_ONE_IN: u32 = 400;
 
 /// The calls that a client cancelled or abandoned.
@@ -39,11 +42,12 @@ impl Client {
             }
         }
         for at in (0..self.open.len()).rev() {
-            // A call that has finished is about to be reported, so it is not abandoned.
-            let is_over = self.core.ask(self.open[at].call).is_none();
+            // Do not abandon a finished call: the core is about to report its result.
+            let is_over = self.core.request(self.open[at].call).is_none();
             let waits = self.open[at].action.waits();
-            // These calls are never abandoned. The client needs the new fencing token of a conversion, the result of a
-            // handoff, and to know whether the cluster is new enough to store a value with a release.
+            // Never abandon these calls, because the client needs their replies. A conversion returns the new fencing
+            // token. A handoff may fail. A release that stores a value must be repeated without the value if the
+            // cluster is too old.
             let asks = matches!(
                 self.open[at].action,
                 Action::Convert { .. }
@@ -81,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Records that a call's outcome is unknown.
+    /// Marks the session's grants as uncertain if a call with an unknown outcome could have granted a lock.
     pub(crate) fn note_unknown(&mut self, action: &Action) {
         if let Action::Acquire { .. }
         | Action::Resume { .. }
@@ -97,7 +101,7 @@ impl Client {
         self.given_up.uncertain != Some(self.core.session_id(SESSION))
     }
 
-    /// Checks that an idle client, which knows of no lock or delivery, really holds none.
+    /// Checks that an idle client holds no lock or delivery if it believes that it holds none.
     ///
     /// # Errors
     /// A description of the leaked lock or delivery.

@@ -18,11 +18,11 @@ use wire::{Header, Request, split};
 struct Connection {
     link: LinkId,
     generation: u32,
-    /// The deadline for the engine's welcome; `None` once that has arrived.
+    /// The deadline for the engine's `Welcome` reply; `None` once the reply has arrived.
     welcome_by: Option<Time>,
 }
 
-/// An attempt at a call that was sent and is not answered yet.
+/// One transmission of a call that has not been answered yet.
 #[derive(Clone)]
 pub(crate) struct Attempt {
     pub call: CallId,
@@ -34,25 +34,26 @@ pub(crate) struct Attempt {
     /// True if the shard had confirmed the session when the attempt was sent. Otherwise the attempt may overtake the
     /// `SessionOpen`.
     pub opened: bool,
-    /// Whether its request has a name, which decides its shard.
+    /// True if the request has a lock name, queue name or key, which determines its shard.
     pub is_named: bool,
 }
 
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
-    /// True if the client imitates a release that does not follow splits: its `LayoutFollow` never reaches a node.
+    /// True if the client imitates an old version that is unaware of shard splits, so its `LayoutFollow` request never
+    /// reaches a node.
     pub is_fixed: bool,
     conns: BTreeMap<EngineId, Connection>,
     generation: u32,
     /// The unanswered attempts, by connection generation and request id.
     asked: BTreeMap<(u32, u64), Attempt>,
-    /// Sessions that a shard confirmed.
+    /// The (session, shard) pairs for which a `SessionOpen` has succeeded.
     opened: BTreeSet<([u8; 16], u32)>,
     /// The unanswered `SessionOpen` requests, by connection generation and request id.
     openings: BTreeMap<(u32, u64), ([u8; 16], u32)>,
     sends: Vec<Send>,
-    /// The connections that broke, each with the engine that has yet to learn of it.
+    /// The broken connections whose engines have not been notified yet.
     broken: Vec<(EngineId, ConnId)>,
 }
 
@@ -81,20 +82,20 @@ impl Connections {
         Some(self.conns.get(&to)?.generation)
     }
 
-    /// The connection of a generation.
+    /// The client core's id for the open connection with this generation.
     pub fn link(&self, generation: u32) -> Option<LinkId> {
         let mut conns = self.conns.values();
         Some(conns.find(|connection| connection.generation == generation)?.link)
     }
 
-    /// The client has learned of a split, so the child has the sessions that the parent has confirmed.
+    /// Marks the sessions that `parent` has confirmed as open in `child` too. Called when the client learns of a split.
     pub fn inherit(&mut self, parent: u32, child: u32) {
         let sessions = self.opened.iter().filter(|(_, shard)| *shard == parent);
         let inherited = Vec::from_iter(sessions.map(|(session, _)| (*session, child)));
         self.opened.extend(inherited);
     }
 
-    /// Records that a connection has received its welcome.
+    /// Records that a connection has received the node's `Welcome` reply.
     pub fn welcomed(&mut self, generation: u32) {
         for connection in
             self.conns.values_mut().filter(|connection| connection.generation == generation)
@@ -113,14 +114,14 @@ impl Connections {
         self.sends.push(Send { to, conn, what: Sent::Opens });
     }
 
-    /// Closes and returns a connection whose welcome is overdue.
+    /// Closes and returns a connection whose handshake has timed out.
     pub fn take_timed_out(&mut self, now: Time) -> Option<LinkId> {
         let late = |connection: &Connection| connection.welcome_by.is_some_and(|by| now >= by);
         let (to, _) = self.conns.iter().find(|(_, connection)| late(connection))?;
         self.close(*to)
     }
 
-    /// The earliest deadline for a welcome.
+    /// Returns the earliest time at which a connection's handshake times out.
     pub fn wake_at(&self) -> Time {
         let conns = self.conns.values();
         conns.filter_map(|connection| connection.welcome_by).min().unwrap_or(Time::MAX)
@@ -163,7 +164,7 @@ impl Connections {
         std::mem::take(&mut self.sends)
     }
 
-    /// Takes the pending output, except that for `engine`, which stays in the socket.
+    /// Takes the pending output for every engine except `engine`, whose output stays queued.
     pub fn take_sends_except(&mut self, engine: Option<EngineId>) -> Vec<Send> {
         self.sends.extract_if(.., |send| Some(send.to) != engine).collect()
     }
@@ -193,7 +194,7 @@ impl Connections {
         }
     }
 
-    /// Queues the client core's output, for a driver that records its attempts itself.
+    /// Queues the client core's output without recording attempts. The caller must track them itself.
     pub fn send_untracked(&mut self, core: &mut Core<impl ShardRequest>) {
         while let Some(link) = core.next_to_send() {
             let bytes = std::mem::take(core.bytes_of(link).expect("it has bytes to be sent"));
@@ -228,7 +229,7 @@ impl Connections {
         let exact = request.call();
         let renews = exact.map(|call| call.session).or_else(|| session_of(frame));
         if let Some(call) = core.call_of(link, header.request)
-            && let Some(ask) = core.ask(call)
+            && let Some(ask) = core.request(call)
         {
             let mut invoked = now;
             for open in open.iter_mut().filter(|open| open.call == call) {
@@ -236,7 +237,8 @@ impl Connections {
                 open.tries += 1;
                 let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
                 let before = std::mem::replace(&mut open.numbered, numbered);
-                // An interrupted wait continues under another sequence number.
+                // Check that a call keeps its sequence number when it moves to another shard. Calls that can wait are
+                // exempt, because an interrupted wait continues under a new number.
                 let may_wait = open.action.waits()
                     || matches!(open.action, Action::Pop { .. } | Action::Convert { .. });
                 if let Some((old, new)) = before.zip(numbered).filter(|_| !may_wait) {
@@ -271,7 +273,7 @@ impl Connections {
     }
 }
 
-/// The session that a heartbeat, a `SessionOpen` or a `SessionClose` names.
+/// Returns the session id in a `Heartbeat`, `SessionOpen` or `SessionClose` frame.
 fn session_of(frame: &Frame<'_>) -> Option<[u8; 16]> {
     match frame.header.kind {
         Heartbeat::KIND => Heartbeat::decode(frame.body).ok().map(|it| it.session),

@@ -29,15 +29,16 @@ use std::sync::Arc;
 use wire::Code;
 use wire::random::Random;
 
-/// A client has one session.
+/// The client core's key for a simulated client's only session.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
-/// How long a node may take to welcome a client.
+/// The timeout for a node's `Welcome` on a new connection.
 pub(crate) const WELCOME_MAX: Duration = Duration::from_millis(300);
-/// 1 call in this many goes to a random node instead of the presumed leader.
+/// One of every `MISROUTES_ONE_IN` calls goes to a random node instead of the presumed leader.
 const MISROUTES_ONE_IN: u32 = 4;
 /// Of the calls that cannot acquire a lock or a message, 1 in this many has a deadline.
 const DEADLINES_ONE_IN: u32 = 8;
-/// The longest pause between two calls of a client that asks two leaders, in milliseconds.
+/// The longest pause between a client's calls while it probes a shard that has both a deposed and a new leader, in
+/// milliseconds.
 const TWO_LEADERS_PAUSE_MILLIS_MAX: u64 = 4;
 
 /// A frame that a client sends, or a connection that it makes.
@@ -67,13 +68,14 @@ pub(crate) struct Open {
     pub resend_at: Time,
     /// The number of attempts so far.
     pub tries: u32,
-    /// The shard, the session and the sequence of its last try.
+    /// The shard, session and sequence number of the call's last attempt.
     pub numbered: Option<(u32, [u8; 16], u64)>,
-    /// True if the call was cancelled. Later calls report it as answered, which removes it from its wait queue.
+    /// True if this call was cancelled. The session's later calls then tell the shard that this call was answered, so
+    /// the shard removes it from any wait queue.
     pub given_up: bool,
 }
 
-/// A lock that is held.
+/// A lock that a simulated client currently holds.
 pub(crate) struct Held {
     pub(crate) lock: u8,
     /// The shard that granted the lock.
@@ -93,7 +95,7 @@ pub(crate) struct Held {
     handed_at: Time,
     pub(crate) fence: u64,
     from: Time,
-    /// The latest time until which an already released guard was valid.
+    /// The latest end time of the acquires that have been removed from `guards`.
     until: Time,
     /// The reentrant acquires under this fencing token. Each is released once.
     guards: Vec<Guard>,
@@ -115,7 +117,7 @@ pub(crate) struct Unacked {
 }
 
 impl Held {
-    /// Schedules the lock's release for the client's next free step.
+    /// Marks every acquire of this lock as due for release at `now`.
     pub(crate) fn release_from(&mut self, now: Time) {
         self.guards.iter_mut().for_each(|guard| guard.release_at = now);
     }
@@ -147,9 +149,9 @@ pub(crate) struct Client {
     pub(crate) reading: Option<Listing>,
     /// The time at which the previous session ended.
     ended_at: Option<Time>,
-    /// The moment up to which the session surely lives in each shard.
+    /// For each shard, the time until which the session is guaranteed to be alive.
     guards: [Option<Time>; SHARDS_MAX as usize],
-    /// The arrival of the last frame: frames of a connection don't overtake each other.
+    /// The arrival time of the client's last frame. Later frames are scheduled after it, to keep them in order.
     pub(crate) last_arrival: Time,
     pub(super) value_bytes_max: usize,
     /// The number of nodes in the cluster.
@@ -163,12 +165,13 @@ pub(crate) struct Client {
     pub(crate) isolated_until: Time,
     /// The key of the last acknowledged put. While a shard has two leaders, the client reads it from the deposed one.
     pub(crate) wrote: Option<u8>,
-    /// A key to read right after its TTL, while the log entry that expires it may still be uncommitted.
+    /// A key to read right after its TTL ends, and the time of that read. The log entry that expires the key may still
+    /// be uncommitted then.
     expires: Option<(Time, u8)>,
     pub(crate) rng: Random,
 }
 
-/// Converts the true time to the client core's time type.
+/// Converts the simulation's global time to the client core's time type.
 pub(crate) fn moment(time: Time) -> Moment {
     Moment(time.0)
 }
@@ -291,14 +294,14 @@ impl Client {
         let node = self.rng.u32(..self.nodes);
         let open = &mut self.open[at];
         open.resend_at = now + resend_after(&open.action);
-        self.core.believe(moment(now), open.action.shard(self.core.layout()), node + 1);
-        self.core.ask_again(moment(now), open.call);
+        self.core.set_leader(moment(now), open.action.shard(self.core.layout()), node + 1);
+        self.core.resend(moment(now), open.call);
     }
 
-    /// Closes the connections whose welcome is overdue.
+    /// Closes the connections whose handshake has timed out.
     fn close_timed_out(&mut self, now: Time) {
         while let Some(link) = self.conns.take_timed_out(now) {
-            self.core.on_closed(moment(now), link, ConnectionError::world("no welcome"));
+            self.core.on_closed(moment(now), link, ConnectionError::io("no welcome"));
         }
     }
 
@@ -306,7 +309,7 @@ impl Client {
     pub(crate) fn disconnect(&mut self, now: Time) {
         for to in self.conns.all() {
             if let Some(link) = self.conns.close(to) {
-                self.core.on_closed(moment(now), link, ConnectionError::world("it broke"));
+                self.core.on_closed(moment(now), link, ConnectionError::io("it broke"));
             }
         }
     }
@@ -315,13 +318,13 @@ impl Client {
     pub(crate) fn forget(&mut self, now: Time, node: u32) {
         for at in crate::layout::possible_engines(node) {
             if let Some(link) = self.conns.forget(at) {
-                self.core.on_closed(moment(now), link, ConnectionError::world("the node is gone"));
+                self.core.on_closed(moment(now), link, ConnectionError::io("the node is gone"));
             }
         }
     }
 
-    /// Reads from the deposed leader, or writes to the new one. Clients with an even id write first, and then read that
-    /// key.
+    /// Probes a shard with two leaders for stale reads: sends a get to the deposed leader, or a put to the new one. A
+    /// client with an even id writes a key and then reads it. The other clients choose at random.
     pub(crate) fn ask_two_leaders(&mut self, now: Time, two_leaders: TwoLeaders, values: &mut u64) {
         self.next_at = now + self.up_to(TWO_LEADERS_PAUSE_MILLIS_MAX);
         let layout = self.core.layout();
@@ -337,7 +340,7 @@ impl Client {
         };
         let action = if reads { Action::Get { key } } else { Action::put(key, *values) };
         let to = if reads { two_leaders.deposed } else { two_leaders.elected };
-        self.core.believe(moment(now), two_leaders.shard, to + 1);
+        self.core.set_leader(moment(now), two_leaders.shard, to + 1);
         let want = self.request(action);
         self.submit(now, want);
     }
@@ -351,8 +354,8 @@ impl Client {
         history: &mut History,
     ) -> Option<ClientRequest> {
         let is_due = |guard: &Guard| now >= guard.release_at || !works;
-        // Under a lock-heavy load, a waiting transaction releases nothing. Under other loads, a deadlock cycle may
-        // dissolve just as it is detected.
+        // Under a lock-heavy load, a waiting transaction keeps its locks, so deadlocks persist. Under other loads it
+        // releases them, so a deadlock may dissolve just as it is detected.
         let keeps = |held: &Held| self.load.lock_heavy && self.waits_in(held.by);
         let is_cut_off = works && self.following.keeps_locks(now);
         let free = |held: &Held| !held.converts && !keeps(held) && !is_cut_off;
@@ -399,7 +402,7 @@ impl Client {
     pub(crate) fn call(&mut self, now: Time, want: ClientRequest) {
         if self.rng.u32(..MISROUTES_ONE_IN) == 0 {
             let node = self.rng.u32(..self.nodes);
-            self.core.believe(moment(now), want.action.shard(self.core.layout()), node + 1);
+            self.core.set_leader(moment(now), want.action.shard(self.core.layout()), node + 1);
         }
         self.submit(now, want);
     }
@@ -517,11 +520,11 @@ impl Client {
                 }
                 seen
             }
-            // This happens during an upgrade. The call had no effect, so the history omits it.
+            // These refusals occur during a rolling upgrade. The call had no effect, so the history omits it.
             Outcome::Refused { code: Code::UnknownKind | Code::LevelTooLow, .. } => {
                 history.too_new += 1;
                 self.mark_converted(&open.action, None);
-                // If the cluster cannot store a value yet, the lock is released without one.
+                // The cluster's feature level is too low to store a value in the lock, so release without a value.
                 if let Action::Release { lock, fence, leaves: true } = open.action {
                     let release = self.request(Action::Release { lock, fence, leaves: false });
                     self.submit(now, release);
@@ -562,7 +565,7 @@ impl Client {
         }
     }
 
-    /// The time until which the client believes that the session of a grant lasts.
+    /// Returns the time until which the client believes its session to be alive in the shard that granted `held`.
     pub(super) fn guard_of(&self, held: &Held) -> Option<Time> {
         self.guards[held.shard as usize]
     }
@@ -581,7 +584,8 @@ impl Client {
         history.holds.push(Hold { to: to.min(shared_from), ..hold });
     }
 
-    /// True if the client holds the lock, or has an open call for it. The core's own calls count too.
+    /// True if the client holds the lock, or has a call for it in flight. That includes calls that the client core
+    /// issued by itself.
     pub(crate) fn may_hold(&self, lock: u8) -> bool {
         let concerns = |ask: &ClientRequest| match ask.action {
             Action::Acquire { lock: of, .. }
@@ -592,7 +596,7 @@ impl Client {
         };
         self.holding.iter().any(|held| held.lock == lock)
             || self.lock_set.as_ref().is_some_and(|lock_set| lock_set.holds(lock))
-            || self.core.asks().any(concerns)
+            || self.core.open_requests().any(concerns)
     }
 
     /// Updates the client's locks, deliveries and plans after a reply.
@@ -625,10 +629,10 @@ impl Client {
                     self.holding[at].handed_at = open.invoked;
                     self.end_hold(now, at, history);
                 }
-                // The lock may still be held.
+                // After an unknown outcome the lock may still be held, so close the session to free it.
                 self.memory.must_close |= seen == Seen::Unknown;
             }
-            // The grant's fencing token is unknown now.
+            // The fencing token may have changed, so close the session to free the lock.
             (Action::Convert { .. }, Seen::Unknown) => self.memory.must_close = true,
             (Action::Acquire { .. } | Action::Resume { .. }, Seen::Done { token, .. }) => {
                 self.on_granted(now, open, token, offers);
@@ -636,7 +640,7 @@ impl Client {
             (Action::Release { lock, fence, .. }, _) if !self.may_hold(*lock) => {
                 self.memory.on_released(*lock, *fence);
             }
-            // The lock may have been granted before the call was cancelled.
+            // The lock may have been granted before the call was cancelled, so close the session to free it.
             (Action::Acquire { .. }, Seen::Unknown) if open.given_up && open.tries > 1 => {
                 self.memory.must_close = true;
             }
@@ -664,7 +668,8 @@ impl Client {
         let factor = if self.conns.is_fixed { 5 } else { 1 };
         let keeps = self.up_to(self.load.hold_millis_max * factor);
         let release_at = if open.given_up { now } else { now + keeps };
-        // The lease began after the request was made, and the leader's clock may be 5 % fast.
+        // Compute the lease's earliest expiry: count from the invocation, and allow for a leader's clock that is 5 %
+        // fast.
         let lease_ms = u64::from(claim.lease_ms);
         let lasts = Duration::from_micros(lease_ms * 1_000 * 19 / 20);
         let lease = if lease_ms == 0 { Time::MAX } else { open.invoked + lasts };
@@ -725,7 +730,7 @@ impl Client {
         let Some(at) = self.holding.iter().position(same) else { return };
         let Held { by, shard, .. } = self.holding[at];
         let guards = std::mem::take(&mut self.holding[at].guards);
-        // The old hold lasted until now, although its guards move to the new one.
+        // Record the old hold's end time now, because its acquires are moving to the new hold.
         self.holding[at].until = guards.iter().map(|it| now.min(it.lease)).fold(Time(0), Time::max);
         self.end_hold(now, at, history);
         let (fence, from, until, converts) = (token, now, Time(0), false);
@@ -739,7 +744,7 @@ impl Client {
         cells.count(action, seen, self.cancellation_of(call));
     }
 
-    /// True if the session is certainly alive in a shard.
+    /// True if the client can be certain that its session is still alive in `shard`.
     pub(crate) fn is_guarded(&self, now: Time, shard: u32) -> bool {
         let until = self.core.until(SESSION, shard);
         until.is_some_and(|until| until != Moment::MAX && moment(now) < until)

@@ -15,22 +15,22 @@ use wire::message::HistoryReport;
 const REMEMBERED: usize = 4;
 /// The usual visibility timeout, in milliseconds. Some pops use a shorter one.
 const VISIBILITY_MS: u32 = 1_200;
-/// In 1 of this many calls, a transaction that holds a lock requests another.
+/// A transaction that holds a lock requests another lock in 1 of this many calls.
 const ACQUIRES_MORE_ONE_IN: u32 = 8;
 /// The wait for a lock in another shard, in milliseconds. It is long enough that an undetected deadlock outlasts the
 /// faults.
 const CROSS_SHARD_WAIT_MS: u32 = 12_000;
-/// 1 conversion in this many may pick a semaphore, which must be refused.
+/// 1 lock conversion in this many may target a semaphore. The server must refuse such a conversion.
 const CONVERTS_PERMITS_ONE_IN: u32 = 10;
-/// 1 call in this many is a write that is guarded by a lock.
+/// On average, one call in this many is a write guarded by a lock.
 const GUARDED_PUTS_ONE_IN: u32 = 20;
-/// 1 call in this many watches a held lock, unless the client already has a watch open.
+/// On average, one call in this many watches a held lock. A client opens at most one such watch at a time.
 const WATCHES_ONE_IN: u32 = 8;
-/// 1 call in this many force-releases a lock.
+/// On average, one call in this many force-releases a lock.
 const FORCE_RELEASES_ONE_IN: u32 = 60;
-/// 1 call in this many resumes a lock that another client has offered.
+/// On average, one call in this many resumes a lock that another client has offered to hand over.
 const RESUMES_ONE_IN: u32 = 25;
-/// 1 call in this many closes the session.
+/// On average, one call in this many closes the session.
 const CLOSES_ONE_IN: u32 = 250;
 
 /// Values from earlier replies, which a client reuses even when they are stale.
@@ -38,7 +38,7 @@ const CLOSES_ONE_IN: u32 = 250;
 pub(crate) struct Memory {
     /// The last observed versions of each key, newest last.
     pub(crate) versions: [VecDeque<u64>; POLICY_KEYS.end as usize],
-    /// The last observed versions of the second key of each pair.
+    /// For each pair of keys that batches write, the last observed versions of the second key.
     pair_versions: [VecDeque<u64>; PAIRS as usize],
     fences: VecDeque<(u8, u64)>,
     deliveries: VecDeque<(u8, u64, u32)>,
@@ -94,7 +94,7 @@ impl Action {
 }
 
 impl Client {
-    /// Chooses the next call. `None` means closing the session.
+    /// Chooses the next call. Returns `None` if the client should close its session instead.
     pub(crate) fn choose(
         &mut self,
         now: Time,
@@ -150,7 +150,7 @@ impl Client {
         Some(self.choose_common(now, key, value, offers))
     }
 
-    /// One of the calls that clients make in every seed.
+    /// Chooses one of the basic calls, which clients make regardless of the seed.
     fn choose_common(&mut self, now: Time, key: u8, value: u64, offers: &mut Offers) -> Action {
         let (lock, queue) = (self.rng.u8(..LOCKS), self.rng.u8(..QUEUES));
         match self.rng.u32(..100) {
@@ -178,7 +178,8 @@ impl Client {
         }
     }
 
-    /// Chooses a cache call that is specific to the seed's load, if any.
+    /// May choose one of the optional cache calls that this run's workload enables: for policies, near caches or
+    /// watches.
     fn choose_cache_call(&mut self, now: Time, key: u8, value: u64) -> Option<Action> {
         let wanted = self
             .choose_policy_call(now, value)
@@ -214,8 +215,8 @@ impl Client {
         }
     }
 
-    /// Makes a transaction that holds a lock request more: another lock in the same or another shard, the same lock
-    /// again, or a conversion.
+    /// Builds a further request for a transaction that already holds a lock. The request acquires another lock (in any
+    /// shard), reacquires the same lock, or converts a lock's mode.
     fn acquire_more(&mut self) -> Option<Action> {
         if self.rng.u32(..3) == 0 {
             return self.convert();
@@ -226,7 +227,7 @@ impl Client {
         let (held, elsewhere) = (held.lock, self.rng.u32(..3) > 0);
         let (lock, wait_ms) = match again {
             true => (held, 1_500),
-            // Either of the other shard's two locks: the transaction may end up waiting for both.
+            // Pick either of the other shard's two locks, so that the transaction may end up waiting for both.
             false if elsewhere => (held ^ self.rng.u8(2..4), CROSS_SHARD_WAIT_MS),
             false => (held ^ 1, 1_500),
         };
@@ -234,8 +235,8 @@ impl Client {
         Some(Action::Acquire { lock, by, wait_ms, claim })
     }
 
-    /// Chooses a rare kind of wait: a second wait for one lock, an upgrade of a shared lock, or a wait with a limit on
-    /// the waiters ahead.
+    /// Chooses a call that leads to an otherwise rare kind of wait: a second wait for the same lock, an upgrade of a
+    /// shared lock, or an acquire that limits the number of waiters ahead of it.
     fn rare_wait(&mut self, now: Time) -> Option<Action> {
         let (shared, lock) = (Claim::default(), self.rng.u8(..LOCKS));
         let long = self.open.iter().find_map(|open| match open.action {
@@ -261,7 +262,8 @@ impl Client {
         }
     }
 
-    /// Sometimes chooses one of the extra cache calls of seeds with key watches.
+    /// Sometimes chooses one of the cache calls that are made only with `Load::watches`: a touch, an increment, an
+    /// append, a listing, a batch, or a read of a batch's key.
     fn touch_or_count(&mut self, key: u8, value: u64) -> Option<Action> {
         let ttl_ms = self.zero_or(60..1_200);
         match self.rng.u32(..12) {
@@ -286,7 +288,7 @@ impl Client {
         }
     }
 
-    /// Builds an atomic batch that writes a pair's first key, and writes, deletes or checks its second.
+    /// Builds an atomic batch on a pair of keys. It writes the first key, and writes, deletes or checks the second key.
     fn write_together(&mut self, value: u64) -> Action {
         let pair = self.rng.u8(..PAIRS);
         let second = [Second::Written, Second::Deleted, Second::Checked][self.rng.usize(..3)];
@@ -302,7 +304,7 @@ impl Client {
         self.rng.choice(all)
     }
 
-    /// Builds a lock watch, which reports waiters for a held lock, or only the loss of the lock.
+    /// Builds a request to watch a held lock. Some watches report waiters, and others only the loss of the lock.
     fn watch(&mut self) -> Option<Action> {
         if self.open.iter().any(|open| matches!(open.action, Action::Watch { .. })) {
             return None;
@@ -316,7 +318,8 @@ impl Client {
         Some(Action::Watch { lock, fence, session, waiters_min, wait_ms })
     }
 
-    /// Builds a force-release of a lock's oldest grant, or of one of the client's own.
+    /// Builds a force-release request. It targets either a random lock's oldest grant, or a grant that this client has
+    /// received.
     fn force_release(&mut self, reason: u64) -> Action {
         match self.pick_grant().filter(|_| self.rng.u32(..4) == 0) {
             Some((lock, fence)) => Action::ForceRelease { lock, fence, reason },
@@ -327,7 +330,8 @@ impl Client {
     /// Builds an upgrade or a downgrade of a lock that a transaction holds.
     fn convert(&mut self) -> Option<Action> {
         let permits = self.rng.u32(..CONVERTS_PERMITS_ONE_IN) == 0;
-        // A transaction that has acquired a lock set must not wait again.
+        // Skip transactions that acquired a lock set. They must never deadlock with each other, and an upgrade would
+        // make them wait again.
         let owns = |held: &&Held| held.by > 0 && !acquires_set(held.by);
         let may =
             self.holding.iter().filter(owns).filter(|held| !held.converts && !held.is_offered);
@@ -353,7 +357,7 @@ impl Client {
         self.transactions[at]
     }
 
-    /// Chooses a transaction as the owner, never the session itself.
+    /// Chooses a transaction to own an acquire. Unlike `transaction`, it never chooses the session itself.
     pub(crate) fn some_transaction(&mut self, now: Time) -> Transaction {
         loop {
             let by = self.transaction(now);
@@ -363,7 +367,7 @@ impl Client {
         }
     }
 
-    /// Builds a transaction's acquire of a random lock, without a lease.
+    /// Builds an acquire of a random lock, owned by a transaction and without a lease.
     fn acquire_in_transaction(&mut self, now: Time) -> Action {
         let (lock, exclusive) = (self.rng.u8(..LOCKS), self.rng.u32(..4) > 0);
         let by = self.some_transaction(now);
@@ -379,7 +383,7 @@ impl Client {
         let by = self.transaction(now);
         let wait_ms = match self.rng.u32(..12) {
             0..4 => 0,
-            // Longer than sessions live: some end while they wait.
+            // These waits are longer than a session's TTL, so some sessions expire while waiting.
             4..6 => self.rng.u32(1_500..8_000),
             _ => self.rng.u32(50..1_500),
         };

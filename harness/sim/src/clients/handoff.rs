@@ -9,18 +9,18 @@ use crate::workload::calls::{Action, Claim, LOCKS};
 use engine::time::Time;
 use wire::detail;
 
-/// The maximum number of locks that are on offer for resuming.
+/// The maximum number of lock grants that are offered at one time for other clients to resume.
 const LOCKS_MAX: usize = 6;
-/// 1 grant in this many is offered to other clients for resuming.
+/// One in this many grants is offered to other clients, which may then resume the lock.
 const OFFERS_ONE_IN: u32 = 4;
-/// 1 resume in this many names the wrong session.
+/// One in this many attempts to resume a lock deliberately names the wrong session.
 const MISNAMES_ONE_IN: u32 = 5;
-/// 1 release of an exclusive lock in this many is a handoff instead. Handoffs of other grants, which must fail, are
-/// rarer.
+/// One in this many releases of an exclusive lock is replaced by a handoff. Handoffs of other kinds of grant must fail,
+/// and are tried less often.
 const HANDS_OVER_ONE_IN: u32 = 4;
 const HANDS_SHARED_OVER_ONE_IN: u32 = 20;
 
-/// The resources that clients have offered to each other.
+/// The deliveries and locks that simulated clients share, so that another client can ack, resume or take them over.
 #[derive(Default)]
 pub struct Offers {
     /// Deliveries that any client may ack: queue, message id and delivery number.
@@ -41,7 +41,8 @@ struct Token {
 }
 
 impl Client {
-    /// Sometimes offers a new grant to other clients for resuming. Returns whether it did.
+    /// Randomly decides to offer a new lock grant to other clients, so that one of them can resume it. Returns true if
+    /// the grant was offered.
     pub(crate) fn offer_lock(
         &mut self,
         offers: &mut Offers,
@@ -60,7 +61,8 @@ impl Client {
         true
     }
 
-    /// Resumes an offered lock. Sometimes the offer stays, so that a second client tries too.
+    /// Chooses an action that resumes a lock offered by its holder. Sometimes the offer is left in place, so that a
+    /// second client also tries to resume the lock.
     pub(crate) fn resume(&mut self, now: Time, offers: &mut Offers) -> Option<Action> {
         let at = self.rng.choice(0..offers.locks.len())?;
         let token = match self.rng.u32(..3) {
@@ -77,14 +79,15 @@ impl Client {
         Some(Action::Resume { lock, from, fence, by, claim })
     }
 
-    /// Publishes that the client is about to wait for a lock, so that the holder can hand it over.
+    /// Records in `offers` that the client is about to wait for a lock, so that the holder can hand the lock to this
+    /// client.
     pub(crate) fn show_wait(&self, offers: &mut Offers, action: &Action) {
         if let Action::Acquire { lock, wait_ms: 1.., .. } = *action {
             offers.waits[lock as usize] = detail::owner(self.core.session_id(SESSION));
         }
     }
 
-    /// Sometimes hands a held lock to its last known waiter, which may no longer be waiting.
+    /// Randomly decides to hand a held lock to its last known waiter. That session may no longer be waiting.
     pub(crate) fn hand_over(&mut self, at: usize, offers: &Offers) -> Option<Action> {
         let Held { lock, fence, exclusive, .. } = self.holding[at];
         let one_in = if exclusive { HANDS_OVER_ONE_IN } else { HANDS_SHARED_OVER_ONE_IN };

@@ -1,8 +1,8 @@
 //! Clients that inspect a lock, or list a shard's locks or keys page by page.
 //!
-//! The model records each lock's state after every entry (`model/inspection.rs`). A reply must match that state at some moment
-//! during the call: the holders, their fencing tokens, and the waiters in order. A complete listing contains, exactly once, each
-//! lock that a single grant held throughout.
+//! The model records each lock's holders, fencing tokens and ordered waiters after every entry (`model/inspection.rs`).
+//! A reply must match the state that was recorded at some moment during the call. If one grant held a lock from a
+//! listing's first page to its last, the listing must contain that lock exactly once.
 
 use super::driver::Client;
 use crate::model::Model;
@@ -25,7 +25,7 @@ pub(crate) struct Listing {
 }
 
 impl Client {
-    /// Requests the next page of the current listing. Without one, starts a listing if `begins` is set.
+    /// Requests the next page of the current listing. If no listing is in progress and `begins` is true, starts one.
     pub(crate) fn next_page(&mut self, begins: bool) -> Option<Action> {
         if self.open.iter().any(|open| matches!(open.action, Action::List { .. })) {
             return None;
@@ -87,7 +87,8 @@ impl Client {
     }
 }
 
-/// Decodes a page of locks or keys into the next cursor, the flag that the listing has restarted, and the names.
+/// Decodes a page of locks or keys. Returns the next cursor, a flag that is set if the listing has restarted, and the
+/// names.
 fn names_of(of_keys: bool, body: &[u8]) -> Result<(u64, u8, Vec<Vec<u8>>), WireError> {
     if of_keys {
         let CacheRows { cursor, anew: restarted, rows } = CacheRows::decode(body)?;

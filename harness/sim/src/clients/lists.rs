@@ -1,4 +1,5 @@
-//! Clients that use the cache as the Redis front does: blind groups of operations, keys as locks, and scripts.
+//! Clients that use the cache as the Redis port does: groups of operations without a prior read, keys as locks, and
+//! scripts.
 
 use super::driver::{Client, Open};
 use crate::checkers::history::History;
@@ -14,34 +15,37 @@ use wire::cache::ops::{self, Failure, NO_EXPIRY, Op, Ttl, TtlWhen, When};
 use wire::limits::APPLY_TTL_MS_MAX;
 use wire::queues::{Receipt, Row};
 
-/// A client makes one of these calls 1 time in this many.
+/// In seeds that enable `Load::lists`, 1 call in this many is a Redis-style call.
 const WANTS_ONE_IN: u32 = 3;
-/// The keys of 1 call in this many are chosen without regard to their shards.
+/// One of every `CROSS_SHARD_ONE_IN` calls chooses its keys without regard to their shards.
 const CROSS_SHARD_ONE_IN: u32 = 12;
-/// A script is given up after this many conflicts.
+/// The number of conflicts after which a client abandons a script.
 const CONFLICTS_MAX: u8 = 3;
-/// The range of TTLs in milliseconds. All must end before a run does.
+/// The range of TTLs, in milliseconds. Every TTL must expire before the run ends.
 const TTL_MS: std::ops::Range<u32> = 60..1_200;
 
-/// The work that a client has in progress.
+/// A client's state for Redis-style calls: its unfinished scripts, and the keys that it holds as locks.
 #[derive(Default)]
 pub(crate) struct Lists {
-    /// The next steps of its scripts.
+    /// The next steps of the client's unfinished scripts.
     steps: VecDeque<Step>,
-    /// The keys that it holds as locks, with their tokens. Each hold ends with its TTL, unless it is released earlier.
+    /// The keys that the client holds as locks, each with the unique value that it wrote to the key. A hold ends with
+    /// the key's TTL, unless it is released earlier.
     held: VecDeque<(Hold, u64)>,
-    /// The shard's watermark at the client's latest read of each key.
+    /// The watermark that the shard returned with the client's latest read of each key. It is the argument of a later
+    /// `Op::AbsentSince`.
     marks: BTreeMap<Vec<u8>, u64>,
 }
 
 enum Step {
     Call(Action),
-    /// Commits a script that has read these keys and versions.
+    /// Commits a script's writes. The list has each key that the script read, with its version.
     Commit(Purpose, Vec<(Vec<u8>, u64)>),
 }
 
 impl Client {
-    /// Chooses a call, in the seeds that have lists. `values` counts the unique values of the run.
+    /// Chooses a Redis-style call: the next step of an unfinished script, or sometimes a new call. Returns `None`
+    /// unless `Load::lists` is set. `values` is the counter that makes written values unique.
     pub(crate) fn choose_list(&mut self, values: &mut u64) -> Option<Action> {
         if !self.load.lists {
             return None;
@@ -61,7 +65,8 @@ impl Client {
         })
     }
 
-    /// Sometimes begins to release a key that is used as a lock. From then on the client does not rely on that lock.
+    /// Sometimes starts to release a cache key that the client uses as a lock. From then on, the client does not rely
+    /// on that lock.
     pub(crate) fn unlock_key(&mut self, now: Time, history: &mut History) {
         if self.lists.held.is_empty() || self.rng.u32(..4) > 0 {
             return;
@@ -105,7 +110,8 @@ impl Client {
         Action::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
     }
 
-    /// One group that checks every key that was read, and then writes.
+    /// Builds a script's commit: one atomic group of operations that checks the version of every key that was read, and
+    /// then writes.
     fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Action {
         let mut ops = Vec::new();
         for (at, (key, version)) in read.iter().enumerate() {
@@ -121,19 +127,21 @@ impl Client {
         Action::Apply { purpose, ops }
     }
 
-    /// Checks that a key is absent now, or as after `WATCH`, that it has been since its latest read.
+    /// Builds a check that a key is absent: either just now or, like Redis's `WATCH`, ever since the client last read
+    /// it.
     fn check_absence(&mut self, key: &[u8]) -> Op<&'static [u8]> {
         let mark = self.lists.marks.get(key).filter(|_| self.rng.u32(..3) > 0);
         mark.map_or(Op::Check(0), |mark| Op::AbsentSince(*mark))
     }
 
-    /// Appends an operation. Other clients decode the values that are not counters, so only puts change those.
+    /// Appends a random operation on `key` to `ops`. Other clients must be able to decode the values of non-counter
+    /// keys, so those values are changed only by puts.
     fn draw_operation(&mut self, ops: &mut Vec<u8>, joins: bool, key: &[u8], values: &mut u64) {
         *values += 1;
         let is_counter = COUNTER_KEYS.contains(&key);
         let value = match is_counter {
             true => ["0", "-7", "07", "", "9223372036854775806"][self.rng.usize(..5)].into(),
-            // Only one value of a list is large, because a segment of the WAL may be small.
+            // Only a request's first operation gets a large value, because WAL segments may be small.
             false => payload(*values, if ops.is_empty() { self.value_bytes_max } else { 0 }),
         };
         let ttl_ms = if self.rng.u32(..12) == 0 { 0 } else { self.rng.u32(TTL_MS).into() };
@@ -150,7 +158,8 @@ impl Client {
             10 => Op::Ttl,
             11 => Op::Length,
             12 => self.check_absence(key),
-            // The same group shortens the maximum TTL again, so that all TTLs expire before the run ends.
+            // Test the maximum TTL, then shorten it in the same atomic group, so that the key expires before the run
+            // ends.
             13 => {
                 push(ops, joins, key, Op::Expire(APPLY_TTL_MS_MAX, TtlWhen::ALWAYS));
                 push(ops, true, key, Op::Ttl);
@@ -163,7 +172,7 @@ impl Client {
         push(ops, joins, key, op);
     }
 
-    /// Continues after a call has ended.
+    /// Advances the client's scripts and key locks after one of their calls has ended.
     pub(crate) fn on_list(
         &mut self,
         now: Time,
@@ -207,7 +216,7 @@ impl Client {
         match (purpose, first) {
             (Purpose::Lock { lock, token, ttl_ms }, Ok(1)) => {
                 cells.add("key as a lock", "acquired");
-                // A leader's clock may be faster, and the TTL began after the request was made.
+                // Rely on only 95 % of the TTL, counted from the invocation, because the leader's clock may be fast.
                 let to = invoked + Duration::from_micros(u64::from(ttl_ms) * 950);
                 let (client, lock) = (self.id, LOCKS + lock);
                 #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! Clients that acquire a set of locks, all or none, with the client core's algorithm (`client::core::Together`).
+//! Clients that acquire a set of locks, all or none, with the client core's algorithm (`client::core::MultiLock`).
 //!
 //! - A client that does not get the whole set holds none of it. [`super::cancellation`] checks for leftovers.
 //! - Transactions that acquire only such sets never deadlock with each other.
@@ -11,11 +11,11 @@ use client::core::{CallId, MultiLock};
 use engine::time::{Duration, Time};
 use wire::Detail;
 
-/// 1 call in this many starts to acquire a set of locks.
+/// On average, one in this many calls starts to acquire a set of locks.
 const WANTS_ONE_IN: u32 = 20;
-/// The longest wait for a whole set, in milliseconds.
+/// The longest time that a client waits to acquire all locks of a set, in milliseconds.
 const WAIT_MS_MAX: u64 = 3_000;
-/// The lowest id of the transactions that acquire lock sets.
+/// The first transaction id reserved for transactions that acquire several locks together as a set.
 const NUMBERED_FROM: u64 = 1 << 32;
 
 /// Locks that are being acquired together.
@@ -41,7 +41,7 @@ pub(crate) fn check_cycle(detail: Option<&Detail<'_>>) -> Result<(), String> {
     let Some(Detail::Circle { length, members }) = detail else { return Ok(()) };
     let is_whole = members.len() == usize::from(*length);
     if is_whole && members.iter().all(|member| acquires_set(member.transaction)) {
-        return Err(format!("who acquires all at a time waits in a circle: {detail:?}"));
+        return Err(format!("who acquires all at a time waits in a cycle: {detail:?}"));
     }
     Ok(())
 }
@@ -77,7 +77,7 @@ impl Client {
         true
     }
 
-    /// Adds a grant to the lock set if the call belongs to it. Otherwise returns the grant.
+    /// Adds a grant to the lock set if `call` was made for that set. Otherwise returns the grant.
     pub(crate) fn add_to_lock_set(&mut self, call: CallId, held: Held) -> Option<Held> {
         match self.lock_set.as_mut().filter(|lock_set| lock_set.asked == Some(call)) {
             Some(lock_set) => {

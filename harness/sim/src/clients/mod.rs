@@ -47,41 +47,42 @@ pub struct Load {
     pub pause_millis_max: u64,
     /// The longest time that a client holds a lock.
     pub hold_millis_max: u64,
-    /// The percentage of common calls that push a message. Pushes and pops together are 25 %.
+    /// The percentage of the calls from `Client::choose_common` that push a message. Pushes and pops together are 25 %
+    /// of those calls.
     pub push_percent: u32,
     /// A divisor for the length of waits, and for the probability per step that a client sleeps or disconnects.
     pub speedup: u32,
     /// The maximum number of concurrent calls of a client.
     pub window_max: usize,
-    /// Clients mostly acquire locks, several per transaction.
+    /// True if clients mostly acquire locks, several per transaction.
     pub lock_heavy: bool,
-    /// Clients do little but acquire locks, and use kinds of waits that are otherwise rare.
+    /// True if clients mostly acquire locks, and use kinds of waits that are otherwise rare.
     pub rare_waits: bool,
-    /// All clients have near caches, and mostly use a few hot keys.
+    /// True if all clients have near caches, and mostly use a few hot keys.
     pub hot_keys: bool,
-    /// Keys are evicted, and all clients have near caches.
+    /// True if keys are evicted and all clients have near caches.
     pub evicts: bool,
-    /// Some clients watch keys, and all use touches, listings and counters.
+    /// True if some clients watch keys, and all clients use touches, listings and counters.
     pub watches: bool,
-    /// Clients set a namespace policy, own cache entries, and read from any replica.
+    /// True if clients set a namespace policy, own cache entries, and read from any replica.
     pub owns: bool,
-    /// Clients send lists of cache operations, as the Redis port does.
+    /// True if clients send lists of cache operations, as the Redis port does.
     pub lists: bool,
 }
 
 /// The time after which a client resends an unanswered call.
 pub(super) const RESEND_AFTER: Duration = Duration::from_millis(350);
-/// The longest time between two steps of a client.
+/// The longest time between two steps of a simulated client.
 const STEP_EVERY: Duration = Duration::from_millis(300);
 /// The longest time between two steps of a client that reads from a near cache.
 const NEAR_CACHE_STEP_EVERY: Duration = Duration::from_millis(60);
-/// A client with a near cache is partitioned for a while in 1 of this many steps.
+/// In one of this many steps, a client with a near cache is cut off from the network for a while.
 const ISOLATED_ONE_IN: u32 = 120;
-/// A client closes its near cache and creates another, 1 of this many times.
+/// A client replaces its near cache with a new one in 1 of this many steps.
 const CLOSES_ONE_IN: u32 = 80;
-/// A client falls asleep, and sends nothing for a while, in 1 of this many steps.
+/// In one of this many steps, a client pauses and sends nothing for a while.
 const SLEEPS_ONE_IN: u32 = 300;
-/// All connections of a client break in 1 of this many steps.
+/// In one of this many steps, all connections of a client break.
 const BREAKS_ONE_IN: u32 = 250;
 const DRAIN_WAIT_MS: u32 = 2_500;
 const DRAIN_VISIBILITY_MS: u32 = 1_200;
@@ -90,9 +91,9 @@ const DRAIN_VISIBILITY_MS: u32 = 1_200;
 #[derive(Clone, Copy)]
 pub struct TwoLeaders {
     pub shard: u32,
-    /// The old leader, which gets the reads.
+    /// The old leader. Clients send their reads to it.
     pub deposed: u32,
-    /// The new leader, which gets the writes.
+    /// The new leader. Clients send their writes to it.
     pub elected: u32,
     pub until: Time,
 }
@@ -104,7 +105,7 @@ struct DecodedReply<'a> {
     body: &'a [u8],
 }
 
-/// All clients.
+/// The set of all simulated clients.
 pub struct Clients {
     clients: Vec<Client>,
     pub history: History,
@@ -112,7 +113,7 @@ pub struct Clients {
     stepped_at: Vec<Time>,
     values: u64,
     phase: Phase,
-    /// The number of queues drained so far, which is also the queue that is drained next.
+    /// The number of queues drained so far. It is also the index of the next queue to drain.
     drained: u8,
     two_leaders: Option<TwoLeaders>,
     offers: Offers,
@@ -150,7 +151,7 @@ impl Clients {
         }
     }
 
-    /// Makes idle clients write to the new leader and read from the deposed one, for a while.
+    /// Makes idle clients temporarily write to a shard's new leader and read from its deposed leader.
     pub fn use_two_leaders(&mut self, two_leaders: TwoLeaders) {
         self.two_leaders = Some(two_leaders);
         for client in &mut self.clients {
@@ -200,7 +201,7 @@ impl Clients {
         self.phase == Phase::Rest || now < client.asleep_until.max(client.isolated_until)
     }
 
-    /// Takes what a client sends, except to an engine that it cannot reach.
+    /// Takes a client's outgoing data, except data for the engine `except`, which the client cannot reach.
     pub fn take_sends(&mut self, client: u32, now: Time, except: Option<EngineId>) -> Vec<Send> {
         match self.is_silent(client, now) {
             true => Vec::new(),
@@ -262,7 +263,7 @@ impl Clients {
         client.read_near_cache(now, &mut self.history);
         client.use_owned(now, &mut self.values, &mut self.history);
         client.tick(now);
-        // Handle finished calls first, so that none of them is cancelled or abandoned.
+        // Handle finished calls first, so that `begin` does not cancel or abandon one of them.
         self.drain_core(now, id)?;
         let client = &mut self.clients[id as usize];
         if client.ready && client.has_window_room() && now >= client.next_at {
@@ -383,7 +384,7 @@ impl Clients {
             false => body,
         };
         let finished = client.core.on_frame(moment(now), link, header, body);
-        // Handle session events first: the reply belongs to the session that is current after them.
+        // Handle session events first. They may replace the session, and the reply then belongs to the new one.
         client.drain_core(now, &mut self.history, &mut self.offers)?;
         let Some(finished) = finished else { return client.check_no_leaks(models) };
         let result =
@@ -412,7 +413,8 @@ impl Clients {
         if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
         }
-        // The present owner of a name has its whole history, so a stale answer of an earlier owner is caught too.
+        // Check against the shard that owns the name now. Its model has the name's whole history, so a stale reply from
+        // the owner before a split is caught too.
         let at = if *is_named { owner(models, &action.name()) } else { *shard as usize };
         if at == *shard as usize && action.is_call() {
             models[at].count_answer((*session, *sequence));
@@ -420,7 +422,7 @@ impl Clients {
         let client = &self.clients[id as usize];
         let unknown = seen == Seen::Refused(Code::SessionUnknown) && action.is_call();
         if !opened && (unknown || matches!(action, Action::Close { .. })) {
-            // The call may have overtaken its `SessionOpen`.
+            // Skip the check against the model, because the call may have overtaken its `SessionOpen`.
             client.count(*call, action, seen, &mut self.history.cells);
             return Ok(());
         }
@@ -451,7 +453,7 @@ impl Clients {
         if unknown && current && client.is_guarded(now, *shard) {
             return Err(format!("client {id}: its session ended early"));
         }
-        // An increment returns the counter's value, not a token of the shard.
+        // Track the shard's highest index and token. Skip increments, whose `token` is the counter's value.
         let counted = matches!(action, Action::Count { .. });
         if let Seen::Done { token, index } = seen
             && !counted
@@ -464,7 +466,7 @@ impl Clients {
     }
 }
 
-/// Whether an answer is a refusal that the log does not record.
+/// True if a reply is a refusal that is not recorded in the Raft log.
 fn is_outside_the_log(seen: Seen) -> bool {
     matches!(
         seen,

@@ -1,8 +1,11 @@
-//! Clients with a near cache (`client::core::Copies`), which they read without a request, even while they are partitioned.
+//! Clients with a near cache (`client::core::CachedEntries`), which they read without a request, even while they are
+//! partitioned.
 //!
-//! A local read is recorded as if a node had answered it at that instant. The checker of all reads therefore catches a cached
-//! entry that is used after a newer version could have been observed. A read that joins another's fill is recorded from the
-//! moment at which it joined.
+//! A local read is recorded as if a node had answered it at that instant. So the checks on ordinary reads also catch a
+//! cached entry that is used after a newer version could have been observed.
+//!
+//! A *fill* is a request that fetches an entry into the near cache. A read may join a fill that is already in flight,
+//! and share its reply. Such a read is recorded as beginning when it joined.
 
 use super::connections::Attempt;
 use super::driver::{Client, moment};
@@ -15,19 +18,19 @@ use std::sync::Arc;
 use wire::message::{CacheAnnounce, CacheCopy, CacheFollow, CacheNews};
 use wire::{Code, Kind};
 
-/// 1 client in this many has a near cache.
+/// One in this many clients has a near cache.
 const NEAR_CACHES_ONE_IN: u32 = 3;
-/// A client with a near cache makes an extra read in 1 of this many calls.
+/// On each call, a client with a near cache makes an extra read with a probability of 1 in this number.
 const WANTS_ONE_IN: u32 = 6;
-/// A cached entry is read in 1 of this many client steps.
+/// In each step, a client reads a cached entry with a probability of 1 in this many.
 const USES_ONE_IN: u32 = 2;
-/// The pause before polling a shard again that granted no lease.
+/// The pause before the next poll of a shard that granted no lease.
 const PAUSE: Duration = Duration::from_millis(15);
-/// After 1 lease in this many, the polling thread stalls while reads continue. Client and server then count the lease
-/// from the same request.
+/// After 1 lease in this many, the client stops polling for `STALL` but keeps reading its cache. With no newer poll,
+/// the client and the server both measure the lease from the same request.
 const STALLS_ONE_IN: u32 = 16;
 const STALL: Duration = Duration::from_millis(600);
-/// The near cache's capacity in bytes. It is too small for all keys.
+/// The near cache's capacity in bytes. It is too small to hold all keys at once.
 const BYTES_MAX: usize = 1_850;
 
 /// The near cache of one client.
@@ -35,25 +38,26 @@ pub(crate) struct NearCache {
     pub entries: CachedEntries<Vec<u8>>,
     pub owned: OwnedEntries<[u8; 8]>,
     pub marks: Watermarks,
-    /// True while the client believes that the namespace is write-back.
+    /// True while the client believes that the namespace is in write-back mode, in which a near cache may own keys.
     pub may_own: bool,
-    /// The last cached entry of each key, even if it was invalidated: a thread may have looked it up long ago.
+    /// The last cached entry of each key, kept even after its invalidation. This imitates an application thread that
+    /// looked the entry up long ago and still has a reference to it.
     found: BTreeMap<Vec<u8>, Arc<CachedEntry<Vec<u8>>>>,
-    /// A fill that is about to be asked for.
+    /// The id of a cache fill whose request is about to be submitted.
     next: Option<FillId>,
     fills: BTreeMap<CallId, FillId>,
     /// Fill replies that are not processed yet: fill id, version, milliseconds to keep the entry, and value.
     late: Vec<(FillId, u64, u64, Vec<u8>)>,
-    /// The reads that wait for a fill, at most 1 for each: the key, and when the read began.
+    /// Maps a fill to the one read that waits for its result: that read's key, cache miss and start time.
     joined: BTreeMap<FillId, (u8, Miss, Time)>,
-    /// Reads that found a fill in flight which has ended since, and that will join the next one.
+    /// The reads that joined a fill but were not allowed to use its reply, by key. Each joins the key's next fill.
     waiting: BTreeMap<u8, (Miss, Time)>,
-    /// The time at which each shard is polled again, after a pause or a stall.
+    /// The time at which each shard is next polled for invalidations, after a pause or a stall.
     poll_at: BTreeMap<u32, Time>,
 }
 
 impl NearCache {
-    /// Creates a client's near cache, if that client has one.
+    /// Creates a near cache for one in `NEAR_CACHES_ONE_IN` clients, or for every client if `all` is true.
     pub fn of(client: u32, all: bool) -> Option<NearCache> {
         let cache_id = [0xa0 | u8::try_from(client % 16).expect("it is small"); 16];
         (all || client % NEAR_CACHES_ONE_IN == 1).then(|| NearCache::new(cache_id))
@@ -78,7 +82,8 @@ impl NearCache {
         }
     }
 
-    /// Handles a fill's reply. Returns the key, start and result of a joined read that may use it.
+    /// Passes a fill's reply to the cache. If a read has joined the fill and may use the reply, returns that read's
+    /// key, start time and result.
     fn on_filled(
         &mut self,
         (fill, version, keep_ms, value): (FillId, u64, u64, Vec<u8>),
@@ -94,7 +99,7 @@ impl NearCache {
     }
 }
 
-/// The result of a read from a near cache.
+/// Converts a near cache entry into the read result that the history records. Version 0 means a missing key.
 fn read_result(version: u64, value: &[u8]) -> Seen {
     let value = value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     if version == 0 { Seen::Refused(Code::KeyUnknown) } else { Seen::Value { version, value } }
@@ -104,7 +109,8 @@ impl Client {
     /// Reads some cached entries locally, and records the results.
     pub(crate) fn read_near_cache(&mut self, now: Time, history: &mut History) {
         let Some(cache) = &mut self.near_cache else { return };
-        // Reads join first, so that some join a fill whose reply arrived long ago.
+        // Attach reads to fills before processing delayed replies, so that some reads share a fill whose reply arrived
+        // long ago.
         for key in 0..POLICY_KEYS.end {
             if let Some(fill) = cache.entries.fill_in_flight(&key_name(key)) {
                 let (miss, begun) =
@@ -131,7 +137,7 @@ impl Client {
         reads.into_iter().for_each(|(read, how)| self.record_read(now, read, how, history));
     }
 
-    /// Records a read that sent no request of its own.
+    /// Records in the history a read that the near cache answered without sending a request for it.
     fn record_read(&self, now: Time, read: (u8, Time, Seen), how: &str, history: &mut History) {
         let (key, invoked, seen) = read;
         let record =
@@ -141,9 +147,10 @@ impl Client {
         history.cells.count_cached_read(how);
     }
 
-    /// Closes its near cache, and continues with a new one. Threads may still find the old entries.
+    /// Replaces the client's near cache with a new one. References to old entries are kept, as application threads
+    /// might keep them.
     pub(crate) fn close_near_cache(&mut self, now: Time) {
-        // Owned keys would have to be written back first.
+        // Skip seeds with ownership, because owned keys would have to be written back first.
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.ready && !self.load.owns) else {
             return;
         };
@@ -168,7 +175,7 @@ impl Client {
         value: u64,
     ) -> Option<Action> {
         if self.load.hot_keys && self.rng.u32(..4) > 0 {
-            // Use only two keys, so that another client has cached the key that is written.
+            // Use only two keys, so that the written key is likely to be in another client's near cache.
             let key = key % 2;
             return Some(match self.rng.u32(..3) {
                 0 => Action::put(key, value),
@@ -180,7 +187,7 @@ impl Client {
         wants.then(|| self.read_key(now, key))
     }
 
-    /// Builds a read of a key, which is usually a fill if the client has a near cache.
+    /// Builds a read of a key. If the client has a near cache, the read usually also fills that cache.
     pub(crate) fn read_key(&mut self, now: Time, key: u8) -> Action {
         let (name, layout) = (key_name(key), self.core.layout());
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.rng.u32(..4) > 0) else {
@@ -197,7 +204,7 @@ impl Client {
         }
     }
 
-    /// Associates a new call with its fill, if it has one.
+    /// If a new call is a near cache fill, records the fill's id under the call's id.
     pub(crate) fn note_fill(&mut self, call: CallId, action: &Action) {
         if let (Action::Fill { .. }, Some(cache)) = (action, &mut self.near_cache)
             && let Some(fill) = cache.next.take()
@@ -206,7 +213,7 @@ impl Client {
         }
     }
 
-    /// Ends the fill of a finished call, if that fill is still open.
+    /// Ends the near cache fill that belongs to a finished call, if the fill is still open.
     pub(crate) fn end_fill(&mut self, call: CallId) {
         if let Some(cache) = &mut self.near_cache
             && let Some(fill) = cache.fills.remove(&call)
@@ -247,8 +254,11 @@ impl Client {
             {
                 let invalidations = CacheNews::decode(body).map_err(|e| e.to_string())?;
                 let sent = moment(asked.invoked);
-                let applied =
-                    cache.entries.on_news(moment(now), (shard, epoch, sent), &invalidations);
+                let applied = cache.entries.on_invalidations(
+                    moment(now),
+                    (shard, epoch, sent),
+                    &invalidations,
+                );
                 applied.map_err(|e| e.to_string())?;
                 for key in wire::cache::read_keys(invalidations.keys).map_err(|e| e.to_string())? {
                     cache.owned.on_recalled(moment(now), key);

@@ -1,4 +1,4 @@
-//! Clients that set a namespace policy, own its entries (`client::core::Owned`), and read from any replica.
+//! Clients that set a namespace policy, own its entries (`client::core::OwnedEntries`), and read from any replica.
 //!
 //! They read and write their owned entries even while they are partitioned. The model checks each use (`model/ownership.rs`).
 
@@ -13,14 +13,14 @@ use engine::time::{Duration, Time};
 use wire::cache::namespaces::Policy;
 use wire::message::{Eviction, NearCacheMode, OnFull};
 
-/// The length of a period in which clients contend for keys, in nanoseconds. For the next two periods each uses only
-/// its own key.
+/// The length of a period of the ownership workload, in nanoseconds. In every third period, clients contend for all of
+/// `POLICY_KEYS`. In the other periods, each client uses only the key that matches its id.
 const PERIOD_NANOS: u64 = 1_500_000_000;
-/// An owner gives a TTL to 1 of this many writes.
+/// The odds, 1 in N, that a key-owning client sets a TTL on a write.
 const TTL_ONE_IN: u32 = 64;
 
 impl Client {
-    /// Chooses a call for the namespace that has a policy, in the seeds with ownership.
+    /// Chooses a call on the cache namespace that has a policy. Applies only to runs that test key ownership.
     pub(crate) fn choose_policy_call(&mut self, now: Time, value: u64) -> Option<Action> {
         if !self.load.owns {
             return None;
@@ -57,13 +57,14 @@ impl Client {
     fn policy(&mut self) -> Policy {
         let sharing =
             *NearCacheMode::ALL.get(self.rng.usize(..8)).unwrap_or(&NearCacheMode::WriteBack);
-        // No budget, room for two short entries, or room for many.
+        // Choose the namespace's budget: none, enough for two short entries, or enough for many.
         let bytes_max = [0, 0, 230, 50_000][self.rng.usize(..4)];
-        // In a small cache, a budget would take the room of the other keys.
+        // Give the namespace no budget if the cache is small, so that room remains for keys outside the namespace.
         let bytes_max = if self.load.evicts { 0 } else { bytes_max };
         let eviction = if self.rng.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
         let (ttl_ms, jitter_ms) = (self.zero_or(100..1_200), self.zero_or(1..300));
-        // An update takes ownership only of an entry whose TTL outlasts two leases.
+        // Make some TTLs much longer, because an update takes ownership of an entry only if its TTL outlasts two
+        // near-cache leases.
         let ttl_ms = if ttl_ms > 1_000 { 5 * ttl_ms } else { ttl_ms };
         Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
     }
@@ -77,7 +78,7 @@ impl Client {
         cache.entries.listen(moment(now), self.core.layout().shard(&name));
         Some(match cache.owned.write(moment(now), &name, &value.to_le_bytes()) {
             WriteOutcome::Claims => {
-                let cache_id = cache.entries.agent();
+                let cache_id = cache.entries.id();
                 let expect = if self.rng.bool() { Expect::Any } else { self.expect(key, true) };
                 Action::Own { key, value, cache_id, expect, keeps_ttl: self.rng.bool() }
             }
@@ -133,7 +134,7 @@ impl Client {
                 assert_eq!(outcome, WriteOutcome::Here);
             }
             history.cells.count_owned_use(if wrote.is_some() { "written" } else { "read" });
-            let cache_id = cache.entries.agent();
+            let cache_id = cache.entries.id();
             history.owned.push(OwnedUse { cache_id, key, at, read, wrote, has_ttl });
         }
         for action in through {
@@ -175,7 +176,7 @@ impl Client {
                 Outcome::Done { reply: Reply::Values(read), .. },
             ) if open.invoked > self.following.since => {
                 let shard = Watermarks::key(self.core.layout(), &open.action.name());
-                cache.marks.on_marked(moment(open.invoked), shard, read.mark);
+                cache.marks.on_watermark(moment(open.invoked), shard, read.mark);
             }
             _ => {}
         }

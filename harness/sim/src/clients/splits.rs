@@ -1,9 +1,14 @@
-//! The clients' part in splits.
+//! The behaviour of clients during shard splits.
 //!
-//! Most follow the layout, as the client core does. One has a *fixed* layout, like a released client: its `LayoutFollow` never reaches a
-//! node, it takes another shard count for another cluster, and it is restarted some time after a doubling.
+//! Most clients follow each new shard layout, as the client core does. One client has a *fixed* layout, to imitate a
+//! release that does not follow splits:
 //!
-//! A client is told until when its session lasts. Until then, the session must be alive in every shard that has one of its locks.
+//! - Its `LayoutFollow` request never reaches a node.
+//! - If a node reports a different shard count, the client concludes that the node belongs to another cluster.
+//! - It is restarted some time after the shard count has doubled.
+//!
+//! This module also checks sessions. Until the time that a client was promised, its session must be alive in every
+//! shard that has one of its locks.
 
 use super::Clients;
 use super::driver::{Client, SESSION, moment};
@@ -16,7 +21,7 @@ use wire::layout::Layout;
 use wire::message::TopologyReply;
 use wire::topology::{read_placement, write_placement};
 
-/// A client's view of the splits.
+/// The state with which a simulated client follows shard splits.
 pub(crate) struct Following {
     /// The layout that the client's near cache and watch use.
     known: Option<Layout>,
@@ -39,14 +44,15 @@ impl Following {
 }
 
 impl Clients {
-    /// The split that leads to `layout` was cut. Each client that holds a moved lock keeps it, and cannot reach the child, for a while.
+    /// Cuts clients off from the new child shard if they hold a lock that has moved there. They keep their locks and
+    /// stay cut off until the time `until`. Called when a split commits; `layout` is the layout after that split.
     pub fn cut_off_from_child(&mut self, layout: Layout, until: Time) {
         let child = layout.range(layout.count() - 1);
         let shards = [child.shard - child.modulus / 2, child.shard];
         for client in &mut self.clients {
             if client.holding.iter().any(|held| child.contains(&lock_name(held.lock))) {
                 client.following.cut_off = (shards, until);
-                // A client that makes no call depends only on its heartbeats.
+                // Half of the time, suspend the client's calls too, so that only heartbeats keep its session alive.
                 if client.rng.bool() {
                     client.next_at = until;
                 }
@@ -56,8 +62,8 @@ impl Clients {
         }
     }
 
-    /// Makes clients list the locks or keys of a shard that has just resumed, while it still has rows of the other
-    /// half.
+    /// Makes clients list the locks or keys of a shard that has just resumed after a split. At that point the shard
+    /// still stores names that now belong to the split's other shard.
     pub fn list_at_once(&mut self, now: Time, shard: u32) {
         for client in &mut self.clients {
             if client.ready && shard < client.core.layout().count() && client.reading.is_none() {
@@ -67,7 +73,7 @@ impl Clients {
         }
     }
 
-    /// The parent, and the child that a client cannot reach now.
+    /// If `client` is currently cut off from the child shard of a split, returns the parent and child shards.
     pub fn cut_off(&self, client: u32, now: Time) -> Option<[u32; 2]> {
         let following = &self.clients[client as usize].following;
         following.keeps_locks(now).then_some(following.cut_off.0)
@@ -92,7 +98,7 @@ impl Clients {
 }
 
 impl Client {
-    /// Tells its near cache and its watch of a split that its core has learned of.
+    /// Updates the client's near cache and watch after its core has learned of a split.
     pub(super) fn follow_layout(&mut self, now: Time, history: &mut History) {
         let Some(layout) = self.core.map().map(|_| self.core.layout()) else { return };
         if let Some(cache) = &mut self.near_cache
@@ -133,7 +139,8 @@ impl Client {
                 held.lock
             );
         }
-        // A fixed client may open a session in a parent after the split.
+        // Skip the client with a fixed layout. It may open a session in the parent shard after the split, and the child
+        // shard would not have that session.
         for model in models.iter().filter(|_| self.ready && !self.conns.is_fixed) {
             let shard = model.range.shard;
             let until = self.core.until(SESSION, self.core.layout().shard_of_hash(shard.into()));
@@ -146,7 +153,8 @@ impl Client {
         Ok(())
     }
 
-    /// Gives a fixed client's core a topology as a released core reads it. Returns `None` after closing the connection.
+    /// Rewrites a `TopologyReply` for the client with a fixed layout, leaving out the shards that older releases would
+    /// ignore. Returns the new body. If the shard count has changed, closes the connection and returns `None`.
     pub(super) fn read_fixed(
         &mut self,
         now: Time,

@@ -13,7 +13,7 @@ use wire::Code;
 use wire::cache::read_changes;
 use wire::message::CacheChanges;
 
-/// In the seeds with watches, 1 client in this many watches keys.
+/// In runs that test watches, one in this many clients watches keys.
 const WATCHES_ONE_IN: u32 = 2;
 /// The longest delay in reporting a change to a waiting watcher.
 const GRACE: Duration = Duration::from_millis(1_000);
@@ -31,7 +31,8 @@ pub(crate) struct Watching {
 }
 
 impl Watching {
-    /// Creates a client's watch, if that client has one.
+    /// Creates a client's watch. Returns `None` if watches are disabled (`some` is false), or this client is not a
+    /// watcher.
     pub fn of(client: u32, some: bool) -> Option<Watching> {
         let watched = client as usize % WATCHED.len();
         let (shard, cursor, places, paused_until) = (client, 0, BTreeSet::new(), Time(0));
@@ -39,7 +40,7 @@ impl Watching {
         (some && client.is_multiple_of(WATCHES_ONE_IN)).then_some(watching)
     }
 
-    /// Continues in the child of its shard, from the same cursor.
+    /// Moves the watch to the child shard of a split, keeping its cursor.
     pub(super) fn move_to(&mut self, child: u32) {
         self.shard = child;
     }
@@ -74,7 +75,8 @@ impl Client {
         model: &mut Model,
     ) -> Result<(), String> {
         let Action::Changes { shard, cursor, watched, .. } = *call.action else { return Ok(()) };
-        // A poll may be answered twice. A reply that spans a split may be for either range.
+        // Ignore a reply for an old cursor, because a poll may be answered twice. Also ignore a poll that began before
+        // the client learned of a split, because its reply may cover the shard's old or new key range.
         let is_current =
             |it: &&mut Watching| it.cursor == cursor && call.invoked > self.following.since;
         let Some(watching) = self.watching.as_mut().filter(is_current) else {

@@ -25,10 +25,10 @@ use writers::Writers;
 const SHARDS_PER_NODE: u32 = 10;
 /// The time over which traffic is counted.
 const WINDOW: Duration = Duration::from_secs(4);
-/// The time between two writes of a writer while traffic is counted, and at other times.
+/// The time between two writes of a writer: `FAST` while traffic under load is counted, and `SLOW` in the other phases.
 const FAST: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(2);
-/// The longest that any phase may take.
+/// The time limit for each phase of the fleet simulation.
 const PHASE_MAX: Duration = Duration::from_secs(120);
 
 /// The measurements of one run.
@@ -38,23 +38,23 @@ pub struct FleetReport {
     pub nodes: u32,
     /// The number of shards, after the split.
     pub shards: u32,
-    /// Messages between nodes for each write, beyond the idle traffic.
+    /// The number of messages between nodes per write, excluding idle traffic.
     pub messages_per_write: f64,
-    /// The bytes of those messages.
+    /// The bytes sent between nodes per write, excluding idle traffic.
     pub bytes_per_write: f64,
-    /// Messages that a node sends each second without load.
+    /// The number of messages that an idle node sends per second.
     pub idle_messages: f64,
-    /// The bytes of those messages.
+    /// The bytes that an idle node sends per second.
     pub idle_bytes: f64,
-    /// Replicas that moved when the last tenth of the nodes joined, for each node that joined.
+    /// The number of replicas that moved when the last tenth of the nodes joined, divided by the number of new nodes.
     pub moves_per_new_node: f64,
-    /// Replicas that moved during the split, for each node.
+    /// The number of replicas that moved during the split, divided by the number of nodes.
     pub moves_per_node_in_split: f64,
-    /// The fewest and the most replicas on a node, after the split.
+    /// The minimum and maximum number of replicas per node, after the split.
     pub replicas: (usize, usize),
     /// The time that the split of all shards took.
     pub split_took: Duration,
-    /// The time from the failure of a zone until every shard had taken a write.
+    /// The time from the failure of a zone until every shard had accepted a write again.
     pub zone_failover: Duration,
 }
 
@@ -123,7 +123,7 @@ impl Fleet {
         }
     }
 
-    /// Runs until a condition holds, which is tested 20 times a second.
+    /// Runs until `is_done` returns true. It is checked 20 times per simulated second.
     fn until(&mut self, phase: &str, is_done: impl Fn(&Fleet) -> bool) -> Result<(), String> {
         let latest = self.nodes.now + PHASE_MAX;
         while !is_done(self) {
@@ -137,7 +137,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sends a request to the meta shard's leader until it is done.
+    /// Resends a request to the meta shard's leader until the leader replies with `Done`.
     fn ask_meta(&mut self, request: &wire::Request<'_>) -> Result<(), String> {
         self.nodes.operator_got = None;
         for _ in 0..600 {
@@ -167,7 +167,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// The traffic and the acknowledged writes of one window, once the cluster has adjusted to this pace.
+    /// Sets the interval between writes and lets the cluster adjust. Then returns the traffic and the number of
+    /// acknowledged writes during one `WINDOW`.
     fn count(&mut self, pace: Option<Duration>) -> (Traffic, u64) {
         self.writers.set_pace(self.nodes.now, pace);
         self.pass(WINDOW);
@@ -177,7 +178,8 @@ impl Fleet {
         (self.nodes.traffic, self.writers.acknowledged - before)
     }
 
-    /// Cuts a zone off without a reset of its links, and reconnects it. Returns the time until every writer had written again.
+    /// Partitions one zone from the others without resetting its connections, then heals the partition. Returns the
+    /// time from the failure until every writer had written again.
     fn fail_zone(&mut self, shards: u32) -> Result<Duration, String> {
         let failed_at: Time = self.nodes.now;
         self.nodes.silent_zone = Some(ZONES - 1);
@@ -196,7 +198,7 @@ impl FleetReport {
     pub const HEADING: &str = "nodes shards | per write: messages  bytes | idle per node and s: messages   bytes | \
         moves: per new node  per node in the split | replicas per node | split, s | zone failover, ms";
 
-    /// The larger of the relative differences in a write's messages and bytes from those in another run.
+    /// The relative difference from `other` in messages per write or in bytes per write, whichever is larger.
     pub fn write_cost_change(&self, other: &FleetReport) -> f64 {
         let messages = self.messages_per_write / other.messages_per_write;
         (messages - 1.0).abs().max((self.bytes_per_write / other.bytes_per_write - 1.0).abs())

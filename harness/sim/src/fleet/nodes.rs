@@ -1,4 +1,5 @@
-//! The nodes of a fleet: one engine each, a disk that completes at once and keeps nothing, and a network that takes one step.
+//! The nodes of a simulated fleet. Each has one engine, and a disk that completes writes at once and stores nothing.
+//! The network delivers each frame in one simulation step.
 
 use engine::effects::{Effects, Note};
 use engine::engine::{Disk, Engine, EngineConfig, InitialMember, Input, QueueBudget};
@@ -28,7 +29,7 @@ const STEP: Duration = Duration::from_millis(2);
 const SEGMENT_BYTES: usize = 1 << 20;
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
 
-/// The messages that nodes have sent to each other.
+/// Counters of the messages that nodes have sent to each other.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Traffic {
     pub(super) messages: u64,
@@ -38,15 +39,15 @@ pub(super) struct Traffic {
 /// The counts that show whether the cluster has converged.
 #[derive(PartialEq, Debug)]
 pub(super) struct Progress {
-    /// Shards whose split is recorded.
+    /// The number of shards, counting only the splits that the meta shard has recorded.
     shards: u32,
-    /// Nodes whose zone is recorded.
+    /// The number of nodes whose zone the meta shard has recorded.
     zoned: usize,
-    /// Nodes that know the same meta state as the first.
+    /// The number of nodes that have the same meta state as the first node.
     informed: usize,
-    /// Groups that have their wanted members and leader.
+    /// The number of Raft groups whose members and leader match the placement.
     groups: usize,
-    /// Replicas of data shards.
+    /// The total number of replicas of data shards.
     replicas: usize,
 }
 
@@ -64,7 +65,7 @@ pub(super) struct Nodes {
     pub(super) now: Time,
     /// The newest layout that any node knows.
     pub(super) layout: Layout,
-    /// A zone that neither sends nor receives.
+    /// The zone, if any, whose nodes are cut off from the network.
     pub(super) silent_zone: Option<usize>,
     pub(super) traffic: Traffic,
     /// The number of replicas that have joined a group as learners.
@@ -73,14 +74,14 @@ pub(super) struct Nodes {
     pub(super) replies: Vec<(u64, Kind)>,
     /// The kind and the body of the last reply to the operator.
     pub(super) operator_got: Option<(Kind, Vec<u8>)>,
-    /// The node that was last elected in each group.
+    /// The most recently elected leader of each Raft group.
     leaders: BTreeMap<GroupId, usize>,
-    /// Frames on their way: from, to, and their range in `bytes`.
+    /// The frames in flight, each as its sender, its receiver and its range in `bytes`.
     sent: Vec<(usize, usize, std::ops::Range<usize>)>,
     bytes: Vec<u8>,
 }
 
-/// The identity of a node, counted from 0.
+/// Returns the identity of the node at zero-based index `at`.
 pub(super) fn member_at(at: usize) -> InitialMember {
     let node = NodeId(at as u32 + 1);
     let incarnation = Incarnation(u128::from(node.0).to_be_bytes());
@@ -176,7 +177,8 @@ impl Nodes {
         }
     }
 
-    /// Sends a client's request to the node that was last elected in a group, if it can be reached.
+    /// Sends a client request to the most recently elected leader of `group`. Drops the request if that node is
+    /// unreachable.
     pub(super) fn send(&mut self, group: GroupId, id: u64, request: &Request<'_>) {
         let Some(&to) = self.leaders.get(&group).filter(|to| !self.is_silent(**to)) else { return };
         let shard = group.shard().unwrap_or(0);
@@ -209,7 +211,7 @@ impl Nodes {
         }
     }
 
-    /// Takes a node's output.
+    /// Drains and processes the effects that node `at` has produced.
     fn gather(&mut self, at: usize) {
         let Node { engine, effects, .. } = &mut self.nodes[at];
         self.layout = self.layout.max(engine.layout());
@@ -248,7 +250,8 @@ impl Nodes {
         all.filter(|shard| shard.group() != GroupId::META)
     }
 
-    /// Whether all nodes know the same meta state, with every zone, and the replicas and leaders are where it wants them.
+    /// True if the cluster has converged with `shards` shards: all nodes have the same meta state, that state records
+    /// each node's zone, and every group's replicas and leader match the placement.
     pub(super) fn is_placed(&self, shards: u32) -> bool {
         let (nodes, groups, replicas) = (self.len(), shards as usize + 1, 3 * shards as usize);
         self.progress() == Progress { shards, zoned: nodes, informed: nodes, groups, replicas }
@@ -271,7 +274,7 @@ impl Nodes {
         }
     }
 
-    /// The fewest and the most replicas on a node.
+    /// Returns the minimum and maximum number of data shard replicas per node.
     pub(super) fn replica_range(&self) -> (usize, usize) {
         let is_data = |shard: &&Shard| shard.group() != GroupId::META;
         let counts = self.nodes.iter().map(|it| it.engine.shards().iter().filter(is_data).count());

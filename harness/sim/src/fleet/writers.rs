@@ -15,19 +15,19 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 struct Writer {
     key: String,
-    /// The number of the open or next call. Call 0 opens the session.
+    /// The sequence number of the call in flight, or else of the next call. Call 0 opens the session.
     sequence: u32,
-    /// When the open call was first sent.
+    /// The time at which the call in flight was first sent.
     open_since: Option<Time>,
-    /// When the last acknowledged call was first sent.
+    /// The time at which the last acknowledged call was first sent.
     written_at: Time,
     send_at: Time,
 }
 
 pub(super) struct Writers {
-    /// One for each shard that the cluster will have, in order.
+    /// One writer for each shard that the cluster has after the split, in shard order.
     writers: Vec<Writer>,
-    /// The time between two writes of a writer. `None`: no new write begins.
+    /// The interval between each writer's writes. If it is `None`, the writers start no new writes.
     pace: Option<Duration>,
     pub(super) acknowledged: u64,
 }
@@ -51,7 +51,8 @@ impl Writers {
         Writers { writers, pace: Some(pace), acknowledged: 0 }
     }
 
-    /// Changes the pace, and spreads the writers' next calls over one interval.
+    /// Sets the interval between each writer's calls, and staggers the next calls over one interval. `None` stops new
+    /// calls.
     pub(super) fn set_pace(&mut self, now: Time, pace: Option<Duration>) {
         self.pace = pace;
         let count = self.writers.len() as u32;
@@ -93,7 +94,7 @@ impl Writers {
         }
     }
 
-    /// Whether each writer has had a write acknowledged that it began after `time`.
+    /// Whether every writer has received an acknowledgement for a write that it began after `time`.
     pub(super) fn have_all_written_since(&self, time: Time) -> bool {
         self.writers.iter().all(|writer| writer.written_at > time)
     }

@@ -12,23 +12,24 @@ use wire::cache::namespaces::Policy;
 use wire::message::{CacheIncrement, CacheRequest};
 use wire::{Code, Request};
 
-/// From this feature level on, only leaders evict, and a cache entry is charged for the memory that it uses.
+/// The first feature level at which only leaders evict, and at which a cache entry is charged for the memory that it
+/// uses.
 pub(super) const EVICTION: u32 = 14;
 
 impl CacheEntry {
-    /// The bytes that the entry is charged against its budget.
+    /// Returns the number of bytes that the entry counts against the cache's memory budget.
     pub fn cost(&self) -> usize {
         let timer = if self.block.is_some() && self.span.lasts_ms > 0 { 48 } else { 0 };
         cost(self.block, self.key.len() + self.bytes.len()) + timer
     }
 }
 
-/// The block size of a new cache entry whose key and value have this total length.
+/// Returns the size of the memory block for a new cache entry. `length` is the combined length of its key and value.
 fn block_for(length: usize) -> usize {
     [64, 128, 192, 256].into_iter().find(|block| 42 + length <= *block).unwrap_or(64)
 }
 
-/// The cost of a cache entry without a timer, in bytes.
+/// Returns the memory charged for a cache entry, in bytes, excluding any expiry timer.
 fn cost(block: Option<usize>, length: usize) -> usize {
     let Some(block) = block else { return length + ENTRY_OVERHEAD_BYTES };
     let step = (length.next_power_of_two() / 8).clamp(16, 64 << 10);
@@ -63,7 +64,7 @@ impl Model {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
-            // A read, or a request that must be added to the model before clients use it.
+            // The request is either a read, or a kind that must be added to the model before clients use it.
             other => unreachable!("the model does not know how to {}", Request::Cache(other)),
         }
     }
@@ -93,7 +94,7 @@ impl Model {
         self.put_until(key, bytes, ttl_ms, None, expect)
     }
 
-    /// Writes a key. It keeps the expiry `kept` if that is given, and otherwise gets the TTL `ttl_ms`.
+    /// Writes a key. The entry's expiry is `kept` if that is given, and is otherwise computed from `ttl_ms`.
     pub(super) fn put_until(
         &mut self,
         key: &[u8],
@@ -112,7 +113,8 @@ impl Model {
             return Answer::Refused(Code::StateFull, None);
         }
         let fresh = self.span(self.effective_ttl_ms(key, ttl_ms));
-        // The deadline stays, but the key now expires after others with the same deadline.
+        // If the write keeps the key's expiry, the deadline stays but the creation number is new. So the key expires
+        // after other items with the same deadline.
         let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
         Answer::Done(Some(self.write(key, bytes, span)))
     }
@@ -125,14 +127,14 @@ impl Model {
         cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
     }
 
-    /// Whether the write would grow a namespace that never evicts past its budget.
+    /// Returns true if the key's namespace has eviction disabled, and the write would exceed that namespace's budget.
     fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
         let (pool, grown) = (self.pool_of(key), self.growth_by(key, bytes));
         let pool = pool.as_deref();
         self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.budget(pool)
     }
 
-    /// The bytes that a write adds to the cost of its key.
+    /// Returns the number of bytes by which writing `bytes` would increase the memory charged for `key`.
     pub(super) fn growth_by(&self, key: &[u8], bytes: &[u8]) -> usize {
         let length = key.len() + bytes.len();
         let after = cost(self.block_after(key, length), length);
@@ -143,7 +145,7 @@ impl Model {
         }
     }
 
-    /// The block size of a key after a write. An existing entry keeps its block.
+    /// Returns the size of the memory block that a key's entry has after a write. An existing entry keeps its block.
     fn block_after(&self, key: &[u8], length: usize) -> Option<usize> {
         let kept = self.entry_of(key).and_then(|entry| entry.block);
         kept.or((self.level >= EVICTION).then(|| block_for(length)))
@@ -172,7 +174,8 @@ impl Model {
         version
     }
 
-    /// Evicts the least recently written entries until all budgets are met. Applies only below [`EVICTION`].
+    /// Evicts the least recently written entries until all budgets are met. Applies only at feature levels below
+    /// [`EVICTION`].
     pub(super) fn make_room(&mut self) {
         let is_over = |model: &Model, entry: &CacheEntry| {
             model.taken_of(entry.pool.as_deref()) > model.budget(entry.pool.as_deref())
@@ -194,7 +197,8 @@ impl Model {
         self.note_end(&entry.key, ChangeKind::Evicted);
     }
 
-    /// Evicts the keys that the leader chose, except those written after the log index at which it chose them.
+    /// Evicts the keys that the leader chose. `payload` starts with the log index of that choice, and a key written
+    /// since is kept.
     pub(super) fn evict_chosen(&mut self, payload: &[u8]) {
         let (seen, victims) = payload.split_first_chunk().expect("a leader names that entry");
         let seen = u64::from_le_bytes(*seen);
@@ -237,7 +241,7 @@ impl Model {
         self.rewrite(key, &[before.map_or(&[][..], |entry| &entry.bytes), more].concat(), 0)
     }
 
-    /// Writes a key, and keeps its TTL if it exists.
+    /// Writes a key. An existing key keeps its expiry, and a new key gets `ttl_ms`.
     fn rewrite(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32) -> Answer {
         let kept = self.entry_of(key).map(|entry| entry.span);
         self.put_until(key, bytes, ttl_ms, kept, Expect::Any)

@@ -1,4 +1,4 @@
-//! The model's log of cache changes, and the part of it that a watcher must receive.
+//! The model's log of cache changes, and the checks of which changes a watcher must receive.
 
 use super::compare::{Answered, during};
 use super::{Model, Token, number};
@@ -50,19 +50,20 @@ impl Model {
         self.changes.push(Changed { at, key, became, number, is });
     }
 
-    /// The write that made a version.
+    /// Returns the value and TTL of the write that created `version`.
     pub(super) fn written_as(&self, version: Token) -> Option<Written> {
         self.changes.iter().rfind(|it| it.number == Some(version))?.is
     }
 
-    /// The positions that the end of the log of changes had between `begun` and `over`.
+    /// The range of lengths that the change log had between the times `begun` and `over`.
     pub fn places_during(&self, (begun, over): (Time, Time)) -> RangeInclusive<usize> {
         let before = |until: Time| self.changes.partition_point(|changed| changed.at < until);
         before(begun)..=before(Time(over.0 + 1))
     }
 
-    /// Checks that a reported change is the next watched one after one of `places`. Returns the watcher's new possible
-    /// positions.
+    /// Checks one change that was reported to a watcher, and returns the watcher's possible positions in the change log
+    /// afterwards. `places` has its possible positions beforehand. For at least one of those, the reported change must
+    /// be the next change to a watched key.
     ///
     /// # Errors
     /// A description of the change that should have been reported.
@@ -79,7 +80,7 @@ impl Model {
         let next: BTreeSet<usize> = places.iter().filter_map(next).collect();
         let is: Vec<usize> =
             next.iter().copied().filter(|at| self.is_change(*at, reported)).collect();
-        // The change's number is learned only if exactly one candidate matches.
+        // Record the reported change number in the model only if exactly one candidate change matches.
         match (&is[..], next.last()) {
             ([], Some(last)) => {
                 Err(format!("{reported:?} was told, and {:?} comes next", self.changes[*last]))
@@ -94,7 +95,7 @@ impl Model {
         }
     }
 
-    /// True if the change at position `at` may be the reported one.
+    /// True if `reported` is consistent with the change at position `at` of the model's change log.
     fn is_change(&self, at: usize, reported: &Change<'_>) -> bool {
         let changed = &self.changes[at];
         let became = if reported.became.exists() { ChangeKind::Written } else { reported.became };
@@ -107,8 +108,8 @@ impl Model {
         (&changed.key[..], changed.became) == (reported.key, became) && shows && number.is_some()
     }
 
-    /// Checks that no watched change from position `from` on happened before `by`. Such a change should have been
-    /// reported.
+    /// Checks that a watcher has missed no change. A change counts as missed if it is in `self.changes[from..]`,
+    /// affects a watched key, and happened before the time `by`.
     ///
     /// # Errors
     /// A description of the missing change.

@@ -16,7 +16,7 @@ use wire::message::{CacheNews, LockMode};
 use wire::queues::MessageState;
 use wire::{Code, Detail};
 
-/// The allowed delay of an expiry: the time to commit an entry while faults are brief.
+/// The maximum time by which an expiry may be late. It is long enough to commit an entry despite brief faults.
 const GRACE: Duration = Duration::from_millis(1_000);
 
 /// A call that was answered.
@@ -41,7 +41,7 @@ impl Model {
     pub fn check_reply(&mut self, call: &Answered<'_>) -> Result<(), String> {
         let (session, sequence, seen) = (call.session, call.sequence, call.seen);
         let explained = match call.action {
-            // The watcher checks changes itself, against its earlier replies.
+            // Skip these replies: the watching client checks them against the replies that it received earlier.
             Action::Announce { .. } | Action::Changes { .. } => return Ok(()),
             Action::Poll { cache_id, .. } => return self.check_lease(cache_id, call),
             Action::Read { .. } => return self.check_multi_read(call),
@@ -147,7 +147,8 @@ impl Model {
         }
     }
 
-    /// Checks that the log names each near cache that gets a lease, so that the next leader knows of it.
+    /// Checks that a near cache which got a lease was listed in a committed `NEAR_CACHE_LEASE` entry, so that the next
+    /// leader knows of it. An empty list covers all near caches.
     fn check_lease(&self, cache_id: &Id, call: &Answered<'_>) -> Result<(), String> {
         let reply = CacheNews::decode(call.body).map_err(|e| e.to_string())?;
         let lease_holders = during(&self.lease_holders, Vec::new(), (call.invoked, call.replied));
@@ -155,7 +156,7 @@ impl Model {
             || lease_holders.iter().any(|it| it.is_empty() || it.contains(cache_id))
         {
             true => Ok(()),
-            false => Err("an agent has a lease, and the log does not name it".into()),
+            false => Err("a near cache has a lease, and the log does not name it".into()),
         }
     }
 
@@ -178,7 +179,8 @@ impl Model {
         Ok(())
     }
 
-    /// Explains why a token cannot have this number, given the numbers learned so far. `None` if it can.
+    /// Returns the reason why the model's token `made` cannot have the value `number`, given the values seen in earlier
+    /// replies, or `None` if it can.
     pub(crate) fn conflict(&self, made: Token, number: u64) -> Option<String> {
         if let Some(known) = self.numbers.get(&made) {
             return (*known != number).then(|| format!("{number} was told as {known} before"));
@@ -203,7 +205,7 @@ impl Model {
                     }
                     return Ok(());
                 }
-                // A touch changes the version and keeps the value, so both must match.
+                // Compare the version as well as the value, because a touch changes only the version.
                 (Seen::Value { version, value }, Some((made, is)))
                     if is == value && self.conflict(made, version).is_none() =>
                 {
@@ -266,14 +268,15 @@ impl Model {
         match all == theirs {
             true => Ok(()),
             false => Err(format!(
-                "at {} there are sessions, locks, waiters, messages ready, in flight and delayed, lines, their bytes: \
+                "at {} there are sessions, locks, waiters, messages ready, in flight and delayed, keys, their bytes: \
                  {theirs:?}, and the log says {all:?}",
                 self.index
             )),
         }
     }
 
-    /// Checks that a replica at the same index equals the topic model's shadow, which never restarts.
+    /// Checks a replica's state against the topic model's shadow state machine, if both are at the same log index. The
+    /// shadow applies the same log but never restarts.
     ///
     /// # Errors
     /// The states differ.
@@ -327,7 +330,7 @@ impl Model {
             && self.meets_budgets()
     }
 
-    /// Checks that no expiry is overdue in true time.
+    /// Checks that no expiry is overdue by the simulator's true time, as opposed to a node's clock.
     ///
     /// # Errors
     /// A description of the overdue item.
@@ -355,8 +358,8 @@ impl Model {
         Ok(())
     }
 
-    /// True if a span may have had the age `lasted_ms`, by the shard's clock, at some true time between `from` and
-    /// `to`.
+    /// True if `lasted_ms` is a plausible age for the span `began`, allowing for the shard's clock error. The age was
+    /// read at some moment between the simulator times `from` and `to`.
     pub(crate) fn lasted(&self, began: Span, lasted_ms: u64, (from, to): (Time, Time)) -> bool {
         let most =
             to.since(began.earliest).as_nanos() * u128::from(1_000_000 + self.off_millionths);
@@ -386,8 +389,8 @@ impl Model {
     }
 }
 
-/// The values that a history had between `begun` and `over`, newest first. `first` is the value before the first
-/// record.
+/// Returns every value in `history` that was current at some time between `begun` and `over`, newest first. `first` is
+/// the value before the first record.
 pub(crate) fn during<W: Clone>(
     history: &[(Time, W)],
     first: W,

@@ -1,8 +1,9 @@
-//! No read returns a key after its deadline, not even before the entry that expires the key is committed.
+//! Checks that no read returns a key after its deadline, even if the entry that expires the key is not committed yet.
 //!
-//! The log does not show the leader's clock between entries, but it bounds it. An entry was proposed before it was seen
-//! to be committed, and the clock of its leader has run since. The bound holds for reads that began and ended in the
-//! entry's term.
+//! This needs the leader's clock at the time of the read, which the log does not record. But each entry gives a lower
+//! bound. The entry got its timestamp before it was seen to be committed. So the clock shows at least that timestamp
+//! plus the time since the commit, at the slowest allowed clock rate. The bound is valid only for reads that began and
+//! ended in the entry's term.
 
 use super::compare::Answered;
 use super::{Model, Token};
@@ -13,25 +14,26 @@ use std::collections::BTreeMap;
 use wire::cache::{read_rows, read_values};
 use wire::message::{CacheLines, CacheRows};
 
-/// The number of log entries before a read that are used for the bound. The one that was committed fastest gives the
-/// tightest.
+/// The number of log entries before a read from which a lower bound on the leader's clock is computed. The entry that
+/// committed fastest gives the tightest bound.
 const ENTRIES_USED: usize = 32;
-/// Allows for the rounding of simulated clocks, in nanoseconds.
+/// The tolerance for rounding errors of simulated clocks, in nanoseconds.
 const ROUNDING_NANOS: u64 = 1_000;
 
 /// The deadlines of keys, and the clock that they are compared with.
 #[derive(Clone, Default)]
 pub(super) struct Deadlines {
-    /// The deadline of each version that has one, by the group's clock.
+    /// The expiry time of each key version that has a TTL, on the Raft group's clock.
     of_versions: BTreeMap<Token, u64>,
     /// The newest term with a committed entry.
     term: u64,
-    /// For each of its entries: when it was seen to be committed, and its time by the group's clock.
+    /// For each entry of `term`: the true time at which it was seen to be committed, and its timestamp by the shard's
+    /// clock.
     entries: Vec<(Time, u64)>,
 }
 
 impl Model {
-    /// Records an entry that was just applied.
+    /// Records the timestamp of a log entry that was just applied, and the expiry deadlines of the keys that it wrote.
     pub(super) fn note_deadlines(&mut self, entry: &Entry<'_>) {
         let deadlines = &mut self.deadlines;
         if deadlines.term != entry.header.term.0 {
@@ -59,7 +61,8 @@ impl Model {
         Ok(())
     }
 
-    /// A lower bound of the present leader's clock at a moment. Zero if it may not have led then.
+    /// A lower bound on the current leader's clock at the true time `at`. Returns 0 if no entry of its term was
+    /// committed before `at`.
     fn clock_at_least(&self, at: Time) -> u64 {
         let entries = &self.deadlines.entries;
         let before = &entries[..entries.partition_point(|(committed, _)| *committed < at)];
@@ -94,7 +97,7 @@ mod tests {
     #[test]
     fn a_key_that_is_read_between_its_deadline_and_its_expiry_entry_is_caught() {
         let mut log = Log::new();
-        // Committed at 1 ms.
+        // This put is committed at 1 ms.
         log.call_of(
             SESSION,
             1,

@@ -15,7 +15,7 @@ pub struct LockSnapshot {
     pub(super) waiters: Vec<Claimant>,
     /// The total number of permits, if the lock is a semaphore.
     permits: u32,
-    /// True if a minimum hold time kept the lock unavailable after its grant.
+    /// True if the lock's last grant has ended, but its minimum hold time still keeps the lock unavailable.
     closed: bool,
     value: u64,
 }
@@ -111,7 +111,7 @@ impl LockSnapshot {
 }
 
 impl Model {
-    /// Remembers each lock that the last entry changed.
+    /// Appends the new state of each lock that the last log entry changed to that lock's history.
     pub(super) fn note_locks(&mut self) {
         let held = self.grants.iter().map(|grant| &grant.lock[..]);
         let awaited = self.waits.iter().filter_map(|wait| match &wait.ask {
@@ -133,7 +133,7 @@ impl Model {
         }
     }
 
-    /// A lock as it is now.
+    /// Returns the current state of a lock.
     fn lock(&self, name: &[u8]) -> LockSnapshot {
         let mut held: Vec<&Grant> = self.grants.iter().filter(|it| it.lock == name).collect();
         held.sort_by_key(|grant| grant.fence);
@@ -184,7 +184,7 @@ impl Model {
         Ok(())
     }
 
-    /// The locks that a single grant held for the whole interval.
+    /// Returns the names of the locks that were each held under one grant throughout `span`.
     pub fn held_throughout(&self, span: (Time, Time)) -> impl Iterator<Item = &[u8]> {
         let oldest = |was: &LockSnapshot| Some(was.held.first()?.fence);
         let held = move |history: &[(Time, LockSnapshot)]| {

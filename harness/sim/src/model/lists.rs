@@ -1,7 +1,8 @@
-//! Lists of cache operations, and reads with TTLs. Only their encoding is shared with the product.
+//! The model of `CacheApply`, which runs a list of cache operations, and of `CacheFetch`, which reads entries with
+//! their TTLs. Only the wire encoding is shared with the production code.
 //!
-//! The reply to a list has no versions, so the model cannot learn them from it. Seeds with lists have a shadow state machine, and the
-//! model takes the number of each new version from that.
+//! The model normally learns version numbers from replies, but the reply to a list has none. So runs with lists have a
+//! shadow state machine, from which the model takes the number of each new version.
 
 use super::compare::{Answered, during};
 use super::{Answer, Id, Model, Span, number};
@@ -19,24 +20,27 @@ use wire::queues::{Receipt, Row};
 use wire::{Code, name};
 
 const OPERATIONS_MAX: usize = 256;
-/// The budgets of a shard's first Redis databases, as parts of its cache. Each further one gets the last.
+/// The divisors that limit the memory budgets of a shard's Redis databases. The nth database gets at most the shard's
+/// cache size divided by the nth divisor. Databases beyond the array use the last divisor.
 const DATABASE_PARTS: [usize; 6] = [2, 8, 16, 32, 64, 128];
 
-/// The model's state for these requests.
+/// The model's state for lists of cache operations.
 #[derive(Clone, Default)]
 pub(super) struct Lists {
-    /// The shard's log has recorded its range.
+    /// True once the shard's log has a `SHARD_RANGE` entry.
     has_range: bool,
-    /// The time of its latest cut.
+    /// The time at which the shard's latest `SPLIT` entry was committed.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
-    /// The shard's watermark after the log entry that last wrote each key.
+    /// For each key, the shard's watermark just after the log entry that last wrote the key.
     written: BTreeMap<Vec<u8>, u64>,
-    /// The shard's watermark after the first log entry with an [`Op::AbsentSince`].
+    /// The shard's watermark after the first log entry that contained an [`Op::AbsentSince`]. Writes are tracked only
+    /// from then on.
     tracked_from: Option<u64>,
 }
 
-/// A placeholder for the watermark of the current log entry, which is known only after it is applied.
+/// A placeholder for the shard's watermark after the current log entry. The real value is known only once the entry is
+/// applied.
 const THIS_ENTRY: u64 = u64::MAX;
 
 impl Lists {
@@ -51,7 +55,7 @@ impl Lists {
     }
 }
 
-/// A key while its group is evaluated.
+/// A key's tentative state while an atomic group of operations is evaluated.
 struct Draft<'a> {
     key: &'a [u8],
     value: Option<Vec<u8>>,
@@ -67,7 +71,7 @@ enum Expiry {
 }
 
 impl Model {
-    /// Follows an entry that the model and its shadow have applied.
+    /// Updates `Lists` after the model and its shadow state machine have applied an entry.
     pub(super) fn note_lists(&mut self, entry: &Entry<'_>) -> Result<(), String> {
         self.lists.has_range |= entry.header.kind == kind::SHARD_RANGE;
         if entry.header.kind == kind::SPLIT {
@@ -187,7 +191,7 @@ impl Model {
         }
     }
 
-    /// Checks the results of a list.
+    /// Checks the results of a list of cache operations.
     pub(super) fn check_results(&self, call: &Answered<'_>) -> Result<(), String> {
         let rows = QueueRows::decode(call.body).map_err(|why| why.to_string())?.rows;
         let reported: Option<Vec<_>> =
@@ -258,7 +262,7 @@ impl Model {
 }
 
 impl Draft<'_> {
-    /// Applies an operation when the shard's clock shows `clock`.
+    /// Applies an operation at shard time `clock`.
     fn apply(&mut self, op: Op<&[u8]>, clock: u64) -> Outcome {
         let left_ms = match self.expiry {
             Expiry::Endless => None,
@@ -303,7 +307,8 @@ impl Draft<'_> {
     }
 }
 
-/// The bit of an expiry's condition that decides whether it applies.
+/// Compares a new TTL with a key's remaining TTL, and returns the `TtlWhen` bit that must be set for the new one to
+/// apply.
 fn case_of(ttl_ms: u64, left_ms: Option<u64>) -> u8 {
     match left_ms.map(|left_ms| ttl_ms.cmp(&left_ms)) {
         None => TtlWhen::UNSET,

@@ -1,7 +1,8 @@
 //! The model's lock history, against which history replies are checked.
 //!
-//! A node keeps only a recent suffix of the history. Its reply must be a contiguous part of the model's, ending at some moment
-//! during the call, and complete for the period that it claims to cover.
+//! A node keeps only the most recent records. So its reply must be a contiguous run of the model's records, ending with
+//! one that was the newest at some moment during the call. The reply also states how far back it reaches, and must omit
+//! no record of that period.
 
 use super::compare::Answered;
 use super::{Answer, Ask, Claim, Grant, Model, Owner, Token, Wait};
@@ -12,7 +13,7 @@ use wire::locks::history::{EndReason, GrantOrWait, Rows};
 use wire::message::{LockMode, LockPast};
 use wire::{Code, detail};
 
-/// The allowed error of the times in a history reply.
+/// The tolerance when the times in a lock history reply are compared with the model's times.
 const SLACK: Duration = Duration::from_millis(1_500);
 
 /// A grant or a wait that is over.
@@ -26,7 +27,8 @@ pub struct Ended {
     end: EndReason,
     /// The index of the log entry that ended the grant or the wait.
     index: Index,
-    /// The time at which that entry was seen to be committed. At `earliest` it was not proposed yet.
+    /// The time at which the entry at `index` was seen to be committed. `earliest` is a time at which it had not yet
+    /// been proposed.
     at: Time,
     earliest: Time,
 }
@@ -103,7 +105,8 @@ impl Model {
         reaches_ms: u64,
     ) -> Result<(), String> {
         let all: Vec<&Ended> = self.lock_history.iter().filter(|over| over.lock == lock).collect();
-        // The reply ends between `first` and `last`: it must reach every record from before the call.
+        // The reply's rows must end at a position from `first` to `last`, which are the history's lengths at the start
+        // and at the end of the call.
         let first = all.iter().take_while(|over| over.at < call.invoked).count();
         let last = all.iter().take_while(|over| over.at <= call.replied).count();
         let same = |upto: usize| {

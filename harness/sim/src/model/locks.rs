@@ -25,12 +25,12 @@ pub struct Taken {
     fences_before: Vec<Token>,
     /// The reason for a force-release; `None` if the grant was resumed.
     reason: Option<u64>,
-    /// The time at which the entry was seen to be committed.
+    /// The time at which the log entry that revoked the grant was seen to be committed.
     pub at: Time,
 }
 
 impl Taken {
-    /// True if the grant belonged to this session and, if it was force-released, had this reason.
+    /// True if the grant belonged to `session`. For a force-released grant, `reason` must match too.
     pub(super) fn matches(&self, session: Id, reason: u64) -> bool {
         self.session == session && self.reason.is_none_or(|known| known == reason)
     }
@@ -40,13 +40,13 @@ impl Taken {
         self.fence
     }
 
-    /// True if the grant was force-released, and may have had this fencing token.
+    /// True if the grant was force-released, and `fence` could be its fencing token given the replies seen so far.
     pub(super) fn is_forced(&self, model: &Model, fence: u64) -> bool {
         self.reason.is_some() && model.conflict(self.fence, fence).is_none()
     }
 }
 
-/// A lock whose grant has ended, but whose minimum hold time has not.
+/// A lock that stays unavailable after its grant ended, because the minimum hold time has not elapsed.
 #[derive(Clone, Debug)]
 pub struct Closed {
     pub lock: Vec<u8>,
@@ -107,7 +107,7 @@ impl Model {
         answer
     }
 
-    /// A lock that a session holds.
+    /// Returns the name of any one lock that the session holds.
     pub fn lock_of(&self, session: Id) -> Option<&[u8]> {
         let grant = self.grants.iter().find(|grant| grant.owner.session == session)?;
         Some(&grant.lock)
@@ -196,7 +196,7 @@ impl Model {
         Some(Answer::Done(Some(grant.fence)))
     }
 
-    /// A refusal that names the oldest grant of a lock, or says how many permits are taken.
+    /// Builds a refusal that names the oldest grant of a lock, or says how many permits are taken.
     pub(super) fn held(&self, name: &[u8], code: Code) -> Answer {
         let holders = self.grants.iter().filter(|grant| grant.lock == name);
         let taken = holders.clone().map(|grant| grant.weight).sum();
@@ -247,7 +247,7 @@ impl Model {
         Answer::Done(None)
     }
 
-    /// Force-releases the grant with the given fencing token, or else the oldest grant.
+    /// Force-releases the grant with the fencing token `m.fence`. A token of 0 selects the oldest grant.
     pub(super) fn force_release(&mut self, m: &LockTake<'_>) -> Answer {
         let held = self.grants.iter().enumerate().filter(|(_, grant)| grant.lock == m.name);
         let asked = held.filter(|(_, grant)| m.fence == 0 || self.is(grant.fence, m.fence));
@@ -323,7 +323,7 @@ impl Model {
         self.suspect(owner);
     }
 
-    /// Moves a grant to a caller that names its session and its fencing token.
+    /// Transfers a grant to the caller, who must supply the current holder's session and the grant's fencing token.
     pub(super) fn resume(&mut self, by: (Id, u64), m: &LockResume<'_>) -> Answer {
         if !self.lives(m.from) {
             return Answer::Refused(Code::NotHolder, None);
@@ -350,8 +350,11 @@ impl Model {
         answer
     }
 
-    /// Refuses a call whose session has no grant with this fencing token, with `taken` if the grant was taken away. The
-    /// state machine remembers a limited number of those, which no simulated client exceeds.
+    /// Refuses a call whose session has no grant with this fencing token. The error is `Code::Taken` if the grant was
+    /// force-released or resumed by another owner, and `code` otherwise.
+    ///
+    /// The state machine remembers only a limited number of taken grants. The model ignores that limit, because no
+    /// simulated client exceeds it.
     pub(super) fn refused_under(&self, session: Id, fence: u64, code: Code) -> Answer {
         let under = |it: &&Taken| it.session == session && self.is(it.fence, fence);
         match self.taken.iter().find(under) {
@@ -362,8 +365,8 @@ impl Model {
         }
     }
 
-    /// The time at which a grant was taken away, if it was. Tokens from before an upgrade match too, because the holder
-    /// may have missed the upgrade's reply.
+    /// The time at which a grant was taken from its holder, if it was. `fence` may also be the grant's token from
+    /// before a shared-to-exclusive upgrade, because the holder may have missed the upgrade's reply.
     pub fn taken_at(&self, lock: &[u8], fence: u64) -> Option<Time> {
         let under = |it: &Taken| {
             let mut fences = it.fences_before.iter().chain([&it.fence]);
@@ -373,7 +376,8 @@ impl Model {
         taken.map(|taken| taken.at)
     }
 
-    /// Returns the guarded write, if it is valid and the lock is held exclusively under the given fencing token.
+    /// Decodes the write nested in `m`. Fails if the write is invalid, or the lock is not held exclusively under `m`'s
+    /// fencing token.
     pub(super) fn guarded<'a>(&self, m: &LockGuarded<'a>) -> Result<Request<'a>, Code> {
         let mut write = Request::read(Kind(m.kind), m.request)?;
         use wire::message::CacheRequest::*;
@@ -466,7 +470,8 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// The next waiter for a lock: an upgrade if there is one, otherwise the oldest.
+    /// Returns the index of the waiter to serve next for a lock: a waiting upgrade if there is one, otherwise the
+    /// oldest waiter.
     fn next_for(&self, name: &[u8]) -> Option<usize> {
         let mut waits = self.waits.iter();
         let ahead = |wait: &Wait| matches!(&wait.ask, Ask::Upgrade { name: of, .. } if of == name);
@@ -503,7 +508,7 @@ impl Model {
         }
     }
 
-    /// Answers an owner's other waits for a lock that it was just granted, as reentrant acquires.
+    /// After an owner is granted a lock, answers that owner's other waits for the same lock as reentrant acquires.
     fn answer_others(&mut self, name: &[u8], owner: Owner) {
         let own = |wait: &Wait| {
             let asks = matches!(&wait.ask, Ask::Lock { owner: of, .. } if of.is(owner));
@@ -539,7 +544,7 @@ impl Ask {
 }
 
 impl Wait {
-    /// The waiting owner, if the wait is for a lock.
+    /// Returns the owner that waits for a lock, or `None` if the wait is a queue pop.
     fn owner(&self) -> Option<Owner> {
         match self.ask {
             Ask::Lock { owner, .. } | Ask::Upgrade { owner, .. } => Some(owner),
@@ -551,8 +556,8 @@ impl Wait {
         self.owner().is_some_and(|by| by.is(owner))
     }
 
-    /// True if this grant blocks the wait. No single grant blocks a wait for permits, because any holder may release
-    /// some.
+    /// True if this grant blocks the wait. A wait for semaphore permits is never blocked by one particular grant,
+    /// because any holder may release permits.
     fn is_for(&self, grant: &Grant) -> bool {
         let for_any = grant.weight > 0 && self.ask.weight() > 0;
         self.ask.is_for_lock(&grant.lock) && !for_any && !self.is_by(grant.owner)
@@ -575,7 +580,8 @@ impl Model {
         }
     }
 
-    /// Aborts the wait of the youngest transaction in each cycle that this log entry has closed.
+    /// Breaks each deadlock cycle that this log entry created, by aborting the wait of the cycle's youngest
+    /// transaction.
     pub(super) fn break_cycles(&mut self) {
         while let Some(owner) = self.suspects.pop() {
             while let Some(cycle) = self.cycle(owner) {
@@ -592,7 +598,8 @@ impl Model {
         }
     }
 
-    /// Finds the shortest cycle through an owner, by breadth-first search. Returns the numbers of its waits.
+    /// Finds the shortest wait-for cycle through `owner`, by breadth-first search. Returns the identifying number of
+    /// each wait in the cycle.
     fn cycle(&self, owner: Owner) -> Option<Vec<u64>> {
         let mut paths: Vec<(Owner, Vec<u64>)> = vec![(owner, Vec::new())];
         // A shortest path uses no wait twice, which bounds the search.
@@ -622,9 +629,9 @@ impl Model {
     /// Applies an entry that breaks a cross-shard deadlock. It aborts the wait only if the same holder still blocks it.
     pub(super) fn end_deadlock(&mut self, payload: &[u8]) -> Result<(), String> {
         let deadlock =
-            Deadlock::decode(payload).ok_or("an entry that breaks a circle is malformed")?;
+            Deadlock::decode(payload).ok_or("an entry that breaks a cycle is malformed")?;
         let Detail::Circle { length, .. } = deadlock.cycle else {
-            return Err("an entry that breaks a circle names none".into());
+            return Err("an entry that breaks a cycle names none".into());
         };
         let call = (deadlock.wait.by.session.0, deadlock.wait.sequence);
         let ends = |wait: &Wait| (wait.session, wait.sequence) == call;
@@ -642,7 +649,8 @@ impl Model {
         Ok(())
     }
 
-    /// The waiting transactions, which may hold locks in other shards.
+    /// Lists the transactions that wait for a lock in this shard, each with that lock's holders. They may hold locks in
+    /// other shards.
     pub fn blocked(&self) -> impl Iterator<Item = Blocked> {
         let waits = self.waits.iter().filter_map(|wait| Some((wait, wait.owner()?)));
         waits.filter(|(_, by)| by.begun_ms > 0).map(|(wait, by)| {

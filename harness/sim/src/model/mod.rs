@@ -54,7 +54,8 @@ pub type Id = [u8; 16];
 const NEVER: u64 = u64::MAX;
 /// The bytes that a cache entry is charged in addition to its key and its value.
 pub const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// From this feature level on, an ended session leaves its wait queues before it releases anything.
+/// From this feature level on, an ended session is removed from all wait queues before its locks and deliveries are
+/// released.
 const BOUNDED: u32 = 3;
 /// From this feature level on, errors have details.
 const DETAILS: u32 = 4;
@@ -72,7 +73,7 @@ pub struct Token {
     nth: u32,
 }
 
-/// The reply to a call, as the log determines it.
+/// The expected reply to a call, which the model derives from the committed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
     Waits,
@@ -85,7 +86,7 @@ pub enum Answer {
         value: u64,
     },
     Refused(Code, Option<ErrorDetail>),
-    /// A receipt is refused, as unknown or as stale.
+    /// An ack or nack is refused, with either `MessageUnknown` or `StaleDelivery`.
     UnknownOrStale,
 }
 
@@ -106,18 +107,19 @@ pub enum ErrorDetail {
     Cycle {
         length: u16,
     },
-    /// The lock was taken away.
+    /// The lock was revoked from its holder.
     Taken {
         reason: Option<u64>,
     },
-    /// The position of the refused write in a batch and, for a version mismatch, its key's version.
+    /// A write in a batch was refused. `place` is its position in the batch. For a version mismatch, `version` is the
+    /// key's version.
     InBatch {
         place: u16,
         version: Option<Token>,
     },
 }
 
-/// The lifetime of something that can expire.
+/// The lifetime of an object that can expire, such as a session or a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
     /// The creation order, which breaks ties between equal deadlines.
@@ -126,10 +128,10 @@ pub struct Span {
     deadline: u64,
     /// The duration; 0 = unlimited.
     pub lasts_ms: u32,
-    /// The span began between `earliest` and `latest`, in true time.
+    /// The earliest possible start of the span, in the simulator's true time. `latest` is the latest possible start.
     pub earliest: Time,
     pub latest: Time,
-    /// The shard's total unavailable time when the span began.
+    /// The total time for which the shard had been unavailable before this span began.
     pub unavailable: Duration,
 }
 
@@ -139,11 +141,13 @@ pub struct Session {
     pub ttl_ms: u32,
     pub span: Span,
     below: u64,
-    /// The highest `answered_below` of the calls in the wait window, which has its own sequence numbers.
+    /// The highest `answered_below` in the session's wait window (see `Call::is_in_wait_window`). `below` is the same
+    /// value for ordinary calls.
     below_waits: u64,
 }
 
-/// A transaction of a session, with its start time. Both numbers are 0 for the session itself.
+/// The owner of a lock: a transaction of a session. If the session itself is the owner, `transaction` and `begun_ms`
+/// are 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Owner {
     begun_ms: u64,
@@ -156,7 +160,7 @@ pub struct Grant {
     pub lock: Vec<u8>,
     owner: Owner,
     fence: Token,
-    /// The grant's fencing tokens before its upgrades.
+    /// The grant's earlier fencing tokens. Each upgrade to exclusive mode issues a new token.
     fences_before: Vec<Token>,
     exclusive: bool,
     /// The number of permits, if the lock is a semaphore.
@@ -165,7 +169,7 @@ pub struct Grant {
     pub span: Span,
     /// The minimum hold time.
     hold: Span,
-    /// The start of the grant, if the feature level records it.
+    /// The time at which the lock was granted, or `None` at feature levels that do not record it.
     began: Option<Span>,
     note: Vec<u8>,
 }
@@ -175,7 +179,7 @@ pub struct Wait {
     session: Id,
     sequence: u64,
     pub span: Span,
-    /// The start of the wait, if the feature level records it.
+    /// The time at which the wait began, or `None` at feature levels that do not record it.
     began: Option<Span>,
     pub ask: Ask,
     note: Vec<u8>,
@@ -203,7 +207,7 @@ pub enum Ask {
 pub struct Message {
     pub queue: Vec<u8>,
     pub id: Token,
-    /// The push order, which orders messages that become ready at the same moment.
+    /// The message's position in push order. It breaks ties between messages that become ready at the same time.
     number: u64,
     pub priority: u8,
     value: u64,
@@ -228,12 +232,13 @@ pub struct CacheEntry {
     pool: Option<Vec<u8>>,
     /// The value as an integer, if it is one.
     count: Option<i64>,
-    /// The block size that is charged; `None` if the entry was written below feature level 14.
+    /// The size of the memory block that is charged to the cache budget, or `None` if the feature level was below 14
+    /// when the entry was written.
     block: Option<usize>,
     pub span: Span,
 }
 
-/// An item that has expired, by its position in its list.
+/// An expired item, identified by its index in the model's list of items of that kind.
 #[derive(Clone, Copy)]
 enum Due {
     Session(usize),
@@ -255,19 +260,19 @@ enum Vacated {
     Queue(Vec<u8>),
 }
 
-/// The services of one shard.
+/// The reference model of one shard's services.
 #[derive(Clone)]
 pub struct Model {
     /// The range of names that the shard owns.
     pub range: Range,
     growth: splits::Growth,
-    /// The coverage cells for splits that this shard has reached.
+    /// The split-related cases of the coverage table that this shard has exercised.
     pub split_cells: BTreeSet<(&'static str, &'static str)>,
     /// The index of the last applied log entry.
     pub index: Index,
-    /// The group's clock.
+    /// The shard's clock, in nanoseconds.
     clock: u64,
-    /// The total time of outages, by which the expiry clock is ahead of `clock`.
+    /// The total duration of all outages. The expiry clock is `clock + downtime`.
     downtime: u64,
     made: u64,
     tokens: u32,
@@ -279,16 +284,16 @@ pub struct Model {
     pub grants: Vec<Grant>,
     pub closed: Vec<Closed>,
     pub taken: Vec<Taken>,
-    /// The grants and waits that are over.
+    /// The lock grants and waits that have ended.
     lock_history: Vec<Ended>,
     /// The total permits of each semaphore.
     permits: BTreeMap<Vec<u8>, u32>,
     /// The value stored with each lock, and the fencing token of its writer.
     pub values: BTreeMap<Vec<u8>, (Token, u64)>,
     pub waits: Vec<Wait>,
-    /// The owners that may have closed a deadlock cycle in this log entry.
+    /// The lock owners whose waits may have formed a deadlock cycle in the current log entry.
     suspects: Vec<Owner>,
-    /// The calls aborted as cross-shard deadlocks, until the deadlock checker takes them.
+    /// The calls that were aborted to break cross-shard deadlocks. The deadlock checker drains this list.
     pub deadlocks: Vec<(Id, u64)>,
     pub messages: Vec<Message>,
     /// The cache entries, in write order.
@@ -297,11 +302,12 @@ pub struct Model {
     budgets: namespaces::Budgets,
     /// The history of `policies`, with the time of each change.
     policy_history: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
-    /// The history of the near caches that the log names as lease holders; empty = any.
+    /// The commit time and the near cache ids of each `NEAR_CACHE_LEASE` entry. An empty list means that any near cache
+    /// may hold a lease.
     pub lease_holders: Vec<(Time, Vec<Id>)>,
     /// The leases of owned cache entries.
     pub leases: Vec<Lease>,
-    /// The current ownerships, and ended ones that are not checked yet.
+    /// The near caches' current ownerships of cache entries, and those that have ended but are not checked yet.
     ownerships: Vec<Ownership>,
     /// Every change of a key, in order.
     changes: Vec<Changed>,
@@ -313,21 +319,22 @@ pub struct Model {
     pub gone: BTreeMap<Vec<u8>, Time>,
     /// The shard's cache budget, in bytes.
     cache_bytes_max: usize,
-    /// True while a batch is applied, which defers eviction.
+    /// True while a batch is being applied. Eviction is deferred until the batch ends.
     is_batch: bool,
     pub answers: BTreeMap<(Id, u64), Answer>,
     /// The history of each key and stored lock value, with the time of each change.
     pub history: BTreeMap<Vec<u8>, Vec<(Time, KeyState)>>,
     /// The history of each lock, with the time of each change.
     lock_states: BTreeMap<Vec<u8>, Vec<(Time, LockSnapshot)>>,
-    /// The numbers that replies have revealed for tokens. The next field is the inverse.
+    /// Maps each symbolic token to the actual number that a reply has revealed. `by_number` is the inverse.
     pub numbers: BTreeMap<Token, u64>,
     pub by_number: BTreeMap<u64, Token>,
-    /// When clients first sent each call.
+    /// Maps (session, sequence number) to the time at which the call was first sent.
     pub sent: BTreeMap<(Id, u64), Time>,
-    /// The arrival time of each session's last frame, and the shard's total unavailable time then.
+    /// For each session: the arrival time of its last frame, and the shard's total unavailable time at that moment.
     pub heartbeats: BTreeMap<Id, (Time, Duration)>,
-    /// The true time at which the current entry was seen committed. At `earliest` it was not proposed yet.
+    /// The true time at which the current entry was observed to be committed. `earliest` is a time before it was
+    /// proposed.
     now: Time,
     earliest: Time,
     /// The total time for which the shard could not commit.
@@ -336,9 +343,9 @@ pub struct Model {
     pub off_millionths: u64,
     /// The kinds of expiry and eviction that have occurred, for the coverage table.
     pub expired: BTreeSet<&'static str>,
-    /// The counts that replicas are compared with, cached until the next log entry.
+    /// The model's object counts, which each replica's counts must match. Cached until the next log entry.
     pub counts: Option<[u64; 8]>,
-    /// The topic model and its shadow state machine, in the seeds that need them.
+    /// The topic model and its shadow state machine, or `None` if this simulation run does not need them.
     pub topics: Option<Box<TopicModel>>,
 }
 
@@ -494,7 +501,8 @@ impl Model {
             {
                 Answer::Done(None)
             }
-            // Only the fuzzer sends these here. It names no owner that exists, and encloses no valid request.
+            // In runs with this model, only the fuzzer sends gateway requests. They have no effect, because they name
+            // no existing owner and enclose no valid request.
             _ if workload::gateways::KINDS.contains(&request.facts().kind()) => Answer::Done(None),
             Request::Lock(LockRequest::LockAcquire(m)) => {
                 let LockAcquire { call, wait_ms, lease_ms, mode, name } = m;
@@ -528,7 +536,7 @@ impl Model {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
             Request::Cache(request) => self.answer_cache(by, request),
-            // A read, or a request that must be added to the model before clients use it.
+            // The request is either a read, or a kind that must be added to the model before clients use it.
             other => unreachable!("the model does not know how to {other}"),
         }
     }
@@ -602,7 +610,8 @@ impl Model {
         Ok(())
     }
 
-    /// Records an expiry, and checks that it is not early in true time.
+    /// Records an expiry, and checks that the span's duration has passed in the simulator's true time, allowing for
+    /// clock rate error.
     fn check_expiry(&mut self, what: &'static str, span: Span) -> Result<(), String> {
         self.expired.insert(what);
         let lasts = u64::from(span.lasts_ms) * 1_000_000;
@@ -614,13 +623,13 @@ impl Model {
         Ok(())
     }
 
-    /// The span of a session, which lasts 5/4 of its TTL.
+    /// Starts a session's lifetime, which lasts 5/4 of its TTL.
     fn session_span(&mut self, ttl_ms: u32) -> Span {
         let span = self.span(ttl_ms);
         Span { deadline: span.deadline + u64::from(ttl_ms) * 250_000, ..span }
     }
 
-    /// A span that begins now.
+    /// Starts a lifetime of `lasts_ms` at the current time; 0 means unlimited.
     fn span(&mut self, lasts_ms: u32) -> Span {
         self.made += 1;
         let deadline = self.clock + u64::from(lasts_ms) * 1_000_000;
@@ -681,7 +690,7 @@ impl Model {
         }
     }
 
-    /// Ends the wait of a session's call, if it waits.
+    /// Cancels a session's call, if that call is waiting.
     fn cancel(&mut self, session: Id, sequence: u64) -> Answer {
         let waits = |wait: &Wait| (wait.session, wait.sequence) == (session, sequence);
         if let Some(at) = self.waits.iter().position(waits) {
@@ -705,7 +714,8 @@ impl Model {
         Answer::Waits
     }
 
-    /// Returns the span as a start time, if the feature level records those.
+    /// Returns `span` for use as the start time of a grant or a wait, or `None` if the feature level records no start
+    /// times.
     fn known(&self, span: Span) -> Option<Span> {
         (self.level >= LOCKS).then_some(span)
     }
@@ -719,7 +729,7 @@ impl Model {
         self.answers.insert((wait.session, wait.sequence), answer);
     }
 
-    /// The error for a waiter that is still queued, but whose session or wait has expired.
+    /// Returns the error code for a queued waiter whose session or wait has expired, or `None` if neither has expired.
     fn is_over(&self, wait: &Wait) -> Option<Code> {
         let session = self.sessions.iter().find(|session| session.id == wait.session);
         if session.is_none_or(|session| session.span.deadline <= self.clock) {

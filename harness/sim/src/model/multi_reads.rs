@@ -1,4 +1,5 @@
-//! Checks multi-key reads: all values were current at one moment, which is at least as recent as the request demanded.
+//! Checks that all values of a multi-key read were current at the same moment, and that this moment is as recent as the
+//! request required.
 
 use super::compare::{Answered, during};
 use super::{Model, number};
@@ -37,7 +38,7 @@ impl Model {
         let mut moments = changes.filter(|at| *at > since).chain([since]);
         match rows.len() == histories.len() && moments.any(was_so) {
             true => Ok(()),
-            false => Err(format!("at no moment since {since:?} were the lines so: {histories:?}")),
+            false => Err(format!("at no moment since {since:?} were the keys so: {histories:?}")),
         }
     }
 }

@@ -51,7 +51,7 @@ impl Model {
         if self.growth.is_splitting { 2 * bytes } else { bytes }
     }
 
-    /// The most that the namespaces' budgets may add up to.
+    /// Returns the upper limit on the sum of all namespace budgets, in bytes.
     pub(super) fn assignable(&self) -> usize {
         self.cache_bytes_max - self.cache_bytes_max / 8
     }
@@ -84,7 +84,8 @@ impl Model {
         })
     }
 
-    /// Moves the keys that the leader chose into their namespace's pool, except those written since it chose them.
+    /// Applies an `ADOPT` entry, which moves the keys that the leader chose from the common budget to their namespace's
+    /// budget. Keys that were written after the leader chose them are skipped.
     ///
     /// # Errors
     /// The leader marks these keys as the last ones, but has missed one.

@@ -1,4 +1,5 @@
-//! Checks notifications to lock holders. Each is sent no earlier than its cause, and no later than the same loop iteration.
+//! Checks the replies to `LockWatch`, which tell a holder that others wait for its lock, or that it has lost the lock.
+//! Such a notification must not be sent before the event, nor later than the loop iteration that applies the event.
 
 use super::compare::{Answered, during};
 use super::inspection::{Claimant, LockSnapshot};
@@ -9,14 +10,15 @@ use wire::message::{LockNotice, LockWatch};
 use wire::{Code, Detail, detail};
 
 impl Model {
-    /// Checks that no notification is due for a lock watch that is still open at a leader with the model's index.
+    /// Checks that an unanswered `LockWatch` has nothing to report yet. `body` is the watch request, which is open at a
+    /// leader that has applied the same entries as the model.
     ///
     /// # Errors
     /// A description of the missing notification.
     pub fn check_watch(&self, body: &[u8]) -> Result<(), String> {
         let watch = LockWatch::decode(body).map_err(|e| e.to_string())?;
         let LockWatch { session, fence, waiters_min, name, .. } = watch;
-        // The model does not know which fences the fuzzer was told.
+        // Skip ended sessions. Skip the fuzzer's locks too, because the model does not learn their fencing tokens.
         if is_fuzzed(name) || !self.lives(session) {
             return Ok(());
         }
@@ -37,7 +39,7 @@ impl Model {
         }
     }
 
-    /// Checks that a notification to a lock holder was true at some moment during the call.
+    /// Checks that the lock state reported to a watching holder was true at some moment during the watch call.
     pub fn check_notice(&self, call: &Answered<'_>) -> Result<(), String> {
         let Action::Watch { session, fence, waiters_min, wait_ms, .. } = *call.action else {
             unreachable!("it watches a lock")
@@ -52,7 +54,7 @@ impl Model {
             };
             was.held.iter().find(is).cloned()
         };
-        // The other waiters; `None` unless the watcher holds the lock.
+        // Returns the lock's waiters, excluding the watcher, or `None` if the watcher does not hold the lock.
         let others = |was: &LockSnapshot| -> Option<Vec<Claimant>> {
             let own = own(was)?;
             let others = was.waiters.iter().filter(|it| !it.is_by(&own));
@@ -87,7 +89,7 @@ impl Model {
                     .iter()
                     .any(|it| it.matches(session, reason) && self.is(it.fence(), fence))
             }
-            // A session that is not known yet holds nothing.
+            // `SessionUnknown` counts as `NotHolder`: a session that the shard does not know yet holds no lock.
             Seen::Refused(Code::NotHolder | Code::SessionUnknown) => {
                 moments.iter().any(|was| own(was).is_none())
             }
@@ -138,7 +140,8 @@ mod tests {
         log.model.check_watch(&body)
     }
 
-    /// True if the model accepts a notification of this many waiters within the first second.
+    /// True if the model accepts a reply that reports `waiters` waiters, for a watch call that lasted from time 0 to 1
+    /// s.
     fn accepts(log: &Log, waiters: u32) -> bool {
         let (since_ms, mode) = (0, wire::message::LockMode::Exclusive);
         let mut body = Vec::new();

@@ -1,4 +1,6 @@
-//! Outages in the reference model. It has one clock, so it moves the deadlines of TTLs and delays.
+//! Outages in the reference model. The state machine measures TTLs and message delays on an *expiry clock*, which an
+//! `OUTAGE` entry advances. The model has only one clock, so it moves those deadlines earlier by the length of the
+//! outage instead.
 
 use super::{Model, NEVER, Place};
 
@@ -16,7 +18,7 @@ impl Model {
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {
-            // Deadlines that would lie before the clock's beginning keep their order.
+            // Deadlines that would fall below zero keep their relative order.
             span.deadline = span.deadline.saturating_sub(outage).max(place);
         }
         while let Some(due) = self.first_due() {

@@ -15,7 +15,8 @@ use wire::message::{
     CacheOwn, CacheState, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
 };
 
-/// The value that the history shows for an owned key. No client writes it.
+/// A placeholder that the history records as a key's value while a near cache owns the key. No client writes this
+/// value.
 const HIDDEN: u64 = u64::MAX;
 
 /// The ownership lease of a cache entry.
@@ -26,7 +27,7 @@ pub struct Lease {
     /// The value that the shard has stored.
     value: u64,
     pub span: Span,
-    /// The cache entry's own expiry, if write-backs keep it.
+    /// The expiry of the cache entry itself, if write-backs preserve it.
     pub(super) kept: Option<Span>,
 }
 
@@ -37,9 +38,9 @@ pub(super) struct Ownership {
     cache_id: Id,
     from: Time,
     until: Time,
-    /// The owner's last local write.
+    /// The value of the owner's last local write.
     value: u64,
-    /// The shard's value when the owner released the key.
+    /// The key's value in the shard at the time the owner released the key.
     left: Option<u64>,
 }
 
@@ -51,7 +52,7 @@ pub struct OwnedUse {
     pub at: Time,
     pub read: u64,
     pub wrote: Option<u64>,
-    /// True if that write had a TTL.
+    /// True if the local write set a TTL.
     pub has_ttl: bool,
 }
 
@@ -72,11 +73,12 @@ impl Model {
                 Ok(())
             }
             Some(owned) => Err(format!("an owner did not read its own write: {used:?}, {owned:?}")),
-            None => Err(format!("a line was used that was not owned: {used:?}")),
+            None => Err(format!("a key was used that was not owned: {used:?}")),
         }
     }
 
-    /// Checks that each released key had its owner's last write. All uses so far must have been reported.
+    /// Checks that whenever an owner released a key, the shard had that owner's last write. All local reads and writes
+    /// by owners must already have been reported to the model.
     ///
     /// # Errors
     /// A write was lost.
@@ -84,7 +86,7 @@ impl Model {
         if let Some(it) =
             self.ownerships.iter().find(|it| it.left.is_some_and(|left| left != it.value))
         {
-            return Err(format!("a line was given up without its last write: {it:?}"));
+            return Err(format!("a key was given up without its last write: {it:?}"));
         }
         self.ownerships.retain(|it| it.until == Time::MAX);
         Ok(())
@@ -105,11 +107,11 @@ impl Model {
         // An expired key shows version 0 even before its expiry is in the log.
         match shown.version == 0 || were.any(was_so) {
             true => Ok(()),
-            false => Err(format!("a line is shown as {shown:?}, and was {history:?}")),
+            false => Err(format!("a key is shown as {shown:?}, and was {history:?}")),
         }
     }
 
-    /// Forgets the owners of the keys that a split gives to the other half.
+    /// Forgets the owners of the keys outside `range`, which a split has given to the other shard.
     pub(super) fn retain_owners(&mut self, range: wire::layout::Range) {
         self.leases.retain(|it| range.contains(&it.key));
         self.ownerships.retain(|it| range.contains(&it.key));
@@ -147,7 +149,7 @@ impl Model {
         }
     }
 
-    /// True if the expiry `kept` is absent, or more than `leases` lease periods away.
+    /// True if the entry's expiry time `kept` is `None`, or is more than `leases` lease periods away.
     fn outlasts(&self, kept: Option<Span>, leases: u64) -> bool {
         kept.is_none_or(|it| {
             it.deadline > self.clock + leases * u64::from(OWNED_LEASE_MS) * 1_000_000

@@ -8,7 +8,7 @@ use wire::queues::Draft;
 
 impl Model {
     pub(super) fn push(&mut self, m: &QueuePush<'_>) -> Answer {
-        // Queue capacity is limited only in the seeds with topics.
+        // Queue capacity is limited only in simulation runs that use topics.
         let room = self.topics.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));
         if let Some(code) = room.refuses(Draft::of(m.payload).body(0).bytes() as u64) {
             return Answer::Refused(code, None);
@@ -40,7 +40,7 @@ impl Model {
         self.wait(call, wait_ms, Ask::Pop { name, visibility_ms }, &[])
     }
 
-    /// Delivers the first ready message: by priority, then by when it was pushed.
+    /// Delivers the queue's next ready message. Messages are ordered by priority, then by push order.
     fn deliver(&mut self, queue: &[u8], session: Id, visibility_ms: u32) -> Option<Answer> {
         let span = self.span(visibility_ms);
         let ready = |message: &&mut Message| {
@@ -65,7 +65,10 @@ impl Model {
         if is_this { Ok(at) } else { Err(Code::StaleDelivery) }
     }
 
-    /// An id from another shard's queue may be that of a message here whose id no client was told.
+    /// Returns the expected refusal of an ack or nack.
+    ///
+    /// If the queue has a message whose id no reply has revealed yet, an id from another shard may happen to equal that
+    /// id. The model then cannot tell `MessageUnknown` from `StaleDelivery`, so it accepts both.
     fn refuse_receipt(&self, queue: &[u8], code: Code) -> Answer {
         let mut here = self.messages.iter().filter(|message| message.queue == queue);
         match code == Code::MessageUnknown && here.any(|it| !self.numbers.contains_key(&it.id)) {

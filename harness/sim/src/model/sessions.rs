@@ -22,12 +22,16 @@ impl Model {
         self.sessions[at].span = Span { number, ..span };
     }
 
-    /// Ends a session. Its waits end, its locks are released and its messages are requeued. Only then are other waiters
-    /// served, so they get the requeued messages in priority order.
+    /// Ends a session, in these steps:
     ///
-    /// From feature level 3 on, waiters that were queued behind the session's waits are served before the releases.
-    /// Calls in the wait window end together with the releases. The state machine spreads a large release over several
-    /// log entries, but no simulated client holds that much.
+    /// 1. Its waits end, except those in the wait window (`Call::is_in_wait_window`). From feature level 3 on, the
+    ///    waiters that were queued behind them are served at once.
+    /// 2. Its remaining waits end and its locks are released, in creation order.
+    /// 3. Its in-flight messages are requeued.
+    /// 4. Other waiters are served. This comes last, so that they get the requeued messages in priority order.
+    ///
+    /// The state machine spreads a large release over several log entries. The model does not, because no simulated
+    /// client holds that much.
     pub(super) fn end_session(&mut self, id: Id) {
         let Some(at) = self.sessions.iter().position(|session| session.id == id) else { return };
         self.sessions.remove(at);
@@ -67,7 +71,7 @@ impl Model {
         left.into_iter().for_each(|(_, left)| self.advance(left));
     }
 
-    /// Ends a wait whose session has ended. Returns the wait's number, and its lock or queue.
+    /// Removes a waiter whose session has ended. Returns its ticket, and the lock or queue that it waited for.
     fn remove_waiter(&mut self, wait: usize) -> (u64, Vacated) {
         let left = (self.waits[wait].span.number, self.waits[wait].ask.left());
         self.end_wait(wait, Code::SessionUnknown);

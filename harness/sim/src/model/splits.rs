@@ -1,7 +1,7 @@
-//! The model's part in splits and settings.
+//! Shard splits and settings changes in the reference model.
 //!
-//! The model needs none of the state machine's phases. At the cut it is copied, and each copy forgets the other's names at once. Both
-//! then ignore their logs until these resume.
+//! The model needs none of the state machine's phases. At the `SPLIT` entry (the *cut*) it is copied, and each copy at
+//! once drops the names that belong to the other. Each then ignores its log up to the `SPLIT_RESUME` entry.
 
 use super::{Answer, Ask, Id, Model, Place};
 use engine::engine::Engine;
@@ -12,38 +12,40 @@ use engine::time::Time;
 use std::collections::BTreeSet;
 use wire::layout::Range;
 
-/// The part of a model that splits and settings change.
+/// The model's state for shard splits and settings changes.
 #[derive(Clone, Default)]
 pub(super) struct Growth {
     /// The cache budget of all shards together, in bytes.
     total_bytes: usize,
     settings_version: u64,
-    /// True from the cut until the shard resumes.
+    /// True from the `SPLIT` entry until the `SPLIT_RESUME` entry.
     pub(super) is_paused: bool,
-    /// True from the cut until the split has ended. Replicas may have foreign rows, and twice the budget, meanwhile.
+    /// True from the `SPLIT` entry until the `SPLIT_END` entry. Meanwhile a replica may still store names outside its
+    /// new range, and may use twice its new cache budget.
     pub(super) is_splitting: bool,
-    /// In a child: the calls that were answered before the cut, and those that were waiting.
+    /// In a child shard: the calls that were answered before the split, and those that were still waiting.
     answered: BTreeSet<(Id, u64)>,
     waited: BTreeSet<(Id, u64)>,
     /// The time and the log index at which a request last reached an engine that had not heard of this shard.
     unheard_of: Option<(Time, Index)>,
 }
 
-/// The shard that owns a name, according to the committed cuts.
+/// The shard that owns a name, according to the committed splits.
 pub fn owner(models: &[Model], name: &[u8]) -> usize {
     let hash = wire::name::hash(name);
     models.iter().position(|it| it.range.contains_hash(hash)).expect("the ranges cover all names")
 }
 
 impl Model {
-    /// Gives an empty model the range that its shard has at bootstrap.
+    /// Sets an empty model's range to the range that its shard has at bootstrap.
     pub fn with_range(mut self, range: Range) -> Model {
         (self.range, self.growth.total_bytes) =
             (range, self.cache_bytes_max * range.modulus as usize);
         self
     }
 
-    /// Splits the shard at the entry that was applied last. Returns the child, whose next entry only names its members.
+    /// Splits the model at the last applied entry, and returns the child's model. The child skips one log index,
+    /// because its first own entry only lists its Raft members.
     pub fn fork(&mut self) -> Model {
         let (mut child, [own, other]) = (self.clone(), self.range.halves());
         self.retain_range(own);
@@ -67,7 +69,8 @@ impl Model {
         self.messages.retain(|it| range.contains(&it.queue));
         self.entries.retain(|it| range.contains(&it.key));
         self.retain_owners(range);
-        // The history of moved keys stays, because a listing from before the cut may still show them.
+        // Record the moved keys as absent, but keep their history, because a listing from before the split may still
+        // show them.
         let foreign = self.history.iter_mut().filter(|(name, _)| !range.contains(name));
         foreign.for_each(|(_, history)| history.push((self.now, None)));
         self.note_locks();
@@ -83,14 +86,15 @@ impl Model {
         self.cache_bytes_max = self.growth.total_bytes / self.range.modulus as usize;
     }
 
-    /// Applies an entry while the shard is paused.
+    /// Applies a log entry while the shard is paused for a split.
     pub(super) fn step_paused(&mut self, entry: &Entry<'_>) {
         self.topics.iter_mut().for_each(|topics| topics.step_paused(entry));
         if entry.header.kind != kind::SPLIT_RESUME {
             return;
         }
         (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
-        // The next entry removes the keys that expired in the pause, but reads miss them already.
+        // Record the keys that expired during the pause as absent now. Reads already miss them, although only the next
+        // entry removes them.
         for cached in self.entries.iter().filter(|it| it.span.deadline <= self.clock) {
             self.history.entry(cached.key.clone()).or_default().push((self.now, None));
         }
@@ -112,7 +116,7 @@ impl Model {
         Ok(())
     }
 
-    /// Counts the kinds of state that a new child has.
+    /// Records, for the coverage table, the kinds of state that a new child shard has inherited.
     fn count_inheritance(&mut self) {
         let waits = |is: fn(&Ask) -> bool| self.waits.iter().any(|it| is(&it.ask));
         let placed = |is: fn(&Place) -> bool| self.messages.iter().any(|it| is(&it.place));
@@ -137,20 +141,21 @@ impl Model {
         self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
     }
 
-    /// A request for this shard reaches an engine. One that has not heard of the split that created the shard can only answer
-    /// `wrong-shard`, after which a client refreshes its topology and tries again.
+    /// Notes that a request for this shard has reached an engine. An engine that has not heard of the split that
+    /// created the shard can only answer `wrong-shard`, after which a client refreshes its topology and tries again.
     pub fn on_request_at(&mut self, now: Time, engine: &Engine) {
         if self.range.shard >= engine.layout().count().max(engine.nodes().target_shards()) {
             self.growth.unheard_of = Some((now, self.index));
         }
     }
 
-    /// The time and the log index of the last request that may be answered with `wrong-shard`.
+    /// Returns the time and the log index at which a request last reached an engine that did not know this shard yet.
+    /// Such a request may be answered with `wrong-shard`.
     pub fn unheard_of(&self) -> Option<(Time, Index)> {
         self.growth.unheard_of
     }
 
-    /// This shard has answered a call, which may have begun in its parent.
+    /// Records, for the coverage table, whether a call that this shard has answered began in its parent.
     pub fn count_answer(&mut self, call: (Id, u64)) {
         if self.growth.answered.contains(&call) {
             self.split_cells.insert(("child answers", "a retry with its parent's outcome"));

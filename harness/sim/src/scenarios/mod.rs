@@ -1,4 +1,4 @@
-//! Topic scenarios that run on state machines alone, without consensus, in the seeds that use topics.
+//! Topic scenarios that drive state machines directly, without Raft. They run only for seeds that enable topics.
 
 pub(crate) mod shards;
 pub(crate) mod topic_lifecycle;

@@ -1,7 +1,8 @@
 //! The state machines of a few shards and their cross-shard messages, without consensus.
 //!
-//! A fully simulated cluster makes a few hundred calls per seed, is never restored, and upgrades from feature level 1 directly to
-//! the newest. These state machines are cheap enough for thousands of calls, upgrades from level 13, and backups.
+//! They cover cases that a fully simulated cluster misses. Such a cluster makes only a few hundred calls per seed,
+//! never continues from a backup, and upgrades from feature level 1 directly to the newest. Bare state machines are
+//! cheap enough to test thousands of calls, restores, and upgrades from level 13.
 
 use engine::entry::kind;
 use engine::ids::GroupId;
@@ -13,9 +14,9 @@ use wire::message::{QueueList, QueueRows, SessionOpen};
 use wire::queues::{QueueState, Row};
 use wire::{Call, Kind, Request};
 
-/// The level at which servers coordinate a topic's partitions.
+/// The first feature level at which servers coordinate a topic's partitions.
 pub(crate) const COORDINATED: Level = Level(14);
-/// The sessions that are open in each shard.
+/// The number of sessions that are open in each shard.
 pub(crate) const SESSIONS: u8 = 4;
 /// A TTL that is longer than any run.
 const SESSION_TTL_MS: u32 = 600_000;
@@ -27,7 +28,7 @@ pub(crate) struct Shards {
     pub machines: Vec<Machine>,
     pub now: Elapsed,
     pub wakes: Vec<Wake>,
-    /// The last sequence of each session.
+    /// The last sequence number that each session used.
     sequences: [u64; SESSIONS as usize],
     /// The number of restores so far. Each restore uses new session ids.
     restores: u8,
@@ -74,13 +75,13 @@ impl Shards {
         wire::name::shard(name, self.machines.len() as u32) as usize
     }
 
-    /// Makes a call in the first session, whose earlier calls have all been answered.
+    /// Makes a call in session 0, and tells the shard that all earlier calls of that session were answered.
     pub fn call<'a>(&mut self, request: impl Into<Request<'a>>) -> Applied {
         let answered_below = self.sequences[0] + 1;
         self.call_in(0, answered_below, request.into()).1
     }
 
-    /// Makes a call in a session. Returns its sequence too.
+    /// Makes a call in a session. Returns the call's sequence number and its result.
     pub fn call_in(
         &mut self,
         session: u8,
@@ -95,7 +96,7 @@ impl Shards {
         (sequence, self.apply(shard, request.facts().kind(), &body))
     }
 
-    /// The bytes of a queue's [`QueueState`].
+    /// Returns a queue's encoded [`QueueState`].
     pub fn standing(&self, name: &[u8]) -> Vec<u8> {
         let machine = &self.machines[self.shard_of(name)];
         crate::model::topics::show(machine, name, wire::queues::QueueReport::Standing, 0).1
@@ -124,8 +125,8 @@ impl Shards {
         }
     }
 
-    /// Delivers up to `most` messages from one shard to another. Unless `confirms` is set, the sender keeps them and
-    /// sends them again.
+    /// Delivers up to `most` messages from one shard to another. If `confirms` is false, the sender gets no
+    /// acknowledgement, so it keeps the messages and will resend them.
     pub fn deliver(&mut self, from: usize, to: usize, most: usize, confirms: bool) {
         let [sender, receiver] = [from, to].map(|shard| GroupId::of_shard(shard as u32));
         let first = self.machines[from].outbox_receivers().find(|(group, _)| *group == receiver);
@@ -148,14 +149,14 @@ impl Shards {
         }
     }
 
-    /// Lets every shard send its control messages, and delivers them all once.
+    /// Makes every shard send its control messages, then runs one delivery from each shard to each shard.
     pub fn round(&mut self) {
         let count = self.machines.len();
         (0..count).for_each(|shard| self.send_control(shard));
         (0..count * count).for_each(|route| self.deliver(route / count, route % count, 256, true));
     }
 
-    /// Lets time pass until no shard has anything left to do for topics.
+    /// Delivers messages and advances time until no shard has topic work due or messages in its outbox.
     pub fn run_until_idle(&mut self) -> Result<(), String> {
         for _ in 0..ROUNDS_MAX {
             if self.machines.iter().all(|it| it.topics_due().is_none() && !it.has_outbox_messages())
@@ -166,7 +167,7 @@ impl Shards {
             self.round();
             self.pass(200);
         }
-        Err("topics never stop sending mail".into())
+        Err("topics never stop sending messages".into())
     }
 
     pub fn snapshot(&self, shard: usize) -> Vec<u8> {
@@ -175,7 +176,7 @@ impl Shards {
         bytes
     }
 
-    /// Replaces a machine by one that was read from its snapshot.
+    /// Simulates a restart: takes a snapshot of a shard's state machine, and reloads the machine from it.
     pub fn restart(&mut self, shard: usize) -> Result<(), String> {
         let bytes = self.snapshot(shard);
         self.machines[shard] = Machine::restore(self.config, &bytes).map_err(|e| e.to_string())?;
@@ -184,7 +185,7 @@ impl Shards {
         Ok(())
     }
 
-    /// Replaces the cluster by one that was restored from a backup: a snapshot of each shard.
+    /// Replaces the cluster with one restored from `backup`, which contains one snapshot per shard.
     pub fn restore(&mut self, backup: &[Vec<u8>]) -> Result<(), String> {
         self.restores += 1;
         let times = Times { taken_us: 1 << 40, now_us: u64::from(1 + self.restores) << 40 };

@@ -1,9 +1,12 @@
-//! A scenario in which a topic is created, grown, paused and deleted. Clients give up at any step, cross-shard messages are
-//! delayed, and shards restart.
+//! A scenario in which a topic is created, grown, paused and deleted. Clients give up at any step, cross-shard messages
+//! are delayed, and shards restart.
 //!
-//! A run includes an upgrade from feature level 13, shard by shard, and a restore from a backup whose shards were read at different
-//! times. After either, the servers must repair the topic without help and without losing a message. Otherwise the topic is
-//! consistent after every step, and never touches plain queues that have the names of its partitions.
+//! Two events may leave the topic's partitions inconsistent: a shard-by-shard upgrade from feature level 13, and a
+//! restore from a backup whose shards were read at different times. After each, the servers must repair the topic
+//! without any client request, and without losing a message.
+//!
+//! In the other phases, the topic must be consistent after every step. It must also never take over a plain queue that
+//! is named like one of its partitions.
 
 use super::shards::{COORDINATED, Shards};
 use engine::level::Level;
@@ -21,7 +24,7 @@ const TOPIC: &[u8] = b"orders";
 /// The maximum number of partitions of the topic.
 const PLACES: u32 = 5;
 const CLIENTS: usize = 3;
-/// The steps of each part of a run.
+/// The number of random steps in each phase of the scenario.
 const STEPS: usize = 400;
 /// The number of attempts within which a request must succeed.
 const TRIES_MAX: usize = 50;
@@ -34,7 +37,7 @@ struct Known {
     policy: Policy,
 }
 
-/// A request about the policy, which its client repeats while it is answered `busy`.
+/// A request to change a topic's policy. Its client retries for as long as the reply is `busy`.
 #[derive(Clone, Copy)]
 struct Configure {
     how: PolicyAction,
@@ -132,7 +135,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the servers bring every partition to the topic's policy without clients, and keep every message.
+    /// Checks that every partition adopts the topic's policy without further client requests, and that no message is
+    /// lost.
     fn converge(&mut self) -> Result<(), String> {
         let counts = |run: &Run| (0..PLACES).map(|it| run.see(it).messages).collect::<Vec<_>>();
         let before = counts(self);
@@ -158,7 +162,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the topic includes every partition that has messages, and no plain queue.
+    /// Checks that every partition with messages belongs to the topic, and that the topic has not taken over a plain
+    /// queue.
     fn check_consistent(&self) -> Result<(), String> {
         let partitions = self.see(0).policy.partitions;
         for place in 1..PLACES {
@@ -199,7 +204,8 @@ impl Run {
         Ok(())
     }
 
-    /// A client repeats its request, gives it up, or makes another one by a policy that may be stale.
+    /// Runs one step of a client: it repeats its open request, abandons it, or makes a new one based on a possibly
+    /// stale policy.
     fn act(&mut self, client: usize) -> Result<(), String> {
         let (known, open) = self.clients[client];
         let next = match (known, open) {
@@ -297,7 +303,7 @@ impl Run {
         Ok(())
     }
 
-    /// Pushes to a plain queue that is named like a partition, or empties it.
+    /// Picks a plain queue that has a partition's name, and either pushes to that queue or empties it.
     fn use_plain_queue(&mut self) {
         let place = self.rng.u32(1..PLACES);
         if self.plain.remove(&place).is_some() {

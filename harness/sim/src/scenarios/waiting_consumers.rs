@@ -1,4 +1,5 @@
-//! A scenario in which more consumers wait on a queue than one entry serves, so that ready messages and waiters briefly coexist.
+//! A scenario in which more consumers wait on a queue than one log entry can serve, so that ready messages and waiters
+//! briefly coexist.
 //!
 //! Waiters are served in order, and a new consumer queues behind them. A delivery can be acked or nacked only under the name of
 //! its own queue. Both rules are checked for a plain queue and for a topic.
@@ -13,7 +14,7 @@ use wire::random::Random;
 use wire::{Call, Code, Request};
 
 const NAME: &[u8] = b"crowded";
-/// The most messages of a send.
+/// The maximum number of messages in one send.
 const MESSAGES: usize = 1_000;
 /// A timeout that is longer than the run.
 const LONG_MS: u32 = 60_000;
@@ -23,7 +24,7 @@ struct Crowd {
     rng: Random,
     /// The calls that wait, the oldest first.
     waiters: VecDeque<([u8; 16], u64)>,
-    /// Message and delivery of each pop that was served.
+    /// The message id and delivery number of each pop that was served.
     popped: Vec<(u64, u32)>,
     calls: usize,
 }
@@ -78,7 +79,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// Another consumer asks for a message. The first session is the producer's.
+    /// Makes one more consumer ask for a message. Consumers do not use session 0, which is the producer's.
     fn ask(&mut self) -> Result<(), String> {
         self.calls += 1;
         let session = 1 + (self.calls % usize::from(SESSIONS - 1)) as u8;

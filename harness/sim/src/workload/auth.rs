@@ -10,24 +10,26 @@ use wire::request::{Facts, Family};
 
 /// A well-behaved tenant that authenticates with tokens.
 pub(crate) const RED: &str = "red";
-/// A well-behaved tenant that authenticates with a certificate, or through a gateway. Its name begins with the intruder's.
+/// A well-behaved tenant that authenticates with a certificate, or through a gateway. Its name starts with `INTRUDER`,
+/// so a prefix check that is too loose would give the intruder its rights.
 pub(crate) const GREEN: &str = "gray-green";
-/// The tenant that uses the names and sessions of the others.
+/// The hostile tenant, which tries to use other tenants' names and sessions.
 pub(crate) const INTRUDER: &str = "gray";
 /// The tenant that exceeds its quotas.
 pub(crate) const GREEDY: &str = "blue";
 pub(crate) const TENANTS: [&str; 4] = [RED, GREEN, INTRUDER, GREEDY];
 
-/// The namespace of stored scripts, which the permission to run scripts includes.
+/// The namespace of stored Redis scripts. `Verb::ScriptRun` includes access to it.
 pub(crate) const SCRIPTS: &str = "redis-scripts";
 
-/// The last part of the name of a lock that only the well-behaved holders may release.
+/// The final name segment of the locks that only the well-behaved holders may release.
 pub(crate) const HELD: &str = "held";
-/// The last parts of the other names that generated requests use.
+/// The final name segments that generated requests use, besides `HELD`.
 pub(crate) const LEAVES: [&str; 2] = ["a.x", "b.x"];
-/// The start of the last part of a counter that its principal increments once, by its own number.
+/// The prefix of the last name segment of the counters that test idempotency keys. A principal adds its own id to each
+/// of its counters once, so the result shows whose request was applied.
 pub(crate) const ONCE: &str = "once";
-/// The last byte of the id of a holder's session.
+/// The last byte of the session id of every simulated lock holder (`Holder`).
 pub(crate) const HOLDER_MARK: u8 = 0x48;
 
 /// The id of a session or a lease.
@@ -36,7 +38,7 @@ pub(crate) type Id = [u8; 16];
 /// Builds names that belong to a chosen shard.
 #[derive(Clone)]
 pub(crate) struct Names {
-    /// A hash tag of each shard.
+    /// For each shard, a hash tag that routes a name to that shard.
     tags: Vec<String>,
 }
 

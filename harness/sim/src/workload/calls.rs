@@ -22,11 +22,12 @@ use wire::{Call, Code, Detail, Kind, Request, batch};
 pub const KEYS: u8 = 5;
 pub const LOCKS: u8 = 4;
 pub const QUEUES: u8 = 2;
-/// Further keys, which share a shard and a namespace whose policy clients set.
+/// The key numbers of three additional keys. They share one shard, and are in `NAMESPACE`, whose policy the clients
+/// change.
 pub const POLICY_KEYS: std::ops::Range<u8> = KEYS..KEYS + 3;
 /// The namespace of [`POLICY_KEYS`].
 pub const NAMESPACE: &str = "r";
-/// The number of keys that are counters.
+/// The number of cache keys that the workload uses as counters.
 pub const COUNTERS: u8 = 2;
 
 /// The number of key pairs that atomic batches write.
@@ -41,7 +42,7 @@ const ROWS_MAX: u32 = 1;
 /// The most permits that a semaphore has.
 pub(crate) const PERMITS_MAX: u32 = 3;
 
-/// A kind that no message has.
+/// A message kind that the protocol does not define.
 pub(crate) const NO_KIND: Kind = Kind(0x7f);
 
 /// True if a lock, a queue or a key belongs to the fuzzer.
@@ -58,7 +59,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    /// Converts the condition to the two fields of a request.
+    /// Converts the condition to a request's `expect` and `version` fields.
     fn wire(self) -> (wire::message::Expect, u64) {
         match self {
             Expect::Any => (wire::message::Expect::Any, 0),
@@ -67,7 +68,7 @@ impl Expect {
         }
     }
 
-    /// Reads the condition from the two fields of a request.
+    /// Builds the condition from a request's `expect` and `version` fields.
     pub fn of(expect: wire::message::Expect, version: u64) -> Expect {
         match expect {
             wire::message::Expect::Any => Expect::Any,
@@ -77,7 +78,7 @@ impl Expect {
     }
 }
 
-/// A transaction of a client; 0 = the session itself.
+/// A client's lock transaction. Id 0 means no transaction: the session itself owns the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Transaction {
     pub id: u64,
@@ -92,10 +93,10 @@ pub struct Claim {
     pub lease_ms: u32,
     /// The minimum hold time: for this long after the grant, nobody else gets the lock.
     pub hold_min_ms: u32,
-    /// For a semaphore, the number of permits to acquire. `permits` is the total.
+    /// For a semaphore, the number of permits to acquire. The field `permits` is the semaphore's capacity.
     pub weight: u32,
     pub permits: u32,
-    /// The maximum number of waiters ahead, beyond which the acquire is refused.
+    /// The acquire is refused if more than this many waiters are ahead of it.
     pub ahead_max: Option<u32>,
 }
 
@@ -143,8 +144,8 @@ pub enum Action {
     Own { key: u8, value: u64, cache_id: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back an owned key, or released it.
     WriteBack { key: u8, value: u64, version: u64, back: WriteBackAction },
-    /// Read a key, or all of [`POLICY_KEYS`], at one moment that is not before the watermark `at_least` or the time
-    /// `since`.
+    /// Read a key or, if it is one of [`POLICY_KEYS`], all of those together. The values may be stale, but not older
+    /// than the watermark `at_least` or the time `since`.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
     Configure { policy: Policy, on_full: Option<wire::message::OnFull> },
@@ -169,17 +170,18 @@ pub enum Action {
     Fetch { purpose: Purpose, keys: Vec<Vec<u8>> },
     /// Read one key of a pair.
     GetPaired { pair: u8, second: bool },
-    /// Polled a shard for changes since a cursor, under one prefix of [`WATCHED`].
+    /// Polled a shard for changes since `cursor`. `watched` is the index of the key prefix in [`WATCHED`].
     Changes { shard: u32, cursor: u64, wait_ms: u32, watched: usize },
     /// Asked for a lock.
     Acquire { lock: u8, by: Transaction, wait_ms: u32, claim: Claim },
     /// Asked to upgrade or downgrade a lock.
     Convert { lock: u8, fence: u64, exclusive: bool, wait_ms: u32 },
-    /// Released a lock. With `leaves`, also stored a value derived from the fencing token.
+    /// Released a lock. If `leaves` is set, also stored a value with the lock, derived from the fencing token.
     Release { lock: u8, fence: u64, leaves: bool },
     /// Handed a lock over to the waiter with the owner number `to`.
     HandOver { lock: u8, fence: u64, to: u64 },
-    /// Force-released the grant with this fencing token, or the oldest if that is 0. The reason is unique in the run.
+    /// Force-released the grant with the token `fence`, or the oldest grant if `fence` is 0. `reason` is unique in the
+    /// run.
     ForceRelease { lock: u8, fence: u64, reason: u64 },
     /// Resumed a lock that the session `from` held under this fencing token, in the same mode.
     Resume { lock: u8, from: [u8; 16], fence: u64, by: Transaction, claim: Claim },
@@ -187,9 +189,9 @@ pub enum Action {
     GuardedPut { lock: u8, fence: u64, value: u64 },
     /// Read the key that a lock guards.
     GetGuarded { lock: u8 },
-    /// Read the value that a lock keeps.
+    /// Read the value stored with a lock.
     Value { lock: u8 },
-    /// Inspected a lock's holders and waiters.
+    /// Inspected the holders and waiters of a lock.
     Show { lock: u8 },
     /// Read the recent history of a lock, or of its shard's locks.
     History { lock: u8, report: HistoryReport },
@@ -205,11 +207,11 @@ pub enum Action {
     Ack { queue: u8, id: u64, delivery: u32 },
     /// Nacked a message.
     Nack { queue: u8, id: u64, delivery: u32, delay_ms: u32 },
-    /// Opened a session that was used before.
+    /// Tried to open a session again, with an id that was used before.
     Reopen { shard: u32, session: [u8; 16] },
     /// Cancelled a waiting call.
     Cancel { shard: u32, sequence: u64 },
-    /// Ended its session.
+    /// Closed the client's session in one shard.
     Close { shard: u32 },
 }
 
@@ -248,7 +250,7 @@ pub enum Seen {
         holders: u32,
         waiters: u32,
     },
-    /// A number of lock history records or key changes.
+    /// The number of lock history records or key changes that were returned.
     History {
         rows: usize,
     },
@@ -271,7 +273,7 @@ pub enum Seen {
         cursor: u64,
     },
     Refused(Code),
-    /// The session ended, or the call was given up, before an answer came: it may have happened or not.
+    /// The session ended or the call was abandoned before an answer came, so the call may or may not have taken effect.
     Unknown,
 }
 
@@ -324,7 +326,7 @@ pub fn pair_name(pair: u8, second: bool) -> Vec<u8> {
 }
 pub fn lock_name(lock: u8) -> Vec<u8> {
     // Locks 0 and 1 share a shard, and locks 2 and 3 share another, so transactions deadlock both within and across
-    // shards. Every doubling moves the second pair.
+    // shards. Each doubling of the shard count moves locks 2 and 3 to a new shard.
     format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
 /// The key that only a lock's exclusive holder may write.
@@ -551,7 +553,7 @@ impl Action {
     }
 }
 
-/// The additional keys of an [`Action::Read`].
+/// Returns the keys that an [`Action::Read`] of `key` reads in addition to `key`.
 pub fn other_keys(key: u8) -> impl Iterator<Item = Vec<u8>> {
     POLICY_KEYS.filter(move |other| POLICY_KEYS.contains(&key) && *other != key).map(key_name)
 }
@@ -573,7 +575,8 @@ fn acquire(call: Call, by: Transaction, wait_ms: u32, claim: Claim, name: &[u8])
     if transaction == 0 {
         return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
     }
-    // Use both kinds, because only `LockAcquireFor` uses the wait window.
+    // Every third transaction uses `LockAcquireFor` even if `LockAcquireIn` would do. Only `LockAcquireFor` tests the
+    // wait window, which is a session's separate range of sequence numbers for waiting calls.
     if weight == 0 && hold_min_ms == 0 && !transaction.is_multiple_of(3) {
         #[rustfmt::skip]
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
@@ -632,11 +635,6 @@ pub fn payload(value: u64, bytes_max: usize) -> Vec<u8> {
 /// # Errors
 /// The reply is malformed.
 pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Seen, Option<Detail<'_>>), String> {
-    let number = |bytes: &[u8]| -> Result<u64, String> {
-        let (value, rest) = bytes.split_first_chunk().ok_or("a value is cut short")?;
-        let whole = rest.iter().all(|byte| *byte == value[0]);
-        if whole { Ok(u64::from_le_bytes(*value)) } else { Err("a value is mangled".into()) }
-    };
     let malformed = |e: wire::WireError| e.to_string();
     let mut detail = None;
     let seen = match kind {
@@ -646,12 +644,12 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Seen, Option<Detail<'_>>)
         }
         Value::KIND => {
             let entry = Value::decode(body).map_err(malformed)?;
-            let value = if entry.version == 0 { 0 } else { number(entry.value)? };
+            let value = if entry.version == 0 { 0 } else { number_in(entry.value)? };
             Seen::Value { version: entry.version, value }
         }
         CacheCopy::KIND => {
             let CacheCopy { version, value, .. } = CacheCopy::decode(body).map_err(malformed)?;
-            if version == 0 { MISSING } else { Seen::Value { version, value: number(value)? } }
+            if version == 0 { MISSING } else { Seen::Value { version, value: number_in(value)? } }
         }
         CacheNews::KIND => {
             let CacheNews { keys, .. } = CacheNews::decode(body).map_err(malformed)?;
@@ -660,7 +658,7 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Seen, Option<Detail<'_>>)
         Delivery::KIND => {
             let message = Delivery::decode(body).map_err(malformed)?;
             let Delivery { id, delivery, priority, payload } = message;
-            Seen::Message { id, delivery, priority, value: number(payload)? }
+            Seen::Message { id, delivery, priority, value: number_in(payload)? }
         }
         LockState::KIND => {
             let LockState { holders, waiters, .. } = LockState::decode(body).map_err(malformed)?;
@@ -704,4 +702,11 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Seen, Option<Detail<'_>>)
         other => return Err(format!("an unexpected answer of kind {other:?}")),
     };
     Ok((seen, detail))
+}
+
+/// Checks the padding of a value or payload, and returns the number at its start.
+fn number_in(bytes: &[u8]) -> Result<u64, String> {
+    let (value, rest) = bytes.split_first_chunk().ok_or("a value is cut short")?;
+    let whole = rest.iter().all(|byte| *byte == value[0]);
+    if whole { Ok(u64::from_le_bytes(*value)) } else { Err("a value is mangled".into()) }
 }

@@ -1,4 +1,5 @@
-//! The coverage table, which counts each combination of request, options and outcome.
+//! The coverage table. A *cell* is one combination of request, options and outcome, and the table counts how often each
+//! occurred.
 //!
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
@@ -9,11 +10,11 @@ use std::collections::BTreeMap;
 use wire::Code;
 use wire::message::{FACTS, HistoryReport, WriteBackAction};
 
-/// The number of times that each cell was reached.
+/// The number of times that each cell (a combination of request, options and outcome) was reached.
 #[derive(Clone, Default, Debug)]
 pub struct Coverage(BTreeMap<String, u64>);
 
-/// The cells of an ordinary run: each request with its possible outcomes.
+/// The coverage table cells of an ordinary run: each kind of request with its possible outcomes.
 const ALL: &[(&str, &[&str])] = &[
     ("put", &["done"]),
     ("put for a time", &["done"]),
@@ -145,7 +146,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("ran out", &["a line's stay in the common budget"]),
 ];
 
-/// The cells of a run with gateways.
+/// The coverage table cells of a run with gateways.
 const GATEWAYS: &[(&str, &[&str])] = &[
     ("gateway", &["dies alone", "dies with its node", "is paused"]),
     ("wait session", &["lost with waits"]),
@@ -176,7 +177,8 @@ const GATEWAYS: &[(&str, &[&str])] = &[
     ("settle", &["done", "failed"]),
 ];
 
-/// The cells of a run with principals. Each kind of request that needs a permission must also have been denied.
+/// The coverage table cells of a run with principals. In addition, each kind of request that needs a permission must be
+/// denied at least once.
 const AUTH: &[(&str, &[&str])] = &[
     ("policy write", &["done", "version-mismatch"]),
     ("policy", &["restored at a start", "outdated at an engine that is cut off"]),
@@ -205,7 +207,7 @@ const AUTH: &[(&str, &[&str])] = &[
 ];
 
 impl Coverage {
-    /// Counts an answer.
+    /// Counts a call's outcome in the coverage table.
     pub fn count(&mut self, action: &Action, seen: Seen, left: GivenUp) {
         let outcome = match seen {
             Seen::Done { .. } => "done",
@@ -243,27 +245,27 @@ impl Coverage {
         self.add("copy", how);
     }
 
-    /// Counts a local read or write of an owned key.
+    /// Counts a local read or write of a key that a write-back near cache owns.
     pub fn count_owned_use(&mut self, how: &str) {
         self.add("owned line", how);
     }
 
-    /// Counts an attempt to acquire a lock set, which got all locks or none.
+    /// Counts an attempt to acquire a lock set. `all` is true if it got all locks, and false if it got none.
     pub fn count_lock_set(&mut self, all: bool) {
         self.add("several locks", if all { "all" } else { "none" });
     }
 
-    /// Counts the reply to a valid or an invalid request of the fuzzer.
+    /// Counts the reply to a fuzzer request, valid or invalid, in the coverage table.
     pub fn count_fuzzed(&mut self, kind: &str, how: &str) {
         self.add(&format!("drawn {kind}"), how);
     }
 
-    /// Counts a kind of expiry or eviction.
+    /// Counts one expiry or eviction of the kind `what` in the coverage table.
     pub fn count_expiry(&mut self, what: &str) {
         self.add("ran out", what);
     }
 
-    /// Counts a cell.
+    /// Increments the coverage count for a combination of request and outcome.
     pub(crate) fn add(&mut self, asked: &str, outcome: &str) {
         *self.0.entry(format!("{asked} -> {outcome}")).or_default() += 1;
     }
@@ -275,7 +277,8 @@ impl Coverage {
         }
     }
 
-    /// How often each cell was reached, including those that runs with such options should have reached.
+    /// The count of each coverage cell. Cells that runs with these options should reach are listed even if their count
+    /// is 0.
     pub fn table(&self, options: &Options) -> Vec<(String, u64)> {
         let (all, fuzzed, guarded) = match options.shape {
             _ if options.splits => (super::splits::CELLS, &[][..], &[][..]),
@@ -298,7 +301,7 @@ impl Coverage {
         table.into_iter().collect()
     }
 
-    /// The cells that were never reached.
+    /// Returns the coverage table cells that were never reached.
     pub fn missing(&self, options: &Options) -> Vec<String> {
         self.table(options)
             .into_iter()
@@ -308,7 +311,7 @@ impl Coverage {
     }
 }
 
-/// The table row of a request for lock history.
+/// Returns the name of the coverage table row for a lock history request.
 fn history_row(report: HistoryReport) -> &'static str {
     match report {
         HistoryReport::Lock => "journal of a lock",
@@ -318,7 +321,7 @@ fn history_row(report: HistoryReport) -> &'static str {
     }
 }
 
-/// The table row of a call with its options.
+/// Returns the name of the coverage table row for a call and its options.
 fn row_of(action: &Action, seen: Seen, left: GivenUp) -> &'static str {
     let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
     match *action {
@@ -380,7 +383,7 @@ fn row_of(action: &Action, seen: Seen, left: GivenUp) -> &'static str {
     }
 }
 
-/// The table row of a cache call with its options.
+/// Returns the name of the coverage table row for a cache call and its options.
 fn cache_row(action: &Action) -> &'static str {
     let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
     match *action {

@@ -7,15 +7,15 @@ use wire::message::{
     OwnerRenew, QueueReceiveAs, QueueSettleAs,
 };
 
-/// The lock that is a semaphore. Those before it are shared or exclusive.
+/// The index of the lock that is used as a semaphore. Locks with lower indexes are acquired shared or exclusive.
 pub(crate) const SEMAPHORE: usize = 2;
-/// The number of its permits.
+/// The semaphore's number of permits.
 pub(crate) const PERMITS: u32 = 3;
-/// The locks that transactions take.
+/// The indexes of the locks that transactions acquire.
 pub(crate) const TRANSACTION_LOCKS: Range<usize> = 3..6;
 pub(crate) const QUEUE: &[u8] = b"jobs";
 
-/// The requests that only a gateway sends.
+/// The request kinds that only a gateway sends.
 pub(crate) const KINDS: [Kind; 9] = [
     OwnerRenew::KIND,
     LockAcquireAs::KIND,

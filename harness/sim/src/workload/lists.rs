@@ -1,17 +1,18 @@
-//! The calls of the Redis front: lists of cache operations, and reads with TTLs.
+//! The calls that the Redis port makes: lists of cache operations, and reads with TTLs.
 
 use super::calls::{POLICY_KEYS, key_name};
 use wire::cache::ops::{Keyed, Op};
 
-/// Lists write the first ordinary keys, which near caches use most.
+/// The number of ordinary keys that operation lists also write. They are the lowest-numbered keys, which near caches
+/// use most.
 pub(crate) const SHARED_KEYS: u8 = 2;
-/// The keys that are used as locks. No other list touches them.
+/// The keys that are used as locks. Only the operation lists that lock and unlock access them.
 pub(crate) const LOCK_KEYS: [&[u8]; 2] = [b"redis0/lock", b"redis1/{t}lock"];
 /// The keys that hold numbers.
 pub(crate) const COUNTER_KEYS: [&[u8]; 2] = [b"redis0/count", b"redis1/{t}count"];
 const VALUE_KEYS: [&[u8]; 4] = [b"redis0/a", b"redis0/{t}b", b"redis0/c", b"redis15/a"];
 
-/// The coverage table of these calls.
+/// The coverage cells for operation lists and reads with TTLs.
 pub(super) const CELLS: &[(&str, &[&str])] = &[
     ("apply a list", &["results", "batch-apart"]),
     ("read with TTLs", &["line", "batch-apart"]),
@@ -33,13 +34,13 @@ pub(super) const CELLS: &[(&str, &[&str])] = &[
 /// The reason for a call, which decides what its client does with the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// The reply is only checked.
+    /// The client does not act on the reply, which is only checked against the model.
     Blind,
-    /// Writes a token to one of [`LOCK_KEYS`] if that is absent.
+    /// Writes a token to one of [`LOCK_KEYS`] if that key is absent.
     Lock { lock: u8, token: u64, ttl_ms: u32 },
     /// Reads a lock's key, and deletes it if it still has this token.
     Unlock { token: u64 },
-    /// Reads keys, and commits writes if none has changed. It begins again after a conflict.
+    /// Reads keys, and commits writes if none of the keys has changed. The script restarts after a conflict.
     Script { conflicts: u8 },
 }
 
@@ -49,12 +50,12 @@ pub(crate) fn data_keys() -> Vec<Vec<u8>> {
     (0..SHARED_KEYS).chain(POLICY_KEYS).map(key_name).chain(own).collect()
 }
 
-/// Appends an operation to a list.
+/// Appends a cache operation to an encoded list of operations.
 pub(crate) fn push(list: &mut Vec<u8>, joins: bool, key: &[u8], op: Op<&[u8]>) {
     Keyed { joins, key, op }.write(list);
 }
 
-/// The operations of a valid list.
+/// Decodes a list of cache operations. The list must be valid.
 pub(crate) fn operations(list: &[u8]) -> impl Iterator<Item = Keyed<'_>> {
     Keyed::each(list).map(|it| it.expect("a client encoded it"))
 }

@@ -4,11 +4,12 @@ use crate::{Options, Shape};
 use wire::Request;
 use wire::queues::{Envelope, Receipt, Row, partition};
 
-/// The topic workload runs in 1 seed of this many.
+/// One seed in this many runs the topic workload.
 const TOPICS_ONE_IN: u64 = 5;
-/// The topics. The first has its partitions in any shards, and the second has all in one shard.
+/// The topics' names. The first topic's partitions may be in any shard. The second name has a hash tag, so all its
+/// partitions are in one shard.
 pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
-/// The feature level that brought topics.
+/// The feature level that introduced topics.
 pub(crate) const LEVEL: u32 = 12;
 /// The name of the reader that replays retained messages.
 pub(crate) const READER: &[u8] = b"audit";
@@ -21,8 +22,8 @@ pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
 ];
 
-/// True if a run has the topic workload. The chosen seed rotates within each block of five, so that topics combine with
-/// every other kind of seed. With splits, two seeds of five are chosen.
+/// True if a run has the topic workload: one of every five consecutive seeds does, or two in runs with splits. The
+/// position within the five varies, so that topics also combine with the features that are selected by `seed % 5`.
 pub fn are_used(&Options { seed, shape, splits, .. }: &Options) -> bool {
     let is_at = |place| seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + place) % TOPICS_ONE_IN;
     shape == Shape::Drawn && (is_at(3) || (splits && is_at(1)))
@@ -33,7 +34,7 @@ pub(crate) fn is_topic_workload(request: &Request<'_>) -> bool {
     request.name().is_some_and(|name| name.starts_with(b"topic/"))
 }
 
-/// A topic, and one of its partitions.
+/// Identifies a partition by its topic's index in `TOPICS` and its partition number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(pub usize, pub u32);
 

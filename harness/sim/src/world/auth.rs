@@ -13,11 +13,11 @@ use engine::effects::Effects;
 use engine::ids::{GroupId, NodeId};
 use engine::time::Duration;
 
-/// The time between two steps of the tenants.
+/// The interval at which the simulator runs the tenant clients.
 const STEP_EVERY: Duration = Duration::from_millis(10);
 
 impl World {
-    /// Adds the administrator, the tenants and their checker.
+    /// Creates the simulated administrator, the tenants and the access checker, and schedules the tenants' first step.
     pub(super) fn schedule_tenants(&mut self) {
         let shards = self.layout.shards;
         self.invariants.auth = Some(AuthChecker::new(self.restore_plan(CLUSTER).machine(), shards));
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    /// Checks that each policy reaches the engines that can reach the meta shard's leader.
+    /// Checks that each new access policy propagates to every engine that is connected to the meta shard's leader.
     pub(super) fn check_policy_spread(&mut self) -> Result<(), Failure> {
         if self.invariants.auth.is_none() {
             return Ok(());
@@ -118,7 +118,8 @@ impl World {
             .map_err(Failure::Safety)
     }
 
-    /// Checks the final policy, and adds the tenants' coverage. Returns the number of their requests.
+    /// Checks every member's final access policy, and adds the cases that the tenants covered to `cells`. Returns the
+    /// number of the tenants' requests.
     pub(super) fn check_tenants(&self, cells: &mut Coverage) -> Result<u64, Failure> {
         let (Some(checker), Some(tenants)) = (&self.invariants.auth, &self.tenants) else {
             return Ok(0);

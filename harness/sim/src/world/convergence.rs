@@ -55,7 +55,7 @@ impl World {
         })
     }
 
-    /// Every group that exists according to the committed cuts.
+    /// Every Raft group that exists according to the committed splits.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..=self.invariants.splits.layout.count()).map(GroupId)
     }
@@ -102,7 +102,7 @@ impl World {
         })
     }
 
-    /// True if a group has its preferred leader, or has any leader while the preferred node is not a voter.
+    /// True if a group is led by its preferred node. If that node is not a voter, any leader is accepted.
     fn is_balanced(&self, group: GroupId) -> bool {
         let voters = self.invariants.members(group).into_iter().flat_map(Configuration::voters);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
@@ -155,7 +155,8 @@ impl World {
         text
     }
 
-    /// Ends each recorded hold at the time at which its lock was taken away, whatever its client believed.
+    /// Shortens the recorded holds of locks that were taken away from their holders. Each such hold ends when the lock
+    /// was taken, even if the client believed that it held the lock longer.
     pub(super) fn end_taken_holds(&mut self) {
         for hold in &mut self.clients.history.holds {
             let name = lock_name(hold.lock);
@@ -172,7 +173,8 @@ impl World {
             let things =
                 [left.locks, left.lock_waiters, left.messages_ready, left.messages_in_flight];
             let model = shard.group().shard().map(|shard| &self.invariants.models[shard as usize]);
-            // Nobody consumes the fuzzer's messages, and locks keep their stored values.
+            // Two kinds of leftovers are allowed: the fuzzer's messages, which nobody consumes, and locks that store a
+            // value.
             let fuzzed = model.map_or(0, |model| model.messages.len() as u64);
             let values = model.map_or(0, |model| model.values.len() as u64);
             if things != [values, 0, fuzzed, 0] {
@@ -214,8 +216,11 @@ impl World {
         self.check_overdue()
     }
 
-    /// How far the leader's clock is behind the last leader's. A replica that restarts continues from its last entry,
-    /// and an idle leader writes one every 10 s.
+    /// Records the leader's reading of the shard's clock. Returns how far that clock has moved backwards since the last
+    /// call, up to 10 s.
+    ///
+    /// The clock can move backwards when the leader changes. A restarted replica resumes the clock from its last log
+    /// entry, and an idle leader writes an entry only every 10 s.
     fn clock_lost(&mut self, shard: u32) -> Duration {
         let replicas = self.replicas(GroupId::of_shard(shard));
         let leaders = replicas.filter(|(_, it)| it.raft().is_leader());
@@ -266,9 +271,11 @@ impl World {
                 });
                 voters.count() >= members.majority()
             };
-            // A membership change takes effect when it is appended, and may never be committed.
+            // Require a majority in both the committed and the leader's configuration. A membership change takes effect
+            // when it is appended, and may never be committed.
             let majorities = majority_of(members) && majority_of(shard.raft().configuration());
-            // Uncommitted entries may fill the leader's WAL. Then nothing expires in any group that this engine leads.
+            // Require room in the leader's WAL. If uncommitted entries fill it, nothing expires in any group that this
+            // engine leads.
             let takes = takes(id, Engine::accepts_internal_entries);
             // A leader proposes nothing during a leadership transfer.
             let is_transferring = shard.raft().is_transferring();
@@ -284,7 +291,7 @@ impl World {
             kept.map(|(id, shard)| (id + 1, shard.group())).next()
         };
         if kept(self).is_some() {
-            // Twice the idle timeout is enough at any clock rate.
+            // Wait for idle snapshots to be freed. Twice the idle timeout is enough even on the slowest clock.
             self.until(self.now + Duration::from_millis(2 * SNAPSHOT_IDLE_MS_MAX))?;
         }
         match kept(self) {
@@ -324,7 +331,7 @@ impl World {
         match (group, node_count, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
-            // A fourth voter would give one zone half of them.
+            // With three zones, a fourth voter would put half of the voters in one zone.
             (GroupId::META, 4, _) if self.has_three_zones() => 3,
             (GroupId::META, _, ..=INITIAL_MEMBERS) | (.., 0) => {
                 node_count.min(INITIAL_MEMBERS as usize)

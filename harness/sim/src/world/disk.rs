@@ -1,7 +1,7 @@
 //! A simulated disk, with its durable contents and the writes in progress.
 //!
-//! A crash keeps any subset of the 4 KiB pages of the WAL write in progress, or any part of the high-water mark copy in progress.
-//! No other write survives partially.
+//! A crash can tear two kinds of write. Of a WAL write, a random subset of the 4 KiB pages survives. Of a write to a
+//! copy of the WAL's high-water mark, a random prefix survives. No other write survives partially.
 
 use super::pages::Pages;
 use crc32c::crc32c;
@@ -20,15 +20,17 @@ use wire::random::Random;
 use wire::topology::engine_of_group;
 
 const PAGE: usize = 4096;
-/// How much of a snapshot is read at a time.
+/// The number of snapshot bytes that are read at a time.
 const SNAPSHOT_PIECE: usize = 16 << 10;
-/// Segments that a fresh data directory has.
+/// The number of WAL segments in a fresh data directory.
 const SEGMENTS_FIRST: u32 = 2;
-/// 1 disk in this many starts with zero-filled segments, as a directory of an older version does.
+/// One in this many disks starts with zero-filled segments, like a data directory created by an older release.
 const FILLED_ONE_IN: u64 = 4;
-/// Before 1 write in this many, the segment is copied, so that a fault can roll it back.
+/// Before one in this many writes, the disk saves a copy of the segment, so that a fault can later roll the segment
+/// back.
 const COPIED_ONE_IN: u32 = 40;
-/// If the last WAL batch is a single page, 1 corruption in this many writes it to the wrong place.
+/// If the last WAL batch is a single page, one in this many injected corruptions writes that page to the wrong
+/// location.
 const LAST_MISDIRECTED_ONE_IN: u32 = 4;
 
 /// A corrupted range, with its original bytes.
@@ -61,7 +63,7 @@ pub enum Progress {
     Done,
 }
 
-/// A high-water mark that is being written, and the number of its finished copies.
+/// A high-water mark that is being written, and the number of its copies written so far.
 #[derive(Clone, Copy)]
 struct HighWaterWrite {
     high_water: HighWaterMark,
@@ -87,14 +89,14 @@ pub struct Disk {
     last: Option<Write>,
     /// The corrupted ranges, oldest first.
     corruptions: Vec<Corruption>,
-    /// Segments whose files are gone.
+    /// The slots of the WAL segments whose files a fault has deleted.
     gone: BTreeSet<u32>,
-    /// An earlier version of one segment, with its slot.
+    /// The slot and earlier contents of one WAL segment, kept so that a fault can roll the segment back.
     older: Option<(u32, Vec<u8>)>,
     /// An earlier version of the high-water mark.
     older_high_water: Option<Vec<u8>>,
-    /// Snapshots whose file was replaced by an older one. The header reveals that, so the engine treats them as
-    /// missing.
+    /// Snapshots whose file was replaced by an older one. The engine detects this from the file's header, and treats
+    /// the snapshot as missing.
     replaced: Vec<(GroupId, Index)>,
     segment_bytes: usize,
     rng: Random,
@@ -139,7 +141,8 @@ impl Disk {
         for (slot, bytes) in &self.segments {
             match self.gone.contains(slot) {
                 false => segments.push((*slot, bytes)),
-                // The server recreates the initial segments.
+                // If fewer than `SEGMENTS_FIRST` files remain, the server recreates them, so present the deleted one as
+                // blank.
                 true if few => segments.push((*slot, &blank)),
                 true => {}
             }
@@ -168,7 +171,8 @@ impl Disk {
         Ok(engine)
     }
 
-    /// Turns the disks of a node's engines into those of `engines` engines, as the server does.
+    /// Redistributes the WALs, snapshots and page files of `old` over `engines` new disks, as the server does when a
+    /// node's engine count changes.
     pub(super) fn regroup(
         record: &NodeRecord,
         old: &[&Disk],
@@ -249,7 +253,7 @@ impl Disk {
         self.writing = Some(write);
     }
 
-    /// Completes the write in progress, or the next copy of its high-water mark.
+    /// Completes the pending disk operation: either a WAL write, or the write of one copy of the high-water mark.
     pub fn finish_write(&mut self, bytes: &[u8]) -> Progress {
         if let Some(high_water_write) = &mut self.high_water_write {
             let copy = &mut self.high_water_copies[high_water_write.copies];
@@ -275,7 +279,7 @@ impl Disk {
         Progress::HighWater
     }
 
-    /// Starts to zero-fill a segment. As on a real node, the slot has no file until that is finished.
+    /// Starts to zero-fill a segment. As on a real node, the slot has no file until the zero-filling ends.
     pub fn begin_segment(&mut self, slot: u32) {
         self.segments.remove(&slot);
         self.sparse.retain(|sparse| *sparse != slot);
@@ -357,8 +361,9 @@ impl Disk {
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
                 let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
-                // A rollback within the newest segment's current use is undetectable: only later batches prove that a
-                // batch existed.
+                // Roll back only if recovery can detect it. Only later batches prove that a batch existed, so the loss
+                // of the WAL's tail is undetectable. The newest segment is therefore rolled back only to a copy from
+                // before its slot was reused, which has a different seed.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
                     Some(*slot) != newest || seed(bytes) != seed(&self.segments[slot])
                 };
@@ -386,7 +391,7 @@ impl Disk {
         }
     }
 
-    /// The ranges that can be corrupted: the snapshots, and all WAL batches except the last.
+    /// Returns the byte ranges that a fault may corrupt: the snapshots, and all WAL batches except the last.
     fn places(&self) -> Vec<Extent> {
         let mut places = Vec::new();
         for (slot, segment) in &self.segments {
@@ -414,8 +419,8 @@ impl Disk {
         last.is_none_or(|last| last.slot == slot && offset as u64 >= last.offset)
     }
 
-    /// Simulates a misdirected write. The page overwrites another one, and its own place gets stale contents. Half of
-    /// the time the offset is right, and only the file is random.
+    /// Simulates a misdirected write. The page overwrites another page, and its intended location gets stale contents.
+    /// Half of the time the offset is right, and only the file is random.
     fn misdirect(&mut self, slot: u32, page: usize) {
         let file = File::Segment(slot);
         let written = self.bytes(file)[page..page + PAGE].to_vec();

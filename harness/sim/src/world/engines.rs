@@ -1,7 +1,8 @@
 //! The engines of a node, and the messages between them.
 //!
-//! A node's engines crash and start together, and share its clock, build and manifest. Each has its own WAL, inbox and links:
-//! with equal counts, engine k talks to engine k of each peer. Updates for the node's other engines ([`News`]) arrive after a delay, in order.
+//! A node's engines crash and start together, and share its clock, build and manifest. Each engine has its own WAL,
+//! inbox and links. If two nodes have the same number of engines, engine k of one talks to engine k of the other.
+//! Updates for the node's other engines (`EngineUpdate`) arrive after a delay, in order.
 
 use super::World;
 use super::disk::Disk;
@@ -14,11 +15,12 @@ use engine::time::{Duration, Time};
 use std::iter;
 use wire::random::Random;
 
-/// The longest normal delay of an update between a node's engines. The next two constants describe late updates.
+/// The longest normal delay of an update between a node's engines. 1 update in `UPDATE_LATE_ONE_IN` may instead take up
+/// to `UPDATE_LATE_MICROS_MAX`.
 const UPDATE_MICROS_MAX: u64 = 100;
 const UPDATE_LATE_ONE_IN: u32 = 20;
 const UPDATE_LATE_MICROS_MAX: u64 = 20_000;
-/// 1 frame in this many between a node's engines is lost.
+/// On average, one in this many frames between a node's engines is lost.
 const ACROSS_LOST_ONE_IN: u32 = 20;
 
 /// An engine, with its disk and its inbox.
@@ -30,19 +32,20 @@ pub(super) struct EngineSlot {
     pub(super) inbox: Vec<Incoming>,
     /// The time of the engine's next loop iteration.
     pub(super) turn_at: Time,
-    /// The time before which the engine does not run.
+    /// The engine is paused until this time.
     pub(super) paused_until: Time,
-    /// The incarnations of the engine's replicas, while its disk is corrupted.
+    /// The incarnations of the engine's replicas. Set only while the engine's disk is corrupted.
     pub(super) corrupted: Option<Vec<(GroupId, Incarnation)>>,
-    /// True if the engine was reinitialized after damage. It then bootstraps no group, even on an initial member.
+    /// True if the engine was reinitialized after disk damage. Such an engine bootstraps no Raft group, even if its
+    /// node is one of the cluster's initial members.
     pub(super) renewed: bool,
     /// The arrival time of the last update from another engine. Later updates do not overtake it.
     update_at: Time,
 }
 
 impl EngineSlot {
-    /// Creates the engines of a node. The first has its own random stream, so its seed does not depend on the engine
-    /// count.
+    /// Creates a node's engine slots, with fresh disks. Engine 0's disk is seeded from `first` and the remaining disks
+    /// from `others`, so that the draws from `first` do not depend on the engine count.
     pub(super) fn of_node(
         layout: Layout,
         first: &mut Random,
@@ -77,7 +80,8 @@ impl World {
         &mut self.nodes[at.node as usize].slots[at.engine as usize]
     }
 
-    /// Gives a node that is down one engine for each disk. Slots beyond them stay, unused, because events may name them.
+    /// Gives a stopped node one engine for each of `disks`. Surplus engine slots are kept but unused, because scheduled
+    /// events may refer to them.
     pub(super) fn replace_disks(&mut self, node: u32, disks: Vec<Disk>) {
         let slots = &mut self.nodes[node as usize].slots;
         let unused = slots.split_off(disks.len().min(slots.len()));
@@ -89,7 +93,7 @@ impl World {
         self.slot(at).engine.as_ref()
     }
 
-    /// Whether a node runs.
+    /// True if any of the node's engines is running.
     pub(super) fn is_up(&self, node: u32) -> bool {
         self.nodes[node as usize].slots.iter().any(|slot| slot.engine.is_some())
     }
@@ -129,7 +133,7 @@ impl World {
         }
     }
 
-    /// Draws the delay between two engines of a node.
+    /// Picks a random delay for a message between two engines of the same node.
     fn sibling_delay(&mut self) -> Duration {
         let late = self.siblings.u32(..UPDATE_LATE_ONE_IN) == 0;
         let most = if late { UPDATE_LATE_MICROS_MAX } else { UPDATE_MICROS_MAX };

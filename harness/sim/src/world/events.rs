@@ -16,19 +16,19 @@ pub(super) enum Event {
     Request { to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8> },
     /// A node's answers arrive at a client.
     Reply { client: u32, generation: u32, bytes: Vec<u8> },
-    /// A write is on the disk.
+    /// An engine's WAL write has reached the disk.
     Written { engine_id: EngineId, incarnation: u64, position: Position },
-    /// A segment is ready.
+    /// A WAL segment is ready for writing.
     Segment { engine_id: EngineId, incarnation: u64, slot: u32 },
     /// A snapshot is on the disk.
     Saved { engine_id: EngineId, incarnation: u64, group: GroupId, index: Index },
     /// An update from another engine of the node arrives.
     Update { to: EngineId, incarnation: u64, update: EngineUpdate },
-    /// A frame of another engine of the node arrives.
+    /// A frame arrives from another engine of the same node.
     Across { to: EngineId, incarnation: u64, frame: Vec<u8> },
     /// A node is paused, as if it were not scheduled.
     Pause { node: u32, until: Time },
-    /// One engine is paused, while the others of its node continue.
+    /// One engine is paused, while the node's other engines keep running.
     Stall { engine_id: EngineId, until: Time },
     /// An engine's link to a peer breaks and reconnects.
     Relink { engine: u32, nodes: [u32; 2] },
@@ -36,19 +36,20 @@ pub(super) enum Event {
     Crash { node: u32 },
     /// A node starts.
     Start { node: u32 },
-    /// The set of blocked links changes. They buffer their frames if `buffers` is set, and otherwise lose them.
+    /// The set of blocked links changes. Frames on a blocked link are buffered if `buffers` is set, and are otherwise
+    /// lost.
     Cut { blocked: Vec<(u32, u32)>, buffers: bool },
     /// The operator or the adversary changes the membership.
     ChangeMembers,
-    /// A node loses its disk for good.
+    /// A node permanently loses its disk.
     LoseDisk { node: u32 },
     /// A node is told to stop, and transfers its leaderships.
     Resign { node: u32 },
     /// The next sync of a node's WAL fails. The node stops, and only earlier writes are certainly durable.
     SyncFails { node: u32 },
-    /// A node's disk is full for a while: the node stops whenever it makes a file.
+    /// A node's disk is full for a while: the node stops whenever it tries to create a file.
     Full { node: u32, until: Time },
-    /// A flood of a shard begins; `None` ends the flood.
+    /// The simulator starts to overload `shard` with writes. If `shard` is `None`, it stops doing so.
     Flood { shard: Option<u32> },
     /// The backup actor takes a step.
     BackUp,
@@ -62,7 +63,7 @@ pub(super) enum Event {
     Pushed { generation: u32, bytes: Vec<u8> },
     /// The fuzzer sends something.
     Fuzz,
-    /// A leader is made to send cross-shard messages.
+    /// The simulator makes a leader send cross-shard messages.
     ShardMessages,
     /// A topic client takes a step.
     TopicClient { id: u32 },

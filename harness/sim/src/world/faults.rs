@@ -1,4 +1,4 @@
-//! Fault injection: the faults that a seed has, and their schedule.
+//! Fault injection: chooses the faults for a seed, and schedules them.
 
 use super::World;
 use super::events::{Event, Incoming};
@@ -17,13 +17,13 @@ use wire::random::Random;
 /// The conditions of a run. They are drawn from the seed, so seeds differ in their kinds of faults and load as well as
 /// in timing.
 pub(super) struct Conditions {
-    /// The longest that a write takes to be synced.
+    /// The maximum time to sync a write, in microseconds.
     pub(super) sync_micros_max: u64,
-    /// 1 message in this many is late.
+    /// One in this many messages is delivered late.
     pub(super) late_one_in: u32,
-    /// The longest that a late message takes.
+    /// The maximum delay of a late message, in microseconds.
     pub(super) late_micros_max: u64,
-    /// The longest from one fault to the next.
+    /// The maximum interval between two faults, in milliseconds.
     pub(super) fault_every_millis_max: u64,
     /// A node whose syncs take twenty times as long.
     pub(super) slow_node: Option<u32>,
@@ -35,21 +35,21 @@ pub(super) struct Conditions {
     pub(super) segment_bytes: u64,
     /// The maximum number of WAL segments.
     pub(super) segments_max: u32,
-    /// The longest that a snapshot takes to be saved.
+    /// The maximum time to save a snapshot, in milliseconds.
     pub(super) save_millis_max: u64,
     /// The time for which a preferred leader must be caught up before leadership returns to it.
     pub(super) balance_millis: u64,
-    /// The longest value that clients write, in bytes.
+    /// The maximum length of a value that clients write, in bytes.
     pub(super) value_bytes_max: usize,
     /// The cache budget of one shard, in bytes.
     pub(super) cache_bytes_max: u64,
     /// True if the membership changes, and nodes beyond the initial members join.
     pub(super) members_change: bool,
-    /// The part of a snapshot that is written or restored in one loop iteration.
+    /// The amount of a snapshot that is written or restored in one loop iteration.
     pub(super) slice: Slice,
     /// The clients' load.
     pub(super) load: Load,
-    /// True if each node draws its own election timeout at every start.
+    /// True if each node picks its own random election timeout every time it starts.
     pub(super) unequal_timeouts: bool,
     /// The maximum clock rate error, in parts per million. Leases are safe only up to [`CLOCKS_OFF_BOUND`].
     pub(super) clocks_off_millionths_max: i32,
@@ -58,53 +58,60 @@ pub(super) struct Conditions {
 /// The event that unblocks all links.
 const HEAL: Event = Event::Cut { blocked: Vec::new(), buffers: false };
 
-/// The most that a clock's rate may be off. A leader's lease ends a tenth before its followers' shortest election
-/// timeout, each by its own clock: `0.9 / (1 - d) <= 1 / (1 + d)` up to d = 1/19.
+/// The largest clock rate error at which leader leases are treated as safe, in parts per million.
+///
+/// A lease lasts 0.9 of the followers' shortest election timeout. In the worst case, the leader's clock is slow by `d`
+/// and a follower's is fast by `d`. The lease still ends first if `0.9 / (1 - d) <= 1 / (1 + d)`, which is true up to d
+/// = 1/19.
 pub(super) const CLOCKS_OFF_BOUND: i32 = 50_000;
 
-/// The number of disk losses attempted in a run with membership changes. Each happens only if the cluster tolerates it
-/// then.
+/// The number of disk losses attempted in a run with membership changes. An attempt is skipped unless the cluster can
+/// tolerate the loss at that moment.
 const LOSSES_TRIED: u32 = 12;
 /// The longest pause of a node, unless its host is suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The time for which clients use both the old and the new leader. The old one steps down sooner.
+/// The time after an election during which clients write to the new leader and read from the deposed one. The deposed
+/// leader steps down within this time.
 const TWO_LEADERS_FOR: Duration = Duration::from_millis(200);
 /// The heartbeat interval of an idle leader.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(50);
 /// The length of a leader's targeted pause. It usually exceeds a follower's election timeout, but ends just before the
 /// leader would step down.
 const LEADER_PAUSE_MILLIS: std::ops::Range<u64> = 240..299;
-/// Nodes have unequal election timeouts in 1 seed of this many.
+/// In one of this many seeds, nodes have unequal election timeouts.
 const UNEQUAL_ONE_IN: u64 = 4;
-/// The node with the slowest clock is isolated after 1 in this many of its commits as a leader.
+/// While the node with the slowest clock leads, each commit isolates that node with probability `1 / SLOWEST_ONE_IN`.
 const SLOWEST_ONE_IN: u32 = 10;
-/// A cache budget that fits all keys, in bytes.
+/// A cache budget that is large enough for all keys, in bytes.
 const ROOM_ENOUGH: u64 = 1 << 20;
-/// In 1 seed of this many, the cache fits at most two of the largest entries.
+/// In one of this many seeds, the cache has room for at most two entries of the largest size.
 const SCARCE_ONE_IN: u64 = 7;
-/// A key's length.
+/// The assumed length of a cache key, in bytes, for sizing a small cache.
 const KEY_BYTES: usize = 8;
-/// The length of the shortest value.
+/// The minimum length of a value that clients write, in bytes.
 const VALUE_BYTES_MIN: usize = 8;
-/// After 1 commit in this many, the meta shard's leader is cut off from one voter and then from the other.
+/// With probability `1 / VOTER_RESTART_ONE_IN`, a commit triggers a fault that cuts the meta shard's leader off from
+/// one voter and then from the other.
 const VOTER_RESTART_ONE_IN: u32 = 40;
-/// The time between those two cuts, in milliseconds. The first voter is requesting votes by then.
+/// The delay between cutting the meta shard's leader off from the first voter and from the second, in milliseconds. The
+/// first voter is requesting votes by then.
 const VOTER_RESTART_MILLIS: std::ops::Range<u64> = 160..460;
-/// Clients mostly acquire locks in 1 seed of this many.
+/// In one of this many seeds, most client calls acquire locks.
 const LOCK_HEAVY_ONE_IN: u64 = 3;
-/// In every fourth lock-heavy seed, clients do little else and use rare kinds of waits.
+/// In every fourth lock-heavy seed, clients make almost only lock calls, and use rare kinds of waits.
 const RARE_WAITS_ONE_IN: u64 = 4 * LOCK_HEAVY_ONE_IN;
-/// All clients have near caches in 1 seed of this many.
+/// In one of this many seeds, all clients have near caches.
 const HOT_KEYS_ONE_IN: u64 = 6;
-/// Clients watch keys in 1 seed of this many.
+/// In one of this many seeds, clients watch keys.
 const WATCHED_ONE_IN: u64 = 5;
-/// Clients own cache entries in 1 seed of this many.
+/// In one of this many seeds, clients take ownership of cache entries.
 const OWNED_ONE_IN: u64 = 11;
-/// Clients send lists of cache operations in this many seeds of 13.
+/// The number of seeds out of every 13 in which clients send lists of cache operations.
 const LISTED_IN_13: u64 = 2;
-/// Clients are busy in 1 seed of this many, unless that seed has the mild conditions for topics.
+/// In 1 seed of this many, clients barely pause (see `Conditions::busy`). The mild conditions of a run with topics take
+/// precedence.
 const BUSY_ONE_IN: u64 = 23;
-/// The membership changes in 1 seed of this many.
+/// In one of this many seeds, the membership changes.
 pub(super) const MEMBERS_CHANGE_ONE_IN: u64 = 3;
 
 impl Conditions {
@@ -113,7 +120,7 @@ impl Conditions {
         let off = options.clocks_off_millionths;
         drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
         let conditions = match options.shape {
-            // A message's lifecycle has many steps, so 3 of 4 seeds with topics have mild conditions.
+            // A message's lifecycle has many steps, so 3 in 4 seeds that use topics get milder faults.
             Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Conditions {
                 sync_micros_max: 400,
                 late_micros_max: 2_000,
@@ -144,7 +151,7 @@ impl Conditions {
                     clients: 7,
                     pause_millis_max: 12,
                     hold_millis_max: 20,
-                    // Pops outnumber pushes, so little is left to drain.
+                    // Pops outnumber pushes, so few messages are left to drain at the end of the run.
                     push_percent: 9,
                     speedup: 1,
                     window_max: 1,
@@ -162,8 +169,11 @@ impl Conditions {
         if options.splits { conditions.for_splits(seeds) } else { conditions }
     }
 
-    /// A split must find the shards busy and make progress while the faults last, so most seeds have fewer faults that are not aimed
-    /// at it. More of them have watches and owned keys. Each doubling halves a shard's cache, so that starts larger.
+    /// Adjusts the conditions for a run with shard splits:
+    ///
+    /// - Faults are milder in 5 seeds of 6, so that shards stay busy and splits make progress during the fault phase.
+    /// - More seeds have watches and owned keys.
+    /// - The cache starts larger, because each doubling of the shard count halves a shard's budget.
     fn for_splits(mut self, seeds: &mut Random) -> Conditions {
         self.load.watches |= seeds.u32(..4) == 0;
         self.load.owns |= seeds.u32(..10) == 0;
@@ -180,7 +190,8 @@ impl Conditions {
         }
     }
 
-    /// There are no ordinary clients, members seldom change, and the cache evicts nothing. Long waits and polls need some calm, which 2 seeds of 3 have.
+    /// Adjusts the conditions for a run without ordinary clients: members seldom change, and the cache evicts nothing.
+    /// Faults are milder in 2 seeds of 3, so that long waits and polls can complete.
     fn without_clients(self, seeds: &mut Random) -> Conditions {
         let load = Load { clients: 0, lists: false, ..self.load };
         let members_change = self.members_change && seeds.u32(..4) == 0;
@@ -199,8 +210,8 @@ impl Conditions {
         }
     }
 
-    /// Makes clients barely pause or wait, and the cluster fast enough for them. Targeted faults are off, because they
-    /// would trigger almost constantly.
+    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep up. Targeted faults
+    /// are disabled, because they would trigger almost constantly.
     fn busy(self) -> Conditions {
         let (pause_millis_max, hold_millis_max, push_percent, speedup) = (8, 30, 9, 20);
         Conditions {
@@ -214,13 +225,13 @@ impl Conditions {
         }
     }
 
-    /// The shortest election timeout that a node is started with.
+    /// Chooses the minimum election timeout for a node that is starting.
     pub(super) fn draw_timeout(&self, rng: &mut Random) -> Duration {
         let millis = if self.unequal_timeouts { [150, 150, 350, 700][rng.usize(..4)] } else { 150 };
         Duration::from_millis(millis)
     }
 
-    /// Reports whether the cache fits all keys.
+    /// Reports whether the cache is large enough for all keys.
     pub(super) fn room(&self) -> Room {
         if self.cache_bytes_max >= ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
     }
@@ -268,7 +279,7 @@ impl Conditions {
         // Hot keys are not combined with eviction: each evictable write adds an event of unknown time to the
         // linearizability search.
         if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.hot_keys {
-            // If all entries have the same size, the leader always finds one to evict.
+            // In half of these seeds, all entries have the same size, so the leader always finds one to evict.
             let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
             if alike {
                 drawn.value_bytes_max = VALUE_BYTES_MIN;
@@ -277,7 +288,7 @@ impl Conditions {
             drawn.cache_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
             drawn.load.evicts = true;
         }
-        // A rare wait takes many steps to set up, and a lost session undoes them.
+        // Use mild faults, because a rare kind of lock wait takes many steps to set up, and a lost session undoes them.
         if drawn.load.rare_waits {
             (drawn.sync_micros_max, drawn.late_micros_max) = (400, 2_000);
             drawn.fault_every_millis_max = 3_000;
@@ -295,7 +306,7 @@ impl World {
             match self.faults.u32(..18) {
                 kind @ 0..=3 => {
                     let node = self.faults.u32(..nodes);
-                    // A graceful shutdown, which the crash may interrupt at any step.
+                    // Begin a graceful shutdown first. The crash may interrupt it at any step.
                     if kind == 0 {
                         self.schedule(at - lasts / 100, Event::Resign { node });
                     }
@@ -347,7 +358,7 @@ impl World {
         }
     }
 
-    /// Schedules pauses and broken links of single engines, if nodes have several.
+    /// Schedules pauses and link failures that affect a single engine, if nodes run several engines.
     pub(super) fn schedule_faults_of_engines(&mut self) {
         let (end, nodes, engines) =
             (self.options.faulty, self.nodes.len() as u32, self.layout.engines);
@@ -370,8 +381,8 @@ impl World {
         }
     }
 
-    /// Injects faults that target the events of a loop iteration. For example, one node or all lose power for
-    /// milliseconds while a vote is being written, or right after a commit.
+    /// Injects faults that are timed to hit the events in `triggers`, from node `id`'s loop iteration. For example, one
+    /// or all nodes briefly lose power while a vote is being written, or right after a commit.
     pub(super) fn aim(&mut self, id: u32, triggers: Triggers) {
         if let Some(group) = triggers.elected.filter(|_| self.is_faulty()) {
             self.aim_at_promotion(group, id);
@@ -434,7 +445,7 @@ impl World {
     /// one iteration.
     fn pause_leader(&mut self, leader: u32) {
         let clock = &self.clocks[leader as usize];
-        // All groups of a node send their heartbeats at multiples of the interval.
+        // All groups of a node send their heartbeats at multiples of `HEARTBEAT` on the node's clock.
         let every = HEARTBEAT.as_nanos() as u64;
         let round = Time((clock.read(self.now).0 / every + 1) * every);
         let sent = clock.true_time_of(round).since(self.now) + Duration::from_micros(25);
@@ -461,8 +472,9 @@ impl World {
         self.schedule(soon + back, Event::Start { node });
     }
 
-    /// Cuts a node, ideally a leader, off from one voter and then from the others, which may restart at that moment. No
-    /// new leader may be elected before the old lease ends.
+    /// Cuts a node, ideally a leader, off in two steps: first from one voter, then from the remaining nodes. Those
+    /// nodes may restart at the second step. This tests that no new leader is elected before the old leader's lease
+    /// ends.
     fn isolate_in_steps(&mut self, at: Duration, isolated: u32) {
         let nodes = self.nodes.len() as u32;
         let first = (isolated + self.faults.u32(1..nodes)) % nodes;
@@ -517,7 +529,7 @@ impl World {
         self.schedule(then + Duration::from_millis(200), HEAL);
     }
 
-    /// Cuts a node off from all peers at once, for a while. It may be a leader whose slow clock prolongs its lease.
+    /// Temporarily cuts a node off from all its peers. The node may be a leader whose slow clock prolongs its lease.
     pub(super) fn isolate(&mut self, at: Duration, isolated: u32) {
         let others = self.all().filter(|other| *other != isolated);
         let blocked = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
@@ -540,7 +552,7 @@ impl World {
         }
     }
 
-    /// Draws the links to block: all of one node, only its outgoing ones, or a random set.
+    /// Randomly chooses links to block: all links of one node, only that node's outgoing links, or an arbitrary set.
     pub(super) fn cut(&mut self) -> Vec<(u32, u32)> {
         let nodes = self.all();
         let all = self.all().flat_map(|a| nodes.clone().map(move |b| (a, b)));
@@ -556,8 +568,9 @@ impl World {
     pub(super) fn stop_faults(&mut self) {
         self.blocked.clear();
         self.buffered.clear();
-        // A segment is freed by a snapshot of every group. With many groups, their renewals fill the smallest WAL faster than the
-        // slowest snapshots free it, and clients barely get a write in.
+        // Speed up snapshots so that the clients can finish. Freeing a WAL segment takes a snapshot of every group, and
+        // splits create many groups. With the smallest WAL and the slowest snapshots, session renewals alone would fill
+        // the WAL faster than it is freed.
         if self.options.splits {
             self.conditions.save_millis_max = self.conditions.save_millis_max.min(150);
         }

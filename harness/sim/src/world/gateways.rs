@@ -1,4 +1,5 @@
-//! Runs the gateway workload: it connects the gateways to the network, and tells their checker about faults.
+//! Runs the gateway workload: connects the gateways to the simulated network, and reports faults to the gateway
+//! checker.
 
 use super::World;
 use super::events::{Event, Incoming};
@@ -14,7 +15,7 @@ use std::rc::Rc;
 
 /// The longest time between two checks for overdue waits.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// The longest allowance for slow disks and late messages.
+/// The cap on the grace period that the lock checker adds to deadlines to allow for slow disks and late messages.
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
 impl World {
@@ -79,7 +80,7 @@ impl World {
         self.gateways_at = self.now;
     }
 
-    /// Checks that no wait or abandoned grant is overdue.
+    /// Checks that no lock wait or abandoned grant of the gateways' callers has outlasted its deadline.
     pub(super) fn check_gateway_waits(&self) -> Result<(), Failure> {
         let (Some(gateways), Some(checker)) = (&self.gateways, &self.invariants.gateways) else {
             return Ok(());
@@ -97,14 +98,15 @@ impl World {
             .map_err(Failure::Safety)
     }
 
-    /// Describes what keeps a run with gateways from ending, if anything does.
+    /// Describes the unfinished gateway work that keeps the run from ending, if there is any.
     pub(super) fn gateway_work_left(&self) -> Option<String> {
         let busy = (!self.gateways.as_ref()?.are_finished())
             .then(|| "callers or gateways are busy".into());
         busy.or_else(|| self.invariants.gateways.as_ref()?.borrow().leftovers())
     }
 
-    /// Checks the callers' history, and adds their coverage. Returns the number of their requests.
+    /// Checks the history of the gateways' callers, and adds the cases that it covered to `cells`. Returns the number
+    /// of requests.
     pub(super) fn check_gateways(&self, cells: &mut Coverage) -> Result<u64, Failure> {
         if let Some(checker) = &self.invariants.gateways {
             checker.borrow().check_history().map_err(Failure::Safety)?;

@@ -96,7 +96,7 @@ struct World {
     clients: Clients,
     /// The time of each client's next step.
     client_at: Vec<Time>,
-    /// Directed links that let nothing through.
+    /// The network links that drop all messages. Each pair blocks one direction.
     blocked: BTreeSet<(u32, u32)>,
     /// True if blocked links put their frames in `buffered` instead of losing them.
     buffers: bool,
@@ -114,14 +114,14 @@ struct World {
     leader_faults: Random,
     /// The random stream for faults that target a restarted voter.
     restart_faults: Random,
-    /// The random stream for floods.
+    /// The random stream for write floods.
     floods: Random,
     flood: Option<Flood>,
     /// The random stream for delays between a node's engines, and for faults of single engines.
     siblings: Random,
-    /// Decides the engine count of a starting node, in seeds where that changes.
+    /// The random stream for the engine count of a starting node. `None` in seeds where engine counts never change.
     regroups: Option<Random>,
-    /// The number of floods so far.
+    /// The number of write floods started so far.
     flooded: u32,
     backups: Backups,
     subscriber: Subscriber,
@@ -182,8 +182,7 @@ impl World {
             build: Build::first(&options),
         }));
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
-        let (off, cache_bytes_max) =
-            (conditions.clocks_off_millionths_max, conditions.cache_bytes_max);
+        let off = conditions.clocks_off_millionths_max;
         let (clocks, slowest) = Clock::draw(&mut clock_rng, count, off);
         let (value_bytes_max, load) = (conditions.value_bytes_max, conditions.load);
         let clients = Clients::new(seeds.u64(..), value_bytes_max, count, layout, load);
@@ -205,7 +204,6 @@ impl World {
             blocked: BTreeSet::new(),
             buffers: false,
             buffered: Vec::new(),
-            conditions,
             faults: seeds.fork(),
             aims: seeds.fork(),
             membership: Random::new(options.seed ^ 0x6d65_6d62_6572_7300),
@@ -232,7 +230,7 @@ impl World {
             outages: outages::Outages::new(options.seed),
             outbox_rng: World::outbox_rng_of(options.seed),
             outbox_count: 0,
-            invariants: Invariants::new(off, cache_bytes_max, layout),
+            invariants: Invariants::new(off, conditions.cache_bytes_max, layout),
             checked_at: Time(0),
             available: [false; SHARDS_MAX as usize],
             leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],
@@ -249,10 +247,11 @@ impl World {
             damaged: 0,
             incarnations: 0,
             dead: BTreeSet::new(),
+            conditions,
         }
     }
 
-    /// Every node.
+    /// Returns the indexes of all nodes.
     fn all(&self) -> std::ops::Range<u32> {
         0..self.nodes.len() as u32
     }

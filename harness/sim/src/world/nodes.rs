@@ -30,7 +30,7 @@ use wire::header::PROTOCOL_MAX;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::peer::{Join, Probe};
 
-/// During the fault phase, 1 probe in this many is delayed, so that later frames overtake it.
+/// During the fault phase, one probe in this many is delayed, so that later frames overtake it.
 const PROBES_LATE_ONE_IN: u32 = 3;
 /// The longest extra delay of a duplicate frame or a late probe, in milliseconds.
 const LATER_MILLIS_MAX: u64 = 800;
@@ -52,7 +52,7 @@ impl World {
         slot.turn_at = slot.turn_at.min(earliest);
     }
 
-    /// The time and the engine of the next loop iteration. The lowest id wins a tie.
+    /// Returns when the next loop iteration is due, and which engine runs it. The lowest engine id wins a tie.
     pub(super) fn next_turn(&self) -> (Time, EngineId) {
         let mut next = (Time::MAX, EngineId { node: u32::MAX, engine: 0 });
         for (node, of) in (0..).zip(&self.nodes) {
@@ -211,7 +211,7 @@ impl World {
         if outdated.is_some() { self.leave_behind(id) } else { self.check_levels(id) }
     }
 
-    /// Checks an engine's output on a client connection, and sends it to the actor that has this index.
+    /// Checks an engine's output on client connection `index`, and sends it to the actor that uses that connection.
     fn send_answers(
         &mut self,
         at: EngineId,
@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// Saves a member list in the node's manifest, if it is newer.
+    /// Saves a member list in the node's manifest if its epoch is higher than that of the saved list.
     fn save_member_list(&mut self, id: u32, nodes: &[u8]) {
         let epoch = |nodes: &[u8]| Meta::restore(nodes).map_or(0, |nodes| nodes.epoch());
         let member_list = &mut self.nodes[id as usize].member_list;
@@ -299,7 +299,7 @@ impl World {
         }
     }
 
-    /// Completes a WAL write, or one copy of its high-water mark.
+    /// Completes a disk write: either a WAL batch, or one copy of the WAL's high-water mark.
     pub(super) fn on_written(&mut self, at: EngineId, incarnation: u64, position: Position) {
         let node = &mut self.nodes[at.node as usize];
         if node.incarnation != incarnation {
@@ -325,8 +325,8 @@ impl World {
         self.schedule(takes, Event::Written { engine_id: at, incarnation, position });
     }
 
-    /// Writes a copy of the high-water mark of a new segment, before the sync is reported. The power may fail
-    /// meanwhile.
+    /// Schedules the write of one copy of the WAL's high-water mark after a new segment is opened, and sometimes a
+    /// crash during it. The engine learns of the sync only after all copies are written.
     fn write_high_water(&mut self, at: EngineId, position: Position) {
         self.sync(at, position);
         self.aim_at_opening(at.node);
@@ -354,7 +354,7 @@ impl World {
         };
         let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // A duplicate may arrive long after the original. A probe may be as late, because nothing waits for it.
+            // A duplicate may arrive long after the original. Probes may be just as late, as nothing waits for them.
             let is_late = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
             let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
@@ -418,7 +418,7 @@ impl World {
         Ok(())
     }
 
-    /// Opens an engine on its disk, on an empty one if it is damaged.
+    /// Opens an engine on its disk. A disk that is found damaged is replaced with an empty one.
     fn open(
         &mut self,
         at: EngineId,
@@ -440,7 +440,7 @@ impl World {
         Ok(opened)
     }
 
-    /// Reports the links between a started engine and its peers as up.
+    /// Delivers `PeerUp` to both ends of each link between a newly started engine and its peers.
     fn link_up(&mut self, at: EngineId) {
         for node in self.all().filter(|other| *other != at.node) {
             self.layout.linked(at, node).for_each(|to| self.deliver(to, Incoming::PeerUp(at.node)));
@@ -465,7 +465,8 @@ impl World {
         Incarnation([if self.nodes[id as usize].is_initial { id as u8 + 1 } else { 0xaa }; 16])
     }
 
-    /// A secret that differs for each engine and each start, because replicated state must not depend on it.
+    /// Returns a secret that differs for each engine and each restart, so that replicated state that wrongly depends on
+    /// the secret diverges.
     pub(super) fn secret(&self, EngineId { node, engine }: EngineId) -> Secret {
         let (incarnation, mut bits) = (self.nodes[node as usize].incarnation, [0; 16]);
         let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | incarnation;
@@ -531,7 +532,7 @@ impl World {
         self.schedule(back, Event::Start { node: id });
     }
 
-    /// Returns whether a node can create a file, and stops the node if not.
+    /// Returns true if the node has disk space for a new file. If its disk is full, stops the node and returns false.
     pub(super) fn has_space(&mut self, id: u32) -> bool {
         let has = self.now >= self.nodes[id as usize].full_until;
         if !has {
@@ -540,7 +541,7 @@ impl World {
         has
     }
 
-    /// Simulates a power failure. Each unsynced page survives at random.
+    /// Simulates a power failure. Each unsynced disk page is randomly kept or lost.
     pub(super) fn crash(&mut self, id: u32) {
         if !self.is_up(id) {
             return;
@@ -569,7 +570,7 @@ impl World {
     }
 }
 
-/// Shows the start or the end of a connection to the checker of principals, before the engine learns of it.
+/// Reports an opened or closed connection to the `AuthChecker`, before the engine learns of it.
 fn observe_connection(
     invariants: &mut Invariants,
     now: Time,

@@ -1,9 +1,14 @@
 //! Wall clocks, persisted timestamps, and outages of the whole cluster.
 //!
-//! Every start is a reboot, so nodes measure outages with their wall clocks. A crash may lose the latest timestamp. In some seeds
-//! all nodes are down for seconds while clients work, and one node's wall clock jumps ahead at each boot. The other checkers verify
-//! that nothing expires early. Those seeds end with one long outage, which the expiry clocks must count and the shards' clocks must
-//! not.
+//! Every simulated start is a reboot, so a node measures an outage by comparing its wall clock with a timestamp that it
+//! persisted. A crash may lose the latest timestamp.
+//!
+//! Some seeds add two tests:
+//!
+//! - While clients work, all nodes go down for seconds, and one node's wall clock jumps ahead at each boot. The usual
+//!   checkers verify that nothing expires early.
+//! - The run ends with one long outage. Each shard's own clock must not count it. The shard's expiry clock, which is
+//!   its own clock plus the measured downtime, must count it.
 
 use super::World;
 use super::events::Event;
@@ -17,28 +22,29 @@ use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use wire::random::Random;
 
-/// The cluster has long outages in 1 seed of this many.
+/// The cluster has long outages in one of every `OUTAGES_ONE_IN` runs.
 const OUTAGES_ONE_IN: u64 = 13;
 /// The first node's wall clock when a run begins: some seconds before 8:00 UTC, so that cron schedules fire.
 const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
 /// The amount by which each node's wall clock is ahead of the previous node's.
 const SKEW_MS: u64 = 700;
-/// The jump of a wrong wall clock at each boot.
+/// The amount by which a faulty wall clock jumps at each boot, in milliseconds.
 const JUMP_MS: u64 = 60_000;
-/// An engine gets the wall clock at this interval, as in the server.
+/// The interval at which an engine is given the wall-clock time, as in the server.
 const WALL_CLOCK_EVERY: Duration = Duration::from_secs(1);
-/// The longest time that a stamp takes to become durable.
+/// The longest time that an engine's persisted timestamp takes to become durable.
 const SAVE_MAX: Duration = Duration::from_millis(20);
 /// Enough time for leaders to report their clocks twice, or for a restarted cluster to elect leaders and count the
 /// outage.
 const CONVERGES_WITHIN: Duration = Duration::from_millis(2_500);
-/// The allowance for late messages and stale stamps, beside the margin.
+/// The tolerance for late messages and stale timestamps when checking a measured outage, in addition to the engine's
+/// own safety margin.
 const SLACK: Duration = Duration::from_millis(500);
 
 pub(super) struct Outages {
     rng: Random,
     are_long: bool,
-    /// The node whose wall clock jumps, and the sum of its jumps.
+    /// The node whose wall clock the simulator makes jump, and the sum of those jumps so far.
     wrong: (u32, u64),
     engines: BTreeMap<(u32, u32), Stamps>,
 }
@@ -47,7 +53,8 @@ pub(super) struct Outages {
 #[derive(Default)]
 struct Stamps {
     stamp: Vec<u8>,
-    /// The previous timestamp, and the time until which a power failure reverts to it.
+    /// The previous timestamp, and the time at which `stamp` becomes durable. A power failure before that time restores
+    /// the previous timestamp.
     older: Option<(Vec<u8>, Time)>,
     wall_clock_at: u64,
 }
@@ -63,13 +70,14 @@ impl Outages {
         self.engines.entry((at.node, at.engine)).or_default()
     }
 
-    /// A node's wall clock at the true time `world`.
+    /// Returns a node's wall-clock reading, in Unix milliseconds, when the simulator's true time is `world`.
     pub(super) fn unix_ms(&self, world: Time, node: u32) -> u64 {
         let jumped = if node == self.wrong.0 { self.wrong.1 } else { 0 };
         FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(node) * SKEW_MS + jumped
     }
 
-    /// Gives an engine its node's wall clock, if that is due. `world` is the true time, and `now` the node's time.
+    /// Gives an engine its node's wall-clock time if an update is due. `world` is the true time, and `now` is the
+    /// node's time.
     pub(super) fn tell_wall_clock(
         &mut self,
         world: Time,
@@ -115,7 +123,7 @@ impl Outages {
 }
 
 impl World {
-    /// Gives an engine that was just opened the wall clock and its stamp.
+    /// Gives a newly opened engine the wall-clock time and its persisted timestamp.
     pub(super) fn tell_start(&mut self, at: EngineId) {
         let now = self.clocks[at.node as usize].read(self.now);
         let slot = &mut self.nodes[at.node as usize].slots[at.engine as usize];
@@ -154,7 +162,8 @@ impl World {
         }
     }
 
-    /// Stops the converged cluster for a long time, and checks that only the expiry clocks count the outage.
+    /// Stops the converged cluster for a long time. Then checks that the outage advanced each shard's expiry clock, but
+    /// not its ordinary clock.
     pub(super) fn check_outage(&mut self) -> Result<(), Failure> {
         if !self.has_long_outages() {
             return Ok(());
@@ -165,7 +174,7 @@ impl World {
         self.schedule_power_failure(Duration::ZERO, lasts);
         self.until(self.now + lasts + 2 * CONVERGES_WITHIN)?;
         let passed = self.now.since(began);
-        // A wall clock that is up to a second old is continued at the node's rate.
+        // Allow for drift: an engine extrapolates a wall-clock reading for up to a second, at its own clock's rate.
         let off = self.conditions.clocks_off_millionths_max.unsigned_abs();
         let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
@@ -187,7 +196,7 @@ impl World {
         Ok(())
     }
 
-    /// Each shard's clock and expiry clock, as its leader has them.
+    /// Returns `[clock, expiry clock]` for each shard, read from its leader, or `None` for a shard without a leader.
     fn shard_clocks(&self) -> Vec<Option<[Duration; 2]>> {
         let of_leader = |group| {
             let (node, shard) = self.replicas(group).find(|(_, it)| it.raft().is_leader())?;

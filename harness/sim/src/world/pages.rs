@@ -1,4 +1,5 @@
-//! The page files that store message bodies. They are slow, their disk may be full, and on one node reads sometimes fail.
+//! Simulates the page files that store message bodies. Their I/O can be slow, their disk may be full, and on one node
+//! reads sometimes fail. Two invariants are checked:
 //!
 //! - Each page that a recorded snapshot refers to, and that is still in use, is on that node's disk.
 //! - At the end of the run, no file remains for a page that is not in use.
@@ -18,14 +19,14 @@ use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, VecDeque};
 use wire::random::Random;
 
-/// On the node with unreliable reads, 1 read in this many fails, and another has a bit flipped.
+/// On the node with an unreliable disk, one in this many reads fails, and about as many return a flipped bit.
 const FAILS_ONE_IN: u32 = 10;
-/// 1 page job in this many is slow.
+/// On average, one in this many disk operations on queue pages is slow.
 const SLOW_ONE_IN: u32 = 16;
-/// The longest duration of a page job that is not slow, in microseconds.
+/// The longest duration of a normal (not slowed) disk operation on a queue page, in microseconds.
 const QUICK_MICROS_MAX: u64 = 1_000;
 
-/// The pages on one disk.
+/// The queue page files on one simulated disk.
 #[derive(Default)]
 pub(super) struct Pages {
     pub(super) files: BTreeMap<(GroupId, u64), Vec<u8>>,
@@ -35,7 +36,7 @@ pub(super) struct Pages {
     busy_until: Option<Time>,
 }
 
-/// One seed's queue budgets and page faults.
+/// The queue budgets of one simulation run, and the faults that it injects into page files.
 pub(super) struct Paging {
     pub(super) memory: QueueBudget,
     slow_micros_max: u64,
@@ -140,7 +141,7 @@ impl World {
         self.arrive(at, incarnation, Incoming::PageLoaded(group, page, file));
     }
 
-    /// The pages of a group that are in use, each with the index that sealed it.
+    /// Returns a group's pages that are in use, each with the index of the log entry that sealed it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
         Some(&self.invariants.models.get(group.shard()? as usize)?.topics.as_ref()?.pages)
     }
@@ -150,7 +151,8 @@ impl World {
         let files = &self.slot(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
-            // Before its cut, a child uses its parent's pages.
+            // A shard that is being split off uses its parent's pages until the split takes effect, so fall back to
+            // those.
             let used =
                 self.pages_of(group).or(self.pages_of(self.invariants.splits.source(group, index)));
             for (page, sealed) in used.into_iter().flatten() {

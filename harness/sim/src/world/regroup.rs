@@ -12,10 +12,10 @@ use engine::cluster::regroup::{RegroupError, WalShape, Wanted, decide};
 use engine::engine::EngineConfig;
 use wire::random::Random;
 
-/// Nodes change their engine count in 1 seed of this many.
+/// Nodes change their engine count in one of every `SEEDS_ONE_IN` simulation runs.
 const SEEDS_ONE_IN: u32 = 3;
 
-/// The random stream of a seed in which nodes regroup.
+/// Returns the random generator for changes of the engine count, or `None` if this run has no such changes.
 pub(super) fn rng_of(&Options { seed, shape, .. }: &Options) -> Option<Random> {
     let mut rng = Random::new(seed ^ 0x7265_6772_6f75_7000);
     (shape == Shape::Drawn && rng.u32(..SEEDS_ONE_IN) == 0).then_some(rng)
@@ -62,7 +62,7 @@ impl World {
         Ok(())
     }
 
-    /// The node's manifest.
+    /// Builds the record that a node stores in its manifest.
     fn record(&mut self, id: u32) -> NodeRecord {
         let EngineConfig {
             cluster,

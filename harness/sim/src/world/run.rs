@@ -14,7 +14,7 @@ use engine::time::{Duration, Time};
 /// Simulates a cluster and checks the run.
 ///
 /// # Errors
-/// A [`Failure`] of safety or of liveness.
+/// A [`Failure`] if the run violates a safety or liveness property.
 pub fn run(options: Options) -> Result<Report, Failure> {
     let mut world = World::new(options);
     world.all().for_each(|node| world.schedule(Duration::ZERO, Event::Start { node }));
@@ -46,11 +46,11 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     let requests = world.check_gateways(&mut cells)? + world.check_tenants(&mut cells)?;
     world.compare_states()?;
     world.check_splits(&mut cells)?;
-    // Tenants leave their locks and messages behind.
+    // Skip the check for leftovers in the security workload, whose tenants do not clean up their locks and messages.
     if options.shape != Shape::Auth {
         world.check_empty()?;
     }
-    // These take long, and gateways, principals and splits have no part in them.
+    // Skip these slow checks in runs that test gateways, principals or splits, to which they are unrelated.
     if !matches!(options.shape, Shape::Gateways | Shape::Auth) && !options.splits {
         world.check_memory()?;
         world.check_outage()?;
@@ -97,7 +97,7 @@ impl World {
         Ok(())
     }
 
-    /// Schedules the first event of each actor that this seed has.
+    /// Schedules the first event of each actor that is enabled for this seed.
     fn schedule_actors(&mut self) {
         let Options { seed, shape, splits, .. } = self.options;
         if self.conditions.members_change {
@@ -116,7 +116,8 @@ impl World {
         if self.has_shard_messages() {
             self.schedule(Duration::from_millis(300), Event::ShardMessages);
         }
-        // The other actors know only the shards that exist at bootstrap.
+        // A run with splits omits backups, the subscriber and the fuzzer, because they know only the shards that exist
+        // at bootstrap.
         if splits {
             return self.schedule(Duration::from_millis(500), Event::Grow);
         }

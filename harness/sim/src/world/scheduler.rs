@@ -8,6 +8,8 @@ use super::trace::{CLIENT_STEP, TURN, number_of};
 use crate::Failure;
 use crate::clients::gateways::FIRST_GATEWAY;
 use crate::clients::topics::FIRST_TOPIC_CLIENT;
+use crate::layout::EngineId;
+use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use std::cmp::Reverse;
 
@@ -64,22 +66,10 @@ impl World {
     fn dispatch(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Peer { from, to, incarnation, frame } => {
-                // A frame to an earlier incarnation of a node is lost. A frame from a node that has since crashed still
-                // arrives.
-                if self.nodes[to.node as usize].incarnation != incarnation {
-                } else if !self.blocked.contains(&(from, to.node)) {
-                    self.deliver(to, Incoming::Peer(from, frame));
-                } else if self.buffers {
-                    self.buffered.push(Event::Peer { from, to, incarnation, frame });
-                }
+                self.on_peer_frame(from, to, incarnation, frame)
             }
             Event::Request { to, conn, incarnation, frame } => {
-                // Frames in flight on a broken connection are lost.
-                let has_core =
-                    !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
-                if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
-                    self.arrive(to, incarnation, Incoming::Request(conn, frame));
-                }
+                self.on_request_frame(to, conn, incarnation, frame)
             }
             Event::Reply { client, generation, bytes } => {
                 self.on_reply(client, generation, &bytes).map_err(Failure::Safety)?;
@@ -88,17 +78,13 @@ impl World {
                 self.on_written(engine_id, incarnation, position)
             }
             Event::Segment { engine_id, incarnation, slot } => {
-                if self.nodes[engine_id.node as usize].incarnation == incarnation
-                    && self.has_space(engine_id.node)
-                {
+                if self.finishes_write(engine_id.node, incarnation) {
                     self.slot_mut(engine_id).disk.finish_segment(slot);
                     self.deliver(engine_id, Incoming::Segment(slot));
                 }
             }
             Event::Saved { engine_id, incarnation, group, index } => {
-                if self.nodes[engine_id.node as usize].incarnation == incarnation
-                    && self.has_space(engine_id.node)
-                {
+                if self.finishes_write(engine_id.node, incarnation) {
                     self.slot_mut(engine_id).disk.finish_snapshot(group, index);
                     self.deliver(engine_id, Incoming::Saved(group, index));
                 }
@@ -144,6 +130,30 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn on_peer_frame(&mut self, from: u32, to: EngineId, incarnation: u64, frame: Vec<u8>) {
+        // A frame to an earlier incarnation of a node is lost. A frame from a node that has since crashed still
+        // arrives.
+        if self.nodes[to.node as usize].incarnation != incarnation {
+        } else if !self.blocked.contains(&(from, to.node)) {
+            self.deliver(to, Incoming::Peer(from, frame));
+        } else if self.buffers {
+            self.buffered.push(Event::Peer { from, to, incarnation, frame });
+        }
+    }
+
+    fn on_request_frame(&mut self, to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8>) {
+        // Frames in flight on a broken connection are lost.
+        let has_core = !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
+        if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
+            self.arrive(to, incarnation, Incoming::Request(conn, frame));
+        }
+    }
+
+    /// True if a file write succeeds: the node has not restarted since the write began, and its disk has space.
+    fn finishes_write(&mut self, node: u32, incarnation: u64) -> bool {
+        self.nodes[node as usize].incarnation == incarnation && self.has_space(node)
     }
 }
 

@@ -15,8 +15,10 @@ use wire::random::Random;
 const STEP_MILLIS_MAX: u64 = 40;
 
 impl World {
-    /// Schedules the topic clients, and gives each shard a topic model. Splits and lists of operations need that
-    /// model's shadow even without topics.
+    /// Schedules the topic clients, and gives each shard a `TopicModel`.
+    ///
+    /// Runs with splits or with lists of cache operations call this even without topics, because their checks need the
+    /// model's shadow state machine.
     pub(super) fn schedule_topic_clients(&mut self) {
         let config = self.restore_plan(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();
@@ -28,7 +30,7 @@ impl World {
         }
     }
 
-    /// Runs the scenarios that need no consensus, in the seeds that have topics.
+    /// Runs the topic scenarios that need no Raft cluster, if this simulation seed uses topics.
     pub(super) fn run_topic_scenarios(&self) -> Result<(), String> {
         if !are_used(&self.options) || self.options.splits {
             return Ok(());
@@ -48,8 +50,8 @@ impl World {
             partitions(&self.invariants.models).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && client.tick(self.now, works) {
             if works {
-                // No quotas are set with splits: the model cannot tell how much quota the other half's messages use
-                // until they are dropped.
+                // In a run with splits, pass 0 so that the client sets no quotas. After a split, a shard keeps the
+                // messages of its sibling until it drops them, and the model cannot tell how much quota they use.
                 client.work(if self.options.splits { 0 } else { self.layout.shards })
             } else {
                 client.drain(&left)

@@ -4,11 +4,12 @@ use super::events::Event;
 use crate::layout::EngineId;
 use engine::time::Time;
 
-/// The trace codes of an engine's loop iteration and of a client's step. No event has either code.
+/// The codes that represent an engine's loop iteration and a client's step in the trace hash. They differ from the
+/// codes of all `Event` variants.
 pub(super) const TURN: u64 = 0xfe;
 pub(super) const CLIENT_STEP: u64 = 0xff;
 
-/// The hash of all that happened, in order.
+/// A running hash of every step of a run, in order.
 pub(super) struct Trace(pub(super) u64);
 
 impl Trace {

@@ -16,7 +16,7 @@ use engine::level::{Kinds, Level};
 use engine::time::Duration;
 use wire::message::CacheDelete;
 
-/// The cluster is upgraded in 1 seed of this many.
+/// One in this many seeds runs a rolling upgrade.
 const UPGRADED_ONE_IN: u64 = 4;
 
 /// The build that a node runs.
@@ -28,7 +28,7 @@ pub(super) struct Build {
 }
 
 impl Build {
-    /// The build with which nodes start in this seed.
+    /// Returns the build that nodes initially run in this simulation.
     pub(super) fn first(options: &Options) -> Build {
         let older = is_upgraded(options);
         let level = if older { Level::OLDEST } else { Level::NEWEST };
@@ -48,7 +48,7 @@ fn is_upgraded(&Options { seed, shape, splits, .. }: &Options) -> bool {
 }
 
 impl World {
-    /// Sometimes upgrades or rolls back a node that is about to start.
+    /// Randomly decides whether to upgrade or roll back the build of a node that is about to start.
     pub(super) fn choose_build(&mut self, id: u32) {
         if !is_upgraded(&self.options) || !self.is_faulty() {
             return;

@@ -1,11 +1,12 @@
-//! A round robin over the nodes' HTTP ports, without health checks.
+//! A round-robin load balancer over the nodes' HTTP ports, without health checks.
 
 use crate::cluster::Servers;
 use crate::cluster::http::{Answer, Http};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The limit for one attempt. It exceeds the workers' waits, but not a long pause of a node, which therefore gets stale requests.
+/// The timeout of one attempt. It exceeds any wait that the workers request. It is deliberately shorter than a long
+/// node pause, to test a resumed node with requests that their senders have abandoned.
 const ATTEMPT_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Balancer {

@@ -1,8 +1,10 @@
-//! Workers that wait for locks, renew them, and write to a fenced resource.
+//! Workers that wait for locks, renew them, and write to a resource that checks fencing tokens.
 //!
-//! A holder counts its TTL from the send of its last successful acquire or renewal. If the resource refuses its write within that
-//! time, there were two holders or a fencing token fell. Some holders stall beyond their TTL, and some discard a grant, so
-//! every run has late writers and grants whose token never arrived.
+//! A holder counts its TTL from the time at which it sent its last successful acquire or renewal. The resource must
+//! accept its writes within that TTL. A refusal means that the lock had two holders, or that a fencing token decreased.
+//!
+//! Some holders stall beyond their TTL, so that every run has late writers. Some discard a grant, to simulate a lost
+//! reply.
 
 use super::shared::{FINISH_MAX, Phase, Reply, State, Worker};
 use crate::checks::{Belief, Violation, Writer, Written, lists_its_grant};
@@ -13,15 +15,15 @@ use std::time::{Duration, Instant};
 /// The number of locks.
 pub const NAMES: u32 = 2;
 const TTL: Duration = Duration::from_secs(3);
-/// The part of a TTL that a holder leaves for clock drift.
+/// The part of a TTL that a holder does not rely on, as a margin for clock drift.
 const MARGIN: Duration = Duration::from_millis(150);
 const RENEWALS_MAX: u64 = 3;
-/// One holder in this many stalls beyond its TTL.
+/// On average, one in this many lock holders stalls for longer than its TTL.
 const STALLS_ONE_IN: u64 = 60;
 /// One grant in this many is treated as if its answer had been lost.
 const DROPPED_ONE_IN: u64 = 8;
 
-/// A grant, as its holder knows it.
+/// The holder's own record of a lock grant.
 struct Held {
     name: u32,
     fence: u64,
@@ -44,7 +46,7 @@ impl Held {
         state.fences.check_late_writer(self.name, self.fence, says)
     }
 
-    /// Writes before and after each renewal, and then releases the lock.
+    /// Makes a fenced write before and after each renewal of the lease, and then releases the lock.
     fn work(mut self, worker: &mut Worker) {
         let (lock, token) = (path(self.name), self.token.clone());
         worker.judge(|state| self.write(state));
@@ -72,8 +74,10 @@ fn release(worker: &mut Worker, name: u32, token: &str) {
     worker.call(&format!("POST {}/release?token={token}", path(name)), "");
 }
 
-/// Waits for a random lock in up to 3 polls. Of the acquires with a key, half keep their place between the polls, and some are
-/// sent again after the grant.
+/// Waits for a random lock, with up to 3 long polls. Returns the lock's number and the reply if it was granted.
+///
+/// If `is_keyed`, the request has an idempotency key. Half of those requests keep their place in the wait queue between
+/// polls. Some are resent after the grant, as if the reply had been lost.
 fn acquire(worker: &mut Worker, owner: &str, is_keyed: bool) -> Option<(u32, Reply)> {
     let name = worker.random.u32(0..NAMES);
     let mut line = format!("POST {}?wait=700ms&{owner}", path(name));
@@ -120,7 +124,8 @@ pub fn in_session(mut worker: Worker) {
         }
         session.release_listed(&mut worker);
     }
-    // The session stays open, so a grant that it cannot release would stay held.
+    // Check that every lock becomes free. The session is kept open, so that its expiry cannot hide a grant that the
+    // worker failed to release.
     let deadline = Instant::now() + FINISH_MAX;
     while let Some(name) = (0..NAMES).find(|name| !is_free(&mut worker, *name)) {
         if !worker.is(Phase::Finishing) || Instant::now() > deadline {
@@ -149,12 +154,13 @@ fn fence_of(grant: &Value) -> Option<u64> {
 #[derive(Default)]
 struct Session {
     id: String,
-    /// The note on the session's grants, which identifies them when a lock is inspected.
+    /// The note that this session attaches to its grants, so that it can recognize them when it inspects a lock.
     note: String,
 }
 
 impl Session {
-    /// Renews the session, or replaces one that has ended. Returns the time until which it is open.
+    /// Renews the session, first opening one if none is open. Returns the time until which the session is guaranteed to
+    /// live.
     fn renew(&mut self, worker: &mut Worker) -> Option<Instant> {
         if self.id.is_empty() {
             let line = worker.keyed(&format!("POST /v1/sessions?ttl={}s", TTL.as_secs()));
@@ -169,16 +175,18 @@ impl Session {
         Some(reply.sent + TTL)
     }
 
-    /// Returns the fencing token of the session's grant of a lock, according to the lock.
+    /// Inspects a lock, and returns the fencing token of its grant if this session is the holder.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
         let holder = show(worker, name)?["held"].get(0)?.clone();
-        // No worker asks for a lease, so a grant with a deadline is provisional, and is not listed.
+        // Ignore provisional grants, which the session's listing omits. They are the only grants with a deadline,
+        // because no worker asks for a lease.
         fence_of(&holder)
             .filter(|_| holder["left_ms"].is_null())
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))
     }
 
-    /// Lists the session's locks, checks the list against the locks' own state, and releases them.
+    /// Lists the session's locks, checks that the list agrees with an inspection of each lock, and releases the listed
+    /// locks.
     fn release_listed(&self, worker: &mut Worker) -> Option<()> {
         if self.id.is_empty() {
             return None;

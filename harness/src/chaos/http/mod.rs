@@ -19,7 +19,7 @@ use shared::{Phase, Shared, Worker};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// The running workers. Dropping it makes them end without their final checks.
+/// A handle to the running workers. Dropping the handle stops them without their final checks.
 pub struct Workers {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,

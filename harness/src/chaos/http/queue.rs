@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 const QUEUE: &str = "/v1/queues/chaos-http-queue";
 const VISIBILITY: &str = "visibility=2s";
-/// A queue that stays empty for this long has no delivery in flight.
+/// Once the queue has stayed empty for this long, the consumer assumes that no delivery is still in flight.
 const EMPTY_FOR: Duration = Duration::from_secs(4);
-/// One acknowledged push in this many is sent again, as if its answer had been lost.
+/// One in this many acknowledged pushes is sent again, as if its reply had been lost.
 const REPEATED_ONE_IN: u64 = 4;
 const EXTENDED_ONE_IN: u64 = 4;
-/// One delivery in this many gets no ack, and must be redelivered.
+/// One in this many deliveries is not acknowledged, and must be redelivered.
 const ABANDONED_ONE_IN: u64 = 25;
 
 pub fn produce(mut worker: Worker) {
@@ -29,7 +29,7 @@ pub fn produce(mut worker: Worker) {
     worker.state().is_produced = true;
 }
 
-/// Returns whether the push was acknowledged.
+/// Pushes one message, and returns whether the push was acknowledged.
 fn push(worker: &mut Worker, line: &str, number: u64) -> bool {
     let Some(reply) = worker.succeeds(line, &number.to_string()) else { return false };
     worker.judge(|state| state.pushes.pushed(number, &reply.answer.text("/messages/0/id")));
@@ -55,7 +55,7 @@ pub fn consume(mut worker: Worker) {
     }
 }
 
-/// Handles one batch, and returns its size if a node answered.
+/// Receives and handles one batch of messages. Returns the batch's size, or `None` if no node answered.
 fn pop(worker: &mut Worker) -> Option<usize> {
     worker.pause();
     let reply = worker.succeeds(&format!("POST {QUEUE}/pop?wait=1s&max=8&{VISIBILITY}"), "")?;
@@ -67,7 +67,7 @@ fn pop(worker: &mut Worker) -> Option<usize> {
 
 fn handle(worker: &mut Worker, message: &Value) {
     let text = |field: &str| message[field].as_str().unwrap_or_default();
-    // The checker reports an unknown number as an invented message.
+    // Map an unparsable payload to a number that was never pushed, so that the checker reports it.
     let number = text("payload").parse().unwrap_or(u64::MAX);
     let delivery = message["delivery"].as_u64().unwrap_or_default() as u32;
     worker.state().counts.deliveries += 1;

@@ -5,44 +5,44 @@ use serde::Serialize;
 /// The work that the HTTP workers did, and the violations that they saw.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct HttpReport {
-    /// Grants of locks without a session.
+    /// The number of lock grants without a session.
     pub grants_without_session: u64,
-    /// Grants of locks in a session.
+    /// The number of lock grants in a session.
     pub grants_in_session: u64,
-    /// Successful lock renewals.
+    /// The number of successful lock renewals.
     pub renewals: u64,
-    /// Grants that a session found by listing its locks.
+    /// The number of grants that a session found by listing its locks.
     pub recovered_grants: u64,
-    /// Writes that the fenced resource accepted.
+    /// The number of writes that the fenced resource accepted.
     pub writes: u64,
-    /// Writes that it refused.
+    /// The number of writes that the fenced resource refused for a stale fencing token.
     pub late_writes: u64,
-    /// Acknowledged increments.
+    /// The number of acknowledged increments.
     pub increments: u64,
-    /// Acknowledged pushes.
+    /// The number of acknowledged pushes.
     pub pushes: u64,
-    /// Deliveries.
+    /// The number of message deliveries, including redeliveries.
     pub deliveries: u64,
-    /// Successful extensions of a visibility timeout.
+    /// The number of successful extensions of a visibility timeout.
     pub extensions: u64,
-    /// Confirmed acks.
+    /// The number of acks that the server confirmed.
     pub acks: u64,
-    /// Acknowledged increments and pushes that were deliberately sent again.
+    /// The number of acknowledged increments and pushes that were deliberately sent again.
     pub repetitions: u64,
-    /// Attempts without a definite answer.
+    /// The number of attempts that got no definite answer.
     pub retries: u64,
-    /// Requests whose outcome stayed unknown.
+    /// The number of requests whose outcome was still unknown after all retries.
     pub unknown: u64,
-    /// The number of violated guarantees.
+    /// The number of guarantee violations that the HTTP workers detected.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first violations that were detected.
     pub violations: Vec<String>,
     /// Other reasons to fail the run.
     pub failures: Vec<String>,
 }
 
 impl HttpReport {
-    /// The kinds of work that every run must include.
+    /// Returns the count and label of each kind of operation that must occur in every run.
     fn work(&self) -> [(u64, &'static str); 10] {
         [
             (self.grants_without_session, "grants without a session"),
@@ -58,13 +58,13 @@ impl HttpReport {
         ]
     }
 
-    /// Describes each kind of work that never happened.
+    /// Returns a message for each kind of operation whose count in this run is zero.
     pub(super) fn missing(&self) -> Vec<String> {
         let idle = self.work().into_iter().filter(|(count, _)| *count == 0);
         idle.map(|(_, what)| format!("there were no {what}")).collect()
     }
 
-    /// The summary for the terminal.
+    /// Formats the report as a summary for the terminal.
     pub fn lines(&self) -> String {
         let work = self.work().map(|(count, what)| format!("{count} {what}")).join(", ");
         let HttpReport { late_writes, recovered_grants, retries, unknown, .. } = self;

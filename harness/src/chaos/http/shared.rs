@@ -1,4 +1,4 @@
-//! The state that the workers share, and a worker's way to send requests.
+//! The state that the HTTP workers share, and the methods with which they send requests.
 
 use super::balancer::Balancer;
 use super::report::HttpReport;
@@ -12,7 +12,7 @@ use wire::random::Random;
 
 /// The time after which a worker gives up on a request. It is shorter than the longest faults, so some outcomes stay unknown.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// The limit for a final check.
+/// The time limit for each check that a worker makes at the end of the run.
 pub const FINISH_MAX: Duration = Duration::from_secs(45);
 /// The longest pause between two requests, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
@@ -29,7 +29,7 @@ pub struct Shared {
     state: Mutex<State>,
 }
 
-/// The shared checkers and the counts.
+/// The checkers and report counters that all HTTP workers share.
 pub struct State {
     pub phase: Phase,
     pub fences: FenceCheck,
@@ -46,7 +46,7 @@ impl Shared {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        // A worker's panic is raised again when it is joined.
+        // Ignore poisoning, because a worker's panic is raised again when its thread is joined.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -83,17 +83,17 @@ impl State {
     }
 }
 
-/// One worker's view of the run.
+/// An HTTP worker of a chaos run, with a handle to the state that all workers share.
 pub struct Worker {
     pub id: u32,
     pub random: Random,
     shared: Arc<Shared>,
 }
 
-/// A definite answer.
+/// An HTTP response that reports a definite success or refusal, and so needs no retry.
 pub struct Reply {
     pub answer: Answer,
-    /// The time just before the answered attempt was sent.
+    /// The time just before sending the attempt that received this reply.
     pub sent: Instant,
 }
 
@@ -148,7 +148,7 @@ impl Worker {
         None
     }
 
-    /// As [`Worker::call`], but a refusal is `None` too.
+    /// Like [`Worker::call`], but also returns `None` if the request is refused.
     pub fn succeeds(&mut self, line: &str, body: &str) -> Option<Reply> {
         self.call(line, body).filter(|it| it.answer.status < 300)
     }

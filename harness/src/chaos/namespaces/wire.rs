@@ -30,7 +30,7 @@ pub struct Impairment {
 }
 
 impl Impairment {
-    /// Returns the settings for each of two links in series that add up to `self`.
+    /// Halves the delay, jitter and loss, so that two such links in series add up to `self`.
     pub(super) fn half(self) -> Impairment {
         let Impairment { delay_ms, jitter_ms, loss_percent } = self;
         Impairment {
@@ -41,7 +41,8 @@ impl Impairment {
     }
 }
 
-/// The programs that implement one link. They end on drop, or when this process exits and so closes their input.
+/// The helper processes that emulate one network link. They end when this value is dropped, or when this process exits
+/// and so closes their standard input.
 #[derive(Debug)]
 pub(super) struct Wire {
     programs: Vec<Child>,
@@ -49,7 +50,7 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    /// Inserts a link between a port and its bridge, in the namespace `switch`.
+    /// Inserts a link with delay and packet loss between a port and its bridge, in the network namespace `switch`.
     pub(super) fn insert(
         switch: &str,
         port: &str,
@@ -80,7 +81,8 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Starts a program, and waits until it has attached to its tap device and the switch listens.
+    /// Starts a helper program, and waits until the program has attached to its tap device and the virtual switch is
+    /// listening.
     fn start(&mut self, switch: &str, tap: &str, words: &[&str]) -> Result<(), ChaosError> {
         let failed = |why| ChaosError::Tool { what: words.join(" "), why };
         let mut command = Command::new("ip");
@@ -105,7 +107,7 @@ impl Wire {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        // A program may already have exited.
+        // Ignore errors, because a program may already have exited.
         for program in self.programs.iter_mut().rev() {
             let _ = program.kill().and_then(|()| program.wait());
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub const NAMES: usize = 2;
 const TTL: Duration = Duration::from_secs(3);
 const EXTENSIONS_MAX: u64 = 3;
-/// One holder in this many stalls beyond its TTL.
+/// One in this many lock holders deliberately stalls until its lock's TTL has passed.
 const STALLS_ONE_IN: u64 = 60;
 
 const EXTEND: &str = "
@@ -29,7 +29,7 @@ struct Hashes {
 }
 
 pub fn hold(mut worker: Worker) {
-    // No script has this hash, so the first EVALSHA loads the script.
+    // Start with a hash that no script has. The first `EVALSHA` then fails, which makes the worker load the script.
     let mut hashes = Hashes { extend: "0".repeat(40), release: "0".repeat(40) };
     while worker.is(Phase::Running) {
         worker.pause();

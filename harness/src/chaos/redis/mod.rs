@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use worker::{Phase, Shared, Worker};
 
-/// The running clients. Dropping it makes them end without their final checks.
+/// The running Redis clients. Dropping this value stops them without their final checks.
 pub struct RedisClients {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,

@@ -7,33 +7,33 @@ use std::collections::BTreeMap;
 /// The work that the Redis clients did, and the violations that they saw.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RedisReport {
-    /// Locks that were granted.
+    /// The number of lock grants.
     pub grants: u64,
-    /// Successful extensions of a lock.
+    /// The number of successful lock extensions.
     pub extensions: u64,
-    /// Successful releases.
+    /// The number of successful lock releases.
     pub releases: u64,
-    /// Releases of a lock that had expired.
+    /// The number of attempts to release a lock that had already expired.
     pub late_releases: u64,
-    /// Acknowledged writes of a register.
+    /// The number of acknowledged writes of a register.
     pub sets: u64,
-    /// Acknowledged increments.
+    /// The number of acknowledged increments.
     pub increments: u64,
-    /// Checked reads of a register or a counter.
+    /// The number of checked reads of a register or a counter.
     pub reads: u64,
-    /// Connections that were opened.
+    /// The number of connections that were opened.
     pub connections: u64,
-    /// Commands that could not be sent, or whose error said that they were not applied.
+    /// The number of commands that could not be sent, or whose error said that they were not applied.
     pub refused: u64,
-    /// Commands with an unknown outcome.
+    /// The number of commands with an unknown outcome.
     pub unknown: u64,
     /// The number of error replies of each expected kind.
     pub errors: BTreeMap<&'static str, u64>,
-    /// The number of violated guarantees.
+    /// The total number of violations found, including those not kept in `violations`.
     pub violations_total: u64,
-    /// The first violations.
+    /// Descriptions of the first violations found, up to a fixed limit.
     pub violations: Vec<String>,
-    /// Other reasons to fail the run.
+    /// Problems that fail the run although they violate no guarantee.
     pub failures: Vec<String>,
 }
 
@@ -45,7 +45,8 @@ impl RedisReport {
         }
     }
 
-    /// Adds the violations, and a failure for each kind of work that never happened.
+    /// Completes the report: adds `violations`, and records a failure for each kind of operation that the clients never
+    /// performed.
     pub(super) fn finish(mut self, violations: &Violations) -> RedisReport {
         self.violations_total = violations.total;
         self.violations = violations.first.iter().map(ToString::to_string).collect();
@@ -54,7 +55,7 @@ impl RedisReport {
         self
     }
 
-    /// The kinds of work that every run must include.
+    /// Returns the count and label of each kind of operation that must occur in every run.
     fn work(&self) -> [(u64, &'static str); 6] {
         [
             (self.grants, "grants"),

@@ -1,14 +1,14 @@
-//! Clients that write registers with `SET` and counters with `INCR`. Each key has one client.
+//! Redis clients that write registers with `SET` and counters with `INCR`. Each key is written by only one client.
 
 use super::worker::{FINISH_MAX, Failure, Phase, Worker};
 use crate::checks::{CounterCheck, RegisterCheck, Violation};
 use crate::cluster::resp::Reply;
 use std::time::Instant;
 
-/// The registers of one client. They are enough to cover most shards.
+/// The number of registers per client, which is enough to cover most shards.
 const REGISTERS: usize = 16;
 
-/// Reads each register before it overwrites it, so that no write can hide the loss of an earlier one.
+/// Writes registers, reading each one first so that an overwrite cannot hide the loss of an earlier write.
 pub fn write_registers(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-register-{id}-{index}");
@@ -35,7 +35,8 @@ pub fn write_registers(mut worker: Worker) {
     read_all(&mut worker, REGISTERS, key, |index, value| checks[index].read(value));
 }
 
-/// Starts a new counter after each unknown outcome, which could otherwise hide a later increment that is applied twice.
+/// Increments a counter until the run ends. Switches to a new counter after each increment with an unknown outcome,
+/// which could otherwise hide a later increment that is applied twice.
 pub fn increment(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-counter-{id}-{index}");

@@ -1,4 +1,4 @@
-//! The state that the clients share, and a client's way to send commands.
+//! The state shared by the Redis clients of a chaos run, and the worker that sends one client's commands.
 
 use super::locks::NAMES;
 use super::report::RedisReport;
@@ -10,16 +10,18 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
-/// The socket timeouts of the clients with even and odd ids. The short one leaves stale commands at paused nodes. The long one
-/// lets a node answer with its own verdict on a write.
+/// The socket timeouts of clients with even and odd ids, in that order.
+///
+/// With the short timeout, a client gives up on commands that a paused node executes later. The long timeout gives the
+/// node time to report a write's outcome itself.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(1_500), Duration::from_secs(15)];
-/// The limit for a client's final checks.
+/// The time limit for the checks that a client makes at the end of the run.
 pub const FINISH_MAX: Duration = Duration::from_secs(45);
 /// The longest pause between two commands, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
-/// One command in this many goes to the next node although the last command succeeded.
+/// After a successful command, the client switches to the next node with a probability of 1 in this number.
 const CHANGES_NODE_ONE_IN: u64 = 4;
-/// The errors that faults explain. Any other error fails the run.
+/// The errors that injected faults can cause. Any other error fails the run.
 const EXPECTED_ERRORS: [&str; 5] =
     ["TIMEOUT", "TRYAGAIN", "LOADING", "OOM", "ERR max number of clients"];
 
@@ -36,7 +38,7 @@ pub struct Shared {
     state: Mutex<State>,
 }
 
-/// The shared checkers and the counts.
+/// The phase, checkers and report that all Redis workers share.
 #[derive(Default)]
 pub struct State {
     pub phase: Phase,
@@ -51,7 +53,7 @@ impl Shared {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        // A client's panic is raised again when it is joined.
+        // Ignore poisoning, because a client's panic is raised again when its thread is joined.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -59,13 +61,13 @@ impl Shared {
 /// The reason why a command has no result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// It was not applied, and never will be.
+    /// The command was not applied, and never will be.
     Refused,
-    /// It may have been applied, or may be applied later.
+    /// The command may have been applied, or may be applied later.
     Unknown,
 }
 
-/// One client.
+/// One Redis client, with its connections to the nodes.
 pub struct Worker {
     pub id: usize,
     pub random: Random,
@@ -175,7 +177,8 @@ impl Worker {
         outcome
     }
 
-    /// Sends a command to the current node. If it has to connect and `AUTH` fails, it returns that error instead.
+    /// Sends a command to the current node, connecting first if necessary. If `AUTH` fails, returns the `AUTH` error
+    /// instead of the command's reply.
     fn send(&mut self, command: &[&str]) -> Result<Reply, Failure> {
         let Servers { addresses, credentials } = &self.shared.nodes;
         let mut connection = match self.connections[self.node].take() {
@@ -200,7 +203,8 @@ impl Worker {
     }
 }
 
-/// Converts a reply to the command `name`. Only the error `TIMEOUT` leaves the outcome unknown.
+/// Classifies the reply to the command `name` as a result or a failure. Only a `TIMEOUT` error leaves the outcome
+/// unknown.
 fn classify<T>(
     name: &str,
     reply: &Reply,
@@ -224,7 +228,7 @@ fn classify<T>(
 mod tests {
     use super::*;
 
-    /// Returns the outcome of a command that expects an integer, and whether it fails the run.
+    /// Classifies `reply` as the reply to `INCR`. Also returns true if that reply would fail the chaos run.
     fn outcome(reply: Reply) -> (Result<(), Failure>, bool) {
         let mut report = RedisReport::default();
         let parse = |reply: &Reply| matches!(reply, Reply::Integer(_)).then_some(());

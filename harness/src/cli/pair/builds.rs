@@ -53,15 +53,15 @@ pub(in crate::cli) struct PairArguments {
     /// The number of keys in the cache scenarios.
     #[arg(long, default_value_t = 20_000, value_name = "N")]
     keys: usize,
-    /// The number of rounds per start.
+    /// The number of measurement rounds after each start of the clusters.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement, in seconds. A warm-up of half of that comes first.
+    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as long.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
 }
 
-/// A scenario, with its connections and depth.
+/// A scenario, with its connection count and pipeline depth.
 type Cell = (Scenario, (usize, usize));
 
 pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
@@ -73,7 +73,7 @@ pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
     let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
     for repetition in 0..arguments.lives {
         let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
-        // Both get the same requests, so the older build decides.
+        // Both clusters must get the same requests, so use lock transactions only if both builds support them.
         let is_recent = clusters.iter().all(knows_transactions);
         let owners = if is_recent { Owners::SingleLock } else { Owners::Sessions };
         for (cell, lives) in cells.iter().zip(&mut table) {
@@ -137,7 +137,7 @@ fn knows_transactions(cluster: &Cluster) -> bool {
     true
 }
 
-/// Reads connections and depth, such as `64x16`.
+/// Parses a connection count and a pipeline depth, such as `64x16`.
 fn shape(word: &str) -> Result<(usize, usize), String> {
     let both = word.split_once('x').and_then(|(c, d)| Some((c.parse().ok()?, d.parse().ok()?)));
     both.ok_or_else(|| String::from("a shape is connections x depth, such as 64x16"))

@@ -1,7 +1,12 @@
-//! `tercet-bench http`: the HTTP API under `wrk`, as paired ratios on one cluster.
+//! `tercet-bench http`: loads the HTTP API with `wrk`, and reports its speed relative to a baseline on the same
+//! cluster.
 //!
-//! By default the baseline is the load generator. A soak instead sustains locks or keyed writes, and compares them with
-//! short samples of plain HTTP puts in between. A failed request fails the run.
+//! By default, the baseline is the load generator on the binary protocol, and the two run in alternating rounds.
+//!
+//! With `--soak`, `wrk` sends lock requests or writes with idempotency keys for a long time. The baseline is then short
+//! samples of plain HTTP puts, taken at intervals.
+//!
+//! A failed request fails the run.
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -17,9 +22,10 @@ use paired::{Comparison, Goal, Sample};
 use std::time::{Duration, Instant};
 
 const CONNECTIONS: usize = 64;
-/// The goal for a soaked workload's rate, as a share of the rate of puts.
+/// The minimum rate of a workload in a soak test, as a fraction of the baseline rate of puts.
 const SOAK_GOAL: Goal = Goal::RateAtLeast(0.8);
-/// The length of a soaked workload's turn, as a multiple of a sample of puts.
+/// The length of one workload run in a soak test, as a multiple of the length of a baseline sample of puts. Runs and
+/// baseline samples alternate.
 const SOAK_TURN: u64 = 5;
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
@@ -27,33 +33,34 @@ const REPORT_EVERY: Duration = Duration::from_secs(60);
 pub(in crate::cli) struct HttpArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The number of times that each row is measured.
+    /// The number of times that each row of the result table is measured.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement. In a soak, a workload runs 5 times as long between 2 samples of puts.
+    /// The length of each measurement. In a soak test, a workload runs for 5 times this length between two baseline
+    /// samples of puts.
     #[arg(long, default_value_t = 2, value_name = "T", value_parser = value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// The number of keys.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     keys: usize,
-    /// Soak these workloads in turns, and report each minute [default: both]
+    /// Run a soak test that alternates between these workloads, and report each minute [default: both]
     #[arg(long, value_enum, value_delimiter = ',', num_args = 0..=1, value_name = "W[,W]")]
     #[arg(default_missing_value = "locks,keyed", conflicts_with = "rounds")]
     soak: Vec<Soaked>,
-    /// The length of the soak.
+    /// The length of the soak test, in seconds.
     #[arg(long, default_value_t = 600, value_name = "T", requires = "soak")]
     soak_seconds: u64,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum Soaked {
-    /// Acquire and release locks without a session. Each of the two counts as a request.
+    /// Acquire and release locks without a session. An acquire and a release each count as one request.
     Locks,
     /// Write cache entries, each with a new Idempotency-Key.
     Keyed,
 }
 
-/// A row that is measured on both sides.
+/// A workload that is measured both with the load generator and over HTTP.
 struct Case {
     label: &'static str,
     scenario: Scenario,
@@ -72,7 +79,7 @@ const CASES: [Case; 3] = {
     ]
 };
 
-/// A cluster whose keys are written, and the means to load it.
+/// A cluster with preloaded keys, and the `wrk` runner that sends it requests.
 struct Rig<'a> {
     arguments: &'a HttpArguments,
     cluster: Cluster,
@@ -87,7 +94,7 @@ pub(in crate::cli) fn http(arguments: &HttpArguments) -> Result<u64, Failure> {
     let (config, _) = cluster_config(&arguments.cluster, &data_dir(&arguments.cluster)?);
     let cluster = Cluster::start(config)?;
     let addresses = cluster.addresses();
-    // The generator checks the values that it reads, so each side has its own keys.
+    // Preload separate keys for the generator and for `wrk`, because the generator checks the values that it reads.
     let wire = Access { has_keys: true, ..Access::new(&addresses) };
     for access in [wire, Access { prefix: wrk::PREFIX, ..wire }] {
         write_keys(&access, arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
@@ -95,7 +102,7 @@ pub(in crate::cli) fn http(arguments: &HttpArguments) -> Result<u64, Failure> {
     let ports = cluster.nodes().iter().map(|node| node.http).collect();
     let wrk = Wrk::new(cluster.data_dir(), ports, arguments.keys)?;
     let rig = Rig { arguments, cluster, wrk, sampler };
-    // The first requests make the gateways connect and open their sessions.
+    // Warm up, so that the gateways connect and open their sessions before the measurement.
     rig.run(Workload::Put, CONNECTIONS, 1)?;
     if arguments.soak.is_empty() { rig.pair(&wire) } else { rig.soak().map(|()| 0) }
 }
@@ -167,7 +174,7 @@ impl Rig<'_> {
         }
     }
 
-    /// Prints the nodes' anonymous resident memory, and the rounds since the last report.
+    /// Prints the nodes' anonymous resident memory, and the results of the rounds since the last report.
     fn report(&self, elapsed: Duration, table: &[Comparison]) {
         let usages = self.cluster.usages();
         let memory: Vec<_> =
@@ -183,7 +190,7 @@ impl Rig<'_> {
         seconds: u64,
     ) -> Result<Measured, Failure> {
         let measured = self.wrk.run(workload, connections, seconds);
-        // Ctrl-C reaches wrk too, which then ends early.
+        // Check for Ctrl-C before using the result, because the signal also makes `wrk` end early.
         self.sampler.check_interrupt()?;
         Ok(measured?)
     }

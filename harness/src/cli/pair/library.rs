@@ -1,4 +1,5 @@
-//! `tercet-bench library`: the Rust library against the load generator, as paired ratios on one cluster.
+//! `tercet-bench library`: compares the Rust library with the load generator in paired rounds on one cluster, and
+//! reports the ratios.
 
 use super::{Sampler, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -20,13 +21,13 @@ const THREADS_MAX: usize = 2;
 pub(in crate::cli) struct LibraryArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The rows to measure [default: all]
+    /// The measurements to run, each a row of the result table [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ROW[,ROW...]")]
     rows: Vec<Row>,
     /// The number of times that each row is measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement. A warm-up of a third of that comes first.
+    /// The duration of each measurement, in seconds. A warm-up of a third of that duration precedes it.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
     /// The number of keys.
@@ -40,24 +41,25 @@ enum Row {
     GetOne,
     /// The p50 of blocking puts, one at a time.
     PutOne,
-    /// Gets a second, with 1,024 futures in flight on one thread; the generator runs 64 x 16.
+    /// Gets per second, with 1,024 futures in flight on one thread; the load generator uses 64 connections at depth 16.
     GetAsync,
-    /// The same for puts.
+    /// Like get-async, for puts.
     PutAsync,
-    /// Gets a second from 64 blocking threads that share a client; the generator runs 64 x 1.
+    /// Gets per second from 64 blocking threads that share a client; the load generator uses 64 connections at depth 1.
     GetThreads,
-    /// The same for puts.
+    /// Like get-threads, for puts.
     PutThreads,
     /// The number of threads that a client adds to its process; try it with --cores 16.
     Threads,
 }
 
-/// A row that is measured on both sides.
+/// A workload that is measured both with the load generator and through the library.
 struct Case {
     row: Row,
     label: &'static str,
     scenario: Scenario,
-    /// Connections and depth of the generator, then threads and futures per thread of the library.
+    /// Two pairs: the load generator's connections and pipeline depth, then the library's threads and futures per
+    /// thread.
     shapes: [(usize, usize); 2],
     goal: Goal,
 }

@@ -1,4 +1,5 @@
-//! The commands that compare by [`paired`] rounds, which `make pair WHAT=...` runs.
+//! The benchmark commands behind `make pair WHAT=...`. They compare alternatives by measuring them in [`paired`]
+//! rounds.
 //!
 //! Each prints a table, and returns the number of violated guarantees. A missed goal is only reported.
 
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const NODES_CPU: &str = "nodes' CPU us/op";
 
-/// The state that the samples of one command share.
+/// The state shared by all measurements of one benchmark command.
 struct Sampler {
     interrupted: Arc<AtomicBool>,
     violations: AtomicU64,
@@ -34,8 +35,12 @@ impl Sampler {
         Sampler { interrupted: interrupts(), violations: AtomicU64::new(0) }
     }
 
-    /// Runs one load. The first figure is the rate, or the p50 in microseconds for a latency goal. The second is the CPU time
-    /// per operation in microseconds, of the processes whose total seconds `cpu` returns.
+    /// Runs one load, and returns a sample of two values:
+    ///
+    /// 1. Operations per second, or the p50 in microseconds if `goal` is a latency.
+    /// 2. The CPU time per operation, in microseconds.
+    ///
+    /// `cpu` must return the CPU seconds that the measured processes have used so far.
     fn load(
         &self,
         config: &LoadConfig,
@@ -77,7 +82,7 @@ impl Sampler {
     }
 }
 
-/// Counts the rounds from 1, and reports the start of each.
+/// Iterates over the round numbers from 1, and prints a progress line as each round starts.
 fn rounds(count: u32) -> impl Iterator<Item = u32> {
     (1..=count).inspect(move |round| eprintln!("round {round} of {count}"))
 }
@@ -86,7 +91,7 @@ fn cpu_seconds(cluster: &Cluster) -> f64 {
     cluster.usages().iter().map(|node| node.cpu_seconds).sum()
 }
 
-/// Parses the length of a sample.
+/// Parses the duration of one measurement, in seconds.
 fn seconds(text: &str) -> Result<f64, &'static str> {
     let seconds = text.parse().ok().filter(|seconds| *seconds > 0.0 && *seconds <= 1e6);
     seconds.ok_or("expected more than 0 and at most 1,000,000 seconds")

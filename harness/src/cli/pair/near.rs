@@ -1,4 +1,4 @@
-//! `tercet-bench near`: the same load with and without near caches, as paired ratios.
+//! `tercet-bench near`: runs the same load with and without near caches in paired rounds, and reports the ratios.
 
 use crate::chaos::kills;
 use crate::cli::bench::{cluster_config, data_dir};
@@ -12,9 +12,9 @@ use clap::Args;
 use paired::{Comparison, Goal, Spread};
 use std::time::Duration;
 
-/// The lowest acceptable throughput ratio, by the highest number of writes in 1,000 operations.
+/// The throughput goals, as (maximum writes per 1,000 operations, minimum speedup from near caches).
 const GOALS: [(u32, f64); 3] = [(1, 20.0), (10, 2.5), (1_000, 1.0)];
-/// The highest acceptable ratio of the pauses after a leader is killed.
+/// The highest acceptable ratio of the failover write pause with near caches to the pause without them.
 const FAILOVER_GOAL: Goal = Goal::LatencyAtMost(1.5);
 
 #[derive(Args, Debug)]
@@ -27,7 +27,7 @@ pub(in crate::cli) struct NearArguments {
     /// The number of threads that share each client.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
-    /// The workloads, as writes in 1,000 operations.
+    /// The workloads to run, each given as the number of writes per 1,000 operations.
     #[arg(long, value_delimiter = ',', default_value = "500,50,10,1", value_name = "N[,N...]")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000))]
     writes: Vec<u32>,
@@ -40,7 +40,8 @@ pub(in crate::cli) struct NearArguments {
     /// The duration of one measurement in milliseconds. A warm-up of half that time precedes it.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     millis: u64,
-    /// The number of pairs of leader kills; 0 = measure only throughput.
+    /// The number of failover rounds. Each kills a leader once with near caches and once without; 0 = measure only
+    /// throughput.
     #[arg(long, default_value_t = 7)]
     kills: u32,
 }
@@ -53,7 +54,7 @@ pub(in crate::cli) fn near(arguments: &NearArguments) -> Result<u64, Failure> {
         violations += throughput(arguments, &Cluster::start(config("throughput"))?, &mut table)?;
     }
     if arguments.kills > 0 {
-        // With one shard, no other shard's writes hide the pause.
+        // Use one shard, so that writes to other shards cannot hide the failover pause.
         let mut cluster = Cluster::start(ClusterConfig { shards: Some(1), ..config("failover") })?;
         let mut pauses = comparison("failover pause, ms", FAILOVER_GOAL);
         for _ in 0..arguments.kills {
@@ -70,7 +71,8 @@ pub(in crate::cli) fn near(arguments: &NearArguments) -> Result<u64, Failure> {
     Ok(violations)
 }
 
-/// Adds each workload to the table, and prints its hit rate. Returns the number of violated guarantees.
+/// Measures each workload with and without near caches, adds the comparison to `table`, and prints the hit rate.
+/// Returns the number of violations that the load generator's checks found.
 fn throughput(
     arguments: &NearArguments,
     cluster: &Cluster,

@@ -11,7 +11,7 @@ pub(super) struct Program {
     child: Child,
 }
 
-/// Returns the path of `valkey-ROLE`, or else of `redis-ROLE`.
+/// Searches `PATH` for the program `valkey-ROLE`, and falls back to `redis-ROLE`.
 pub(super) fn find(role: &str) -> Result<PathBuf, Failure> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let names = [format!("valkey-{role}"), format!("redis-{role}")];
@@ -48,7 +48,7 @@ impl Program {
         self.child.id()
     }
 
-    /// Returns `None` while the process runs.
+    /// Returns the process's exit status, or `None` while it is still running.
     pub fn status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("it is a child of this process")
     }

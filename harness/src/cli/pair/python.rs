@@ -1,4 +1,5 @@
-//! `tercet-bench python`: the Python package against redis-py and Valkey. One process of `worker.py` takes all samples.
+//! `tercet-bench python` compares the Python package with redis-py on Valkey. One `worker.py` process takes all
+//! samples.
 
 use super::systems::{Port, Systems, SystemsArguments, nodes};
 use super::{Sampler, seconds};
@@ -12,7 +13,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// The worker's operations, each with the lowest acceptable ratio to redis-py's rate.
+/// The operations that `worker.py` measures, each with the lowest acceptable ratio of Tercet's throughput to
+/// redis-py's.
 const ROWS: [(&str, f64); 4] =
     [("get", 1.0), ("put", 1.0), ("lock pair", 1.0), ("near-cache hit", 50.0)];
 
@@ -20,13 +22,13 @@ const ROWS: [(&str, f64); 4] =
 pub(in crate::cli) struct PythonArguments {
     #[command(flatten)]
     systems: SystemsArguments,
-    /// An interpreter that has tercet, redis and hiredis. `make pair WHAT=python` prepares one.
+    /// A Python interpreter with tercet, redis and hiredis installed. `make pair WHAT=python` prepares one.
     #[arg(long, default_value = "python3", value_name = "PATH")]
     python: PathBuf,
     /// The size of the Tercet cluster, 1 or 3.
     #[arg(long, default_value_t = 1, value_parser = nodes)]
     nodes: u32,
-    /// The number of times that each row is measured.
+    /// The number of times that each row of the result table is measured.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// The length of each measurement.
@@ -97,7 +99,7 @@ impl Worker {
         let mut output = BufReader::new(self.child.stdout.as_mut().expect("it is piped"));
         let mut line = String::new();
         let read = writeln!(input, "{request}").and_then(|()| output.read_line(&mut line));
-        // Ctrl-C also ends the worker.
+        // Check for Ctrl-C first. It also ends the worker, which would otherwise be reported as a failure.
         self.sampler.check_interrupt()?;
         let reply = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         reply.ok_or(Failure::Compared("the Python worker failed; see its error above".into()))

@@ -21,26 +21,26 @@ const KEYS: i64 = 100_000;
 const LOAD_BATCH: i64 = 1_000;
 const WARM_UP_RUNS: u32 = 3;
 const WARM_UP_SECONDS: f64 = 0.25;
-/// Each row is a command and its pipeline depth.
+/// The benchmark cases, each named `<command>-<pipeline depth>`.
 const ROWS: [&str; 4] = ["set-1", "set-16", "get-1", "get-16"];
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RedisArguments {
     #[command(flatten)]
     systems: SystemsArguments,
-    /// The commands and pipeline depths.
+    /// The Redis commands and pipeline depths to measure.
     #[arg(long, value_delimiter = ',', value_parser = ROWS, default_values = ROWS)]
     rows: Vec<String>,
-    /// The sizes of the Tercet clusters.
+    /// The node counts of the Tercet clusters to measure.
     #[arg(long, value_delimiter = ',', value_parser = nodes, default_value = "1,3")]
     nodes: Vec<u32>,
-    /// The number of times that each row is measured.
+    /// The number of times that each combination of command and pipeline depth is measured.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The approximate length of each measurement.
+    /// The approximate duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2.0, value_name = "T", value_parser = seconds)]
     seconds: f64,
-    /// The size of a value.
+    /// The size of each value, in bytes.
     #[arg(long, default_value_t = 128, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     value_bytes: u32,
 }
@@ -75,7 +75,8 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
             })?;
         }
     }
-    // If keys were evicted, or the benchmark used other keys than the written ones, then its GETs have missed.
+    // Check that the GETs were hits. The key count differs if keys were evicted, or if the benchmark used keys other
+    // than the preloaded ones.
     (0..sides).try_for_each(|side| rig.call(side, &[&["DBSIZE"]], &Reply::Integer(KEYS)))?;
     println!("{}", rig.systems.description);
     let (client, rounds) = (version(&rig.benchmark), arguments.rounds);
@@ -95,7 +96,8 @@ fn comparison(row: &str, sizes: &[u32]) -> Comparison {
 }
 
 impl Rig {
-    /// Takes one sample. The benchmark cannot run for a given time, so the previous `rate` sizes the run, which updates it.
+    /// Takes one sample. `valkey-benchmark` takes a request count rather than a duration, so the count is estimated
+    /// from `rate`, the previous sample's throughput. `rate` is then updated.
     fn run(
         &mut self,
         row: &str,
@@ -110,7 +112,8 @@ impl Rig {
         let flags = format!(
             "--csv -h 127.0.0.1 -p {port} -c {CLIENTS} -r {KEYS} -d {bytes} -t {command} -P {depth} -n {requests}"
         );
-        // The servers still run, so the children that end are the benchmarks.
+        // Reads the CPU time of the servers and of the benchmark client. The client's is taken from this process's
+        // reaped children, which exclude the servers because those are still running.
         let cpu =
             || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).children_cpu_seconds];
         let (before, log) = (cpu(), self.systems.dir().join("benchmark.log"));
@@ -123,7 +126,7 @@ impl Rig {
         }
         let after = cpu();
         self.systems.check_running()?;
-        // The benchmark exits with 1 at the first error reply.
+        // Require a successful exit, because the benchmark exits with 1 at the first error reply.
         let succeeded = benchmark.status().filter(|status| status.success());
         let Some([per_second, p50, p99]) = succeeded.and_then(|_| figures(&benchmark.output()))
         else {
@@ -131,7 +134,7 @@ impl Rig {
                 benchmark.failure(&format!("failed or timed out in {row} on {}", name(side)))
             );
         };
-        // The benchmark measures in milliseconds, and prints "inf" for a shorter run.
+        // Cap the rate, because `valkey-benchmark` prints "inf" for a run shorter than a millisecond.
         *rate = per_second.min(requests * 1e3);
         let [server, client] = [0, 1].map(|at| (after[at] - before[at]) * 1e6 / requests);
         Ok(vec![*rate, p50, p99, server, client])
@@ -174,7 +177,7 @@ fn name(side: usize) -> &'static str {
     if side == 0 { "Valkey" } else { "Tercet" }
 }
 
-/// Reads the rate, the p50 and the p99 from the benchmark's CSV, which may be mixed with warnings.
+/// Parses the rate, p50 and p99 from the benchmark's CSV output, skipping any warning lines.
 fn figures(output: &str) -> Option<[f64; 3]> {
     let mut lines = output.lines().filter(|it| it.starts_with('"')).map(|it| it.replace('"', ""));
     let (names, values) = (lines.next()?, lines.next()?);

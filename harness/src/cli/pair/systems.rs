@@ -1,4 +1,5 @@
-//! One Valkey that syncs every write, beside Tercet clusters. All run throughout, on loopback, with their data in one directory.
+//! Starts the servers for a comparison: one Valkey that syncs every write, and one or more Tercet clusters. All of them
+//! run for the whole comparison, on loopback, with their data under one directory.
 
 use super::program::{Program, find, version};
 use crate::cli::Failure;
@@ -13,17 +14,17 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The limit for a start, a reply, or a sample beyond its expected length.
+/// The time limit for a server to start or reply, and for a sample to overrun its expected length.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The servers are quiet when they use less than this in [`QUIET_INTERVAL`].
+/// The servers count as idle once they use fewer CPU seconds than this in one [`QUIET_INTERVAL`].
 const QUIET_CPU_SECONDS: f64 = 0.025;
 const QUIET_INTERVAL: Duration = Duration::from_millis(80);
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub(super) struct SystemsArguments {
-    /// The directory with tercetd [default: that of this program]
+    /// The directory that contains tercetd [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// The place for temporary data, on a disk [default: target/tercet-bench]
@@ -37,7 +38,7 @@ pub(super) struct SystemsArguments {
     node_flag: Vec<String>,
 }
 
-/// The running servers. Side 0 is Valkey, and the clusters follow.
+/// The running servers. A `side` argument selects among them: 0 is Valkey, and `n` is `clusters[n - 1]`.
 pub(super) struct Systems {
     pub clusters: Vec<Cluster>,
     pub valkey_address: SocketAddr,
@@ -48,7 +49,7 @@ pub(super) struct Systems {
     dir: TemporaryDir,
 }
 
-/// The port through which Tercet is loaded.
+/// The Tercet port to which the load is sent.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Port {
     Native,
@@ -57,13 +58,13 @@ pub(super) enum Port {
 
 struct TemporaryDir(PathBuf);
 
-/// Parses the size of a cluster that has a goal.
+/// Parses a node count. Only 1 and 3 are accepted, because goals are defined only for those sizes.
 pub(super) fn nodes(text: &str) -> Result<u32, &'static str> {
     text.parse().ok().filter(|nodes| [1, 3].contains(nodes)).ok_or("expected 1 or 3")
 }
 
 impl Systems {
-    /// Starts Valkey and a cluster of each size, and waits for the clusters' highest feature level.
+    /// Starts Valkey and a Tercet cluster of each size, and waits until the clusters reach the highest feature level.
     pub fn start(
         arguments: &SystemsArguments,
         sizes: &[u32],
@@ -113,7 +114,8 @@ impl Systems {
         &self.dir.0
     }
 
-    /// Returns the CPU time of a side's servers. Valkey's includes the children that have rewritten its log.
+    /// Returns the CPU time of the servers on one side of the comparison. For Valkey, this includes the child processes
+    /// that rewrote its log.
     pub fn cpu_seconds(&self, side: usize) -> f64 {
         if side > 0 {
             return super::cpu_seconds(&self.clusters[side - 1]);
@@ -166,7 +168,7 @@ fn start_valkey(server: &Path, dir: &Path) -> Result<(Program, SocketAddr), Fail
 
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
-        // A leftover directory only takes disk space.
+        // Ignore errors, because a leftover directory only takes disk space.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,11 +1,13 @@
-//! `tercet-bench tls`: the cost of security, as paired ratios.
+//! `tercet-bench tls`: measures the cost of security.
 //!
-//! An open and a secure cluster run side by side, and the generator loads them in turns. On the secure one it is a tenant whose
-//! rights are limited to a prefix, so the figures include the permission checks. Two clusters of one build differ in speed for as
-//! long as they run, so both are restarted for each round.
+//! One cluster without security and one with TLS and tokens run side by side. The load generator loads them in turns.
+//! On the secure cluster, the generator is a tenant whose rights are limited to a prefix, so the results include the
+//! cost of permission checks.
 //!
-//! The noisy rows use only the secure cluster. They compare a tenant's latency alone with its latency while another tenant
-//! sends far more than its quota to the same engine.
+//! Two clusters of the same build can differ in speed for as long as they run, so both are restarted for each round.
+//!
+//! The noisy-neighbour rows use only the secure cluster. They compare a tenant's latency alone with its latency while
+//! another tenant sends far more than its quota to the same engine.
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -25,7 +27,7 @@ use wire::auth::{Permission, Quota, Verb};
 
 /// The noisy tenant's quota, in requests a second.
 const NOISY_QUOTA: u32 = 200;
-/// The rate at which the noisy tenant sends.
+/// The rate at which the noisy tenant sends requests, per second.
 const NOISY_RATE: u32 = 100 * NOISY_QUOTA;
 const NOISY_PREFIX: &str = "noisy/";
 
@@ -36,10 +38,10 @@ pub(in crate::cli) struct TlsArguments {
     /// The rows to measure [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ROW[,ROW...]")]
     rows: Vec<Row>,
-    /// The number of times that each row is measured, each time on new clusters.
+    /// The number of times that each benchmark is run, each time on new clusters.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement. A warm-up of half of that comes first.
+    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as long.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
     /// The number of keys.
@@ -49,13 +51,14 @@ pub(in crate::cli) struct TlsArguments {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum Row {
-    /// Puts a second at 64 x 16.
+    /// Puts per second, with 64 connections and a pipeline depth of 16.
     Puts,
-    /// Gets a second at 64 x 16.
+    /// Gets per second, with 64 connections and a pipeline depth of 16.
     Gets,
-    /// The p50 of puts, one at a time.
+    /// The median latency of puts, with one request in flight.
     PutOne,
-    /// The p50 of puts and of gets, one at a time, beside a tenant that sends 100 times its quota.
+    /// The median latency of puts and of gets with one request in flight, while another tenant sends 100 times its
+    /// quota.
     Noisy,
 }
 
@@ -83,7 +86,7 @@ const CASES: [Case; 5] = {
 struct Round<'a> {
     arguments: &'a TlsArguments,
     sampler: &'a Sampler,
-    /// The open cluster and the secure one, each with the servers that the generator loads.
+    /// The plain TCP cluster and the TLS cluster, each with the addresses and credentials that the generator uses.
     sides: [(Cluster, Servers); 2],
     noisy: Servers,
 }
@@ -109,7 +112,7 @@ pub(in crate::cli) fn tls(arguments: &TlsArguments) -> Result<u64, Failure> {
             })?;
         }
     }
-    // This fails, as it should, if --keep has left data there.
+    // Remove the directory only if it is empty, so that data kept by --keep survives.
     let _ = std::fs::remove_dir(&dir);
     println!("{}", ratios::render(&table, &[NODES_CPU]));
     print_floods(&floods);

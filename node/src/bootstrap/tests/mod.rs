@@ -151,7 +151,7 @@ impl FakeNode {
             while !stopped.load(Ordering::Acquire) {
                 if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&TICK)) == Ok(1) {
                     let (mut stream, _) = listener.accept().unwrap();
-                    // Whoever asked may have given up.
+                    // Ignore errors, because the caller may have timed out and disconnected.
                     let _ = stream.read(&mut [0; 1024]);
                     let _ = stream.write_all(&frame_of(&hello));
                 }
@@ -213,7 +213,8 @@ fn a_lone_node_bootstraps_a_cluster_once() {
 #[test]
 fn a_lone_node_whose_id_another_cluster_calls_does_not_bootstrap() {
     let (m, peers) = hosts();
-    // The call waits in the listener's queue, so it arrives however slow the host is.
+    // Send the roll call before the node starts. It waits in the listener's backlog, so the node receives it in time
+    // even on a slow host.
     let call = |to| {
         let call = RollCall { cluster: [5; 16], from: 2, to };
         let mut frame = Vec::new();
@@ -299,7 +300,8 @@ fn a_wiped_node_neither_joins_nor_bootstraps_even_with_the_lowest_id() {
     m[0].wipe();
     let wiped = m[0].start(1, &peers);
     assert!(announce(&m[0], &bootstrapped[1], &[]).is_err());
-    // The others answer as members while they restart, so the wiped node bootstraps no cluster.
+    // While nodes 2 and 3 restart, they answer as members of an existing cluster, so the wiped node must not bootstrap
+    // a new one.
     let others = vec![m[1].start(2, &peers), m[2].start(3, &peers)];
     assert_eq!(all(others)[0].cluster, bootstrapped[0].cluster);
     pause();
@@ -389,7 +391,7 @@ fn a_removed_node_reports_its_removal() {
     let error = wire::message::Error { code, retry_ms: 0, node: 0, engine: 0, text };
     let mut out = Vec::new();
     wire::frame(&mut out, &Header::new(wire::message::Error::KIND, 0), |b| error.encode(b));
-    // A restarting node waits only briefly for a peer, so retry until it has received the refusal.
+    // A restarting node waits only briefly for a peer, so restart the node until it receives the refusal.
     let refused = (0..20).find_map(|_| {
         let third = m[2].start(3, &peers);
         let (mut stream, _) = m[0].listener.accept().unwrap();
@@ -409,7 +411,7 @@ fn a_wiped_node_joins_only_after_its_new_incarnation_is_registered() {
     let hello = ask_identity(&m[0]);
     assert_ne!(hello.incarnation, bootstrapped[0].incarnation.0);
 
-    // Node 3 dials the wiped node. At first its member list still has the old incarnation.
+    // Node 3 dials the wiped node. At first, node 3's member list still has the wiped node's old incarnation.
     let from_three = |nodes: &[u8]| announce(&m[0], &bootstrapped[2], nodes);
     assert!(from_three(&nodes(&bootstrapped[2], &[])).is_err());
     let other = [(1, Incarnation([5; 16]), m[0].address())];
@@ -425,8 +427,8 @@ fn a_wiped_node_joins_only_after_its_new_incarnation_is_registered() {
     assert_ne!(taken_in.incarnation, bootstrapped[0].incarnation);
 }
 
-/// Starts node 3 until it is refused, at most `times` times. A restarting node waits only briefly, and may miss its
-/// peers.
+/// Starts node 3 up to `times` times, and returns the error of the first start that fails, if any. One attempt may not
+/// suffice, because a restarting node waits only briefly for its peers' answers.
 fn refused(third: &Host, peers: &PeerAddresses, times: usize) -> Option<String> {
     (0..times).find_map(|_| Some(third.start(3, peers).join().unwrap().err()?.to_string()))
 }
@@ -467,7 +469,8 @@ fn error_reply(host: &Host, bytes: &[u8]) -> (u64, u16, String) {
     let mut stream = TcpStream::connect(host.address()).unwrap();
     stream.write_all(bytes).unwrap();
     let mut received = Vec::new();
-    // The close may come as a reset: bytes that were not read are thrown away.
+    // Ignore a read error. If the node closes the connection without reading all of `bytes`, the close arrives as a TCP
+    // reset.
     let _ = stream.read_to_end(&mut received);
     let frame = wire::split(&received, 4096).unwrap().unwrap();
     let error = wire::message::Error::decode(frame.body).unwrap();
@@ -533,7 +536,7 @@ fn conflicting_engine_counts_are_reported_with_both_numbers() {
     for (host, node) in m.iter().zip(nodes) {
         assert!(matches!(host.stop(node), Err(JoinError::Stopped)));
     }
-    // Apply the remedy that the error names.
+    // Do as the error advises: let node 2 adopt the cluster's engine count.
     m[1].engines_asked = None;
     let bootstrapped = all(m.iter().zip(1..).map(|(m, node)| m.start(node, &peers)).collect());
     assert_eq!(bootstrapped.iter().map(|node| node.engines).collect::<Vec<_>>(), [2, 2, 2]);

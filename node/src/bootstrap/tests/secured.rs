@@ -1,4 +1,4 @@
-//! Joining a cluster in each security mode.
+//! Tests of joining a cluster in each security mode.
 
 use super::*;
 use crate::net::gate::QUESTION_NAME;
@@ -25,7 +25,7 @@ fn ask_as_client(cluster: &Cluster, at: &Host, frames: &[u8]) -> (Header, Vec<u8
     let mut stream = tls::Stream::new(cluster.connector().connect("localhost").unwrap(), socket);
     stream.write_all(frames).unwrap();
     let mut received = Vec::new();
-    // The close may come as a reset.
+    // Ignore a read error, because the node's close may arrive as a TCP reset.
     let _ = stream.read_to_end(&mut received);
     let frame = wire::split(&received, 4096).unwrap().unwrap();
     (frame.header, frame.body.to_vec())

@@ -1,4 +1,4 @@
-//! Startup with files of the data directory that are missing, empty or zeroed.
+//! Tests of startup when files in the data directory are missing, empty or zeroed.
 
 use super::*;
 
@@ -97,7 +97,8 @@ fn a_torn_wal_batch_is_erased_when_its_engine_starts() {
     // Forge the first page of a torn WAL batch at the start of the second segment.
     let mut torn = std::fs::read(used).unwrap()[..PAGE].to_vec();
     torn[32] = 2;
-    // The file must stay sparse, or the WAL would move to it.
+    // Write only that page, so that the file stays sparse. The WAL would switch to a fully allocated segment, and write
+    // to it.
     let file = std::fs::File::options().write(true).open(&free).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &torn, 0).unwrap();
     fixture.start(0, 1).stop();

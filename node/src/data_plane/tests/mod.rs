@@ -35,7 +35,7 @@ const SHARDS: u32 = 3;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER: [u8; 16] = [9; 16];
 
-/// The ports and directories of a test cluster, which outlive its nodes.
+/// The ports and directories of a test cluster. They persist when its nodes stop.
 struct TestCluster {
     dir: TempDir,
     listeners: Vec<TcpListener>,
@@ -43,11 +43,11 @@ struct TestCluster {
     initial_members: usize,
     engines: u32,
     connection_limits: ConnectionLimits,
-    /// The stored member list with which later nodes start.
+    /// The encoded member list that is given to nodes that are started later.
     nodes: Vec<u8>,
 }
 
-/// A node that runs.
+/// A running test node.
 struct Node {
     plane: DataPlane,
     control: JoinHandle<()>,
@@ -134,7 +134,7 @@ impl TestCluster {
             writer: Writer::Direct,
             segment_bytes: SEGMENT,
             make_config: Box::new(make_config),
-            // The member list has the addresses.
+            // No peers are configured, because the member list already has their addresses.
             peers: vec![],
             to_control,
             connection_limits: self.connection_limits,
@@ -149,7 +149,7 @@ impl TestCluster {
     }
 }
 
-/// A stand-in for the control plane, which creates segments and runs probes.
+/// Stands in for the control plane by creating segments and running probes.
 fn serve_control(
     inbox: &Inbox<ToControl>,
     posts: &[Post<ToCore>],
@@ -184,7 +184,7 @@ fn serve_control(
 
 impl Node {
     fn stop(self) {
-        // The reply to this ticket ends `serve_control`. The data threads stop afterwards.
+        // Stop `serve_control` before the data threads. It exits on a status reply with the ticket `u64::MAX`.
         for thread in 0..self.plane.threads() {
             assert!(self.plane.send(thread, ToCore::Status { ticket: u64::MAX }).is_ok());
         }
@@ -252,7 +252,7 @@ impl Client {
         Ok((header, frame.body.to_vec()))
     }
 
-    /// The code of the error that ends the connection.
+    /// Reads the error with which the node closes the connection, and returns its code.
     fn closing_error(&mut self) -> Code {
         let (header, body) = self.receive().unwrap();
         assert_eq!((header.kind, header.request), (Error::KIND, 0));
@@ -313,7 +313,7 @@ fn open_session(client: &mut Client, session: [u8; 16], key: &[u8]) {
     assert_eq!(kind, Done::KIND);
 }
 
-/// The engine that owns a key.
+/// Returns the number of the engine that hosts a key's shard.
 fn engine_of(key: &[u8], engines: u32) -> u32 {
     let group = GroupId::of_shard(wire::name::shard(key, SHARDS));
     wire::topology::engine_of_group(group.0, engines)
@@ -385,7 +385,7 @@ fn a_bad_connection_is_closed_without_affecting_others() {
     open_session(&mut good, [1; 16], b"k");
     put(&mut good, [1; 16], 1, b"k", b"v");
     assert_eq!(get(&mut good, b"k"), b"v");
-    // The node releases the connections that it has closed.
+    // Wait until the node has freed the connections that it closed, so that only `good` remains.
     let connections = || node.plane.counters()[0].connections.get();
     let since = Instant::now();
     while connections() > 1 {
@@ -487,7 +487,7 @@ fn frames_that_follow_the_hello_at_once_are_answered_in_order() {
 fn three_nodes_agree_and_go_on_without_one() {
     let fixture = TestCluster::new(3, 1);
     let mut nodes: Vec<Option<Node>> = (0..3).map(|node| Some(fixture.start(node, 1))).collect();
-    // Only the shard's leader serves the key.
+    // Find the leader of the key's shard, because only the leader serves the key.
     let key = b"key";
     let mut leader = wait_for_leader(&fixture, key, &[0, 1, 2]);
     let mut client = fixture.client(leader, 0);
@@ -731,7 +731,7 @@ fn a_peer_can_connect_at_the_client_limit() {
     let mut refused = Client::connect(fixture.address(0));
     refused.send_hello(CLUSTER, 0);
     assert_eq!(refused.closing_error(), Code::Busy);
-    // Many more connections stay silent, and other clients keep retrying.
+    // The peer must get through despite 20 connections that send no hello, and clients that keep retrying.
     let silent: Vec<Client> = (0..20).map(|_| Client::connect(fixture.address(0))).collect();
     let insists = Instant::now();
     let two = fixture.start(1, 1);
@@ -740,7 +740,7 @@ fn a_peer_can_connect_at_the_client_limit() {
         assert!(insists.elapsed() < TIMEOUT, "the peer is linked");
         let mut again = Client::connect(fixture.address(0));
         again.send_hello(CLUSTER, 0);
-        // The connection may be evicted before it has read the refusal.
+        // Ignore errors, because the node may evict this connection before the refusal is read.
         let _ = again.receive();
     }
     assert!(one.plane.counters()[0].connections.get() >= 4);

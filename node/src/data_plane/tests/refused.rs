@@ -1,4 +1,5 @@
-//! Startup with intact data that this version cannot use. It is refused and never rebuilt, even if peers have a copy.
+//! Tests startup with intact data that this version cannot use. The node refuses the data and never rebuilds it, even
+//! if peers have a copy.
 
 use super::*;
 use crate::storage::data_dir::{DataDir, Manifest};
@@ -16,7 +17,7 @@ const GROUP: GroupId = GroupId(1);
 const INDEX: Index = Index(2);
 const TERM: Term = Term(5);
 
-/// The first of three initial members, with repair enabled.
+/// A fixture with the data directory of the first node of a three-node cluster. Repair is enabled.
 struct StoredMember {
     fixture: TestCluster,
     data_dir: PathBuf,
@@ -72,7 +73,8 @@ impl StoredMember {
         file.write_all_at(wal.in_flight(), write.offset).unwrap();
     }
 
-    /// Returns the error with which the start fails. Asserts that no file was moved and no repair began.
+    /// Starts the node, and returns the error with which startup fails. Asserts that no file was moved and no repair
+    /// began.
     fn refusal(&self) -> String {
         let (post, _inbox) = mailbox(CONTROL_MAILBOX_MAX).unwrap();
         let engine_dir = self.engine_dir();
@@ -92,7 +94,7 @@ impl StoredMember {
     }
 }
 
-/// Every file below a directory.
+/// Lists all files in a directory, recursively.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for row in std::fs::read_dir(dir).unwrap() {
@@ -120,7 +122,7 @@ fn entries(wal: &mut Wal, terms: &[Term]) {
     wal.append(Record::Entries { group, first, last, last_term, commit, bytes });
 }
 
-/// A member whose WAL refers to a snapshot.
+/// Creates a member whose WAL refers to a snapshot.
 fn with_a_snapshot() -> StoredMember {
     StoredMember::new(|wal| {
         entries(wal, &[TERM, TERM]);

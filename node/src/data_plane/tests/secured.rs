@@ -1,4 +1,4 @@
-//! Data planes with TLS: clients, peer links, the modes, and connections that go wrong.
+//! Tests of the data plane with TLS: clients, peer links, each security mode, and failing connections.
 
 use super::*;
 use crate::data_plane::counters::{Count, Counters};
@@ -46,7 +46,7 @@ impl TlsClient {
         (header.kind, body)
     }
 
-    /// The code of the error that ends the connection.
+    /// Reads the error with which the node closes the connection, and returns its code.
     fn closing_error(&mut self) -> Code {
         let (kind, body) = self.receive();
         assert_eq!(kind, Error::KIND);
@@ -208,7 +208,7 @@ fn a_slow_oversized_or_damaged_stream_ends_only_its_own_connection() {
 
     let mut slow = Client::connect(fixture.address(0)).socket;
     slow.write_all(&[0x16, 3, 1]).unwrap();
-    // A ClientHello that announces 60,000 bytes, in records of 16,000.
+    // Send a ClientHello whose header claims 60,000 bytes, in TLS records of 16,000 bytes.
     let mut oversized = Client::connect(fixture.address(0)).socket;
     let record = [&[0x16, 3, 1, 0x3e, 0x80, 1, 0, 0xea, 0x60][..], &[0; 15_996]].concat();
     oversized.write_all(&record.repeat(3)).unwrap();
@@ -242,7 +242,7 @@ fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
         let mut wave = Vec::from_iter(
             (0..CLIENTS).map(|_| TlsClient::connect(&connector, fixture.address(leader)).0),
         );
-        // An evicted client fails here. A real one would retry.
+        // Drop the clients whose connections the node has already evicted. A real client would retry.
         wave.retain_mut(|client| client.flush().is_ok());
         served += wave.iter_mut().filter_map(|client| client.handshake().ok()).count();
     }
@@ -266,7 +266,8 @@ fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
         socket.write_all(&hello).unwrap();
         Stream::new(session, socket)
     };
-    // The connections wait in the listen backlog, so that the node finds them all at once.
+    // Connect before the node starts. The connections wait in the enlarged listen backlog, so the node finds them all
+    // at once.
     rustix::net::listen(&fixture.listeners[0], 1024).unwrap();
     let connector = cluster.connector();
     let mut clients: Vec<_> = (0..BURST).map(|_| start(&connector)).collect();

@@ -1,4 +1,5 @@
-//! A thread's security decisions: the time for handshakes, failures of TLS, and the credentials of clients.
+//! The security checks of a data thread: it limits the time spent on TLS handshakes, handles TLS failures, and verifies
+//! client credentials.
 
 use super::sockets::ClientHello;
 use super::{Broken, Worker};
@@ -12,9 +13,11 @@ use tls::{ErrorKind, Handshake, Remote, Security, Verified};
 use wire::Code;
 use wire::auth::{Credential, Verb};
 
-/// The time that one iteration may spend on handshakes. The step that crosses it is finished.
+/// The time that one loop iteration may spend on TLS handshakes. A step that has started is completed even if it
+/// exceeds this budget.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
-/// The host name for dialling a peer. It is not checked: the node id in the certificate is.
+/// The placeholder TLS server name for connections to peers. It is never verified, because a peer is identified by the
+/// node id in its certificate.
 const PEER_HOST: &str = "tercet.internal";
 
 impl Worker {
@@ -22,7 +25,8 @@ impl Worker {
         self.common.plan.security.as_deref()
     }
 
-    /// Serves waiting handshakes within the budget. If any remain, the next iteration starts at once.
+    /// Advances queued TLS handshakes until `HANDSHAKE_BUDGET` is used up. If any remain, the next loop iteration
+    /// starts without sleeping.
     pub(super) fn advance_handshakes(&mut self, now: Time) -> Result<(), Broken> {
         let waiting = self.net.handshakes_waiting();
         if waiting == 0 {
@@ -42,7 +46,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Starts TLS on a connection to a peer, unless the node is open or that peer has just answered in plain text.
+    /// Starts TLS on a connection to a peer, unless this node runs without security or that peer has just answered in
+    /// plain text.
     pub(super) fn secure_dialed(&mut self, index: u32, link: usize) {
         if let Some(security) = &self.common.plan.security
             && !self.links.take_fallback(link)
@@ -52,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// Ends a connection whose TLS has failed, after sending its alert.
+    /// Handles the failure of a connection's TLS session: sends the TLS alert, and closes the connection.
     pub(super) fn on_tls_failed(&mut self, now: Time, index: u32) -> io::Result<()> {
         let error = self.net.session(index).and_then(|session| session.error().cloned());
         let error = error.expect("the session has just failed");
@@ -77,7 +82,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Reports a connection that reached its deadline, if it was in a handshake.
+    /// Reports a connection that timed out, if it was still in its TLS handshake.
     pub(super) fn note_slow_handshake(&mut self, index: u32) {
         if !self.net.session(index).is_some_and(tls::Session::is_handshaking) {
             return;
@@ -91,7 +96,7 @@ impl Worker {
         self.counters.tls_handshakes_failed.add(1);
     }
 
-    /// Ends a connection with an error frame, and reports that.
+    /// Closes a connection with an error frame, and counts and logs the refusal.
     pub(super) fn deny(&mut self, now: Time, index: u32, cause: Cause, refusal: &Refusal) {
         match (cause, refusal.code) {
             (Cause::Mode, Code::CredentialMissing) => self.counters.plain_text_refused.add(1),
@@ -106,7 +111,8 @@ impl Worker {
         self.net.refuse(now, index, refusal.code, &refusal.text);
     }
 
-    /// The credential of a connection whose hello has `presented`. An open node ignores what is presented.
+    /// Verifies a connection's credential. `presented` is the credentials field of its hello. A node without security
+    /// treats every client as anonymous.
     pub(super) fn credential(&self, index: u32, presented: &[u8]) -> Result<Verified, Refusal> {
         let Some(security) = self.security() else { return Ok(Credential::Anonymous.into()) };
         let session = self.net.session(index);
@@ -115,7 +121,7 @@ impl Worker {
         credential.map_err(|(code, text)| Refusal { code, text })
     }
 
-    /// Gives a client to its engine.
+    /// Registers a client connection with the engine that its hello names.
     pub(super) fn open_client(&mut self, now: Time, index: u32, hello: &ClientHello) {
         let &ClientHello { engine, request, version, session, .. } = hello;
         let (local, conn) = (self.local_index(engine), self.net.id(index));
@@ -132,7 +138,7 @@ impl Worker {
         }
     }
 
-    /// Checks that a connection may make this node connect to an address: it is a node's, or an administrator's.
+    /// Checks that a connection may ask this node to probe an address. Only nodes and administrators may.
     pub(super) fn admit_reach(&self, index: u32, presented: &[u8]) -> Result<(), Refusal> {
         if presented.is_empty() && matches!(self.net.remote(index), Some(Remote::Node(_))) {
             return Ok(());
@@ -149,7 +155,8 @@ impl Worker {
         Err(Refusal { code: Code::NotAllowed, text })
     }
 
-    /// Closes the connections that the engine at a local index is done with. Their last replies are queued already.
+    /// Closes the client connections that the engine at index `local` has asked to close. Their last replies are
+    /// already queued.
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
             if self.net.is(conn) && self.net.role(conn.index) == (Role::Client { local }) {

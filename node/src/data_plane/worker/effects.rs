@@ -46,8 +46,10 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives each engine one slice of background work, after this iteration's replies are queued. The next iteration
-    /// starts at once and performs the effects. The work pauses while too much snapshot data is waiting for the disk.
+    /// Lets each engine do one bounded step of background work, such as creating a snapshot. This runs after the
+    /// iteration's replies are queued. The resulting effects are performed by the next iteration, which starts at once.
+    ///
+    /// No work is done while more than `SNAPSHOT_UNWRITTEN_BYTES_MAX` snapshot bytes wait to be written to disk.
     pub(super) fn work(&mut self, now: Time) {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
@@ -145,8 +147,8 @@ impl Worker {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
-            // After a stall every request is slow. Untraced ones may fill only half of the queue, which leaves room for
-            // traced ones.
+            // After a stall, every request counts as slow and produces a timing. Let untraced requests fill only half
+            // of the queue, so that they cannot crowd out traced requests.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
             if may_wait && waiting.push((hosted.index, timing)).is_err() {
                 self.counters.spans_dropped.add(spans);
@@ -154,7 +156,10 @@ impl Worker {
         }
     }
 
-    /// Passes the remaining effects to the control plane, and leader and membership updates to the other engines.
+    /// Forwards the effects of the engine at index `at` that are handled elsewhere in this node:
+    /// - file jobs, notes and audit events, to the control plane;
+    /// - the clock stamp, to the thread that saves it;
+    /// - leader updates, member lists and cross-engine frames, to the other engines.
     fn forward_effects(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut learned = std::mem::take(&mut self.learned);
         let hosted = &mut self.engines[at];
@@ -186,7 +191,7 @@ impl Worker {
             }
         }
         for (thread, post) in self.common.posts.iter().enumerate() {
-            // A hint that is lost costs a client one more redirect.
+            // Drop a leader hint if the mailbox is full. That only costs a client one more redirect.
             if thread != self.thread && post.send(ToCore::Update(update.clone())).is_err() {
                 let shard = match update {
                     EngineUpdate::Leader { group, .. } => {
@@ -207,7 +212,8 @@ impl Worker {
     pub(super) fn send_to_engine(&mut self, now: Time, engine: u32, frame: Vec<u8>) {
         let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
-            // The sender retransmits a dropped frame if it matters.
+            // Drop the frame if the target thread's byte allowance or mailbox is full. The sending engine retransmits
+            // any frame that must arrive.
             let (allowance, bytes) = (&self.common.across[thread], frame.len());
             if allowance.take(bytes)
                 && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()

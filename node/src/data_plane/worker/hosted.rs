@@ -1,4 +1,4 @@
-//! An engine as a thread hosts it: the engine, its pending effects and its WAL files, and how they are opened.
+//! An engine together with its pending effects and WAL files, as a data thread owns them, and the code that opens them.
 
 use crate::data_plane::counters::Counters;
 use crate::data_plane::error::StartError;
@@ -20,9 +20,9 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The length of the backlog for the control plane at which notes are dropped.
+/// New log and telemetry events (`Note`) are dropped while `Control::backlog` has at least this many messages.
 const BACKLOG_NOTES_MAX: usize = 1024;
-/// The length of that backlog at which audit events are dropped too.
+/// New audit events are dropped while `Control::backlog` has at least this many messages.
 const BACKLOG_AUDIT_MAX: usize = 8192;
 
 /// An engine with its pending effects and its WAL files.
@@ -32,14 +32,15 @@ pub(super) struct Hosted {
     pub effects: Effects,
     pub wal: Wal,
     write_began: Time,
-    /// The time at which the engine next gets the wall clock.
+    /// The time at which `feed_wall_clock` next passes the wall-clock time to the engine.
     wall_clock_at: Time,
-    /// Segments that could not be opened for want of a descriptor, and when to try again.
+    /// The slot and retry time of each segment that could not be opened because no file descriptor was free.
     unopened: Vec<(u32, Time)>,
 }
 
 impl Hosted {
-    /// Opens an engine from disk. If its data is damaged and repair is allowed, resets it and opens it empty.
+    /// Opens an engine from disk. If the engine's data is damaged and repair is allowed, resets the data and opens an
+    /// empty engine.
     pub fn open(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
         loop {
             match (Hosted::open_as_is(plan, index), &plan.repair) {
@@ -51,6 +52,10 @@ impl Hosted {
         }
     }
 
+    /// Opens an engine from disk, without repairing it.
+    ///
+    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The mark can safely
+    /// include everything that recovery found, because the segments were synced before they were read.
     fn open_as_is(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
         let dir = segments::engine_dir(&plan.data_dir, index);
         let failed = |what: &str| {
@@ -109,8 +114,6 @@ impl Hosted {
         segments::erase(&dir, engine.torn())
             .map_err(failed("erasing a torn write from the WAL"))?;
         let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening WAL segments"))?;
-        // The high-water mark may cover everything that recovery found, because the segments were synced before they
-        // were read.
         let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark());
         wal.set_high_water_files(mark_files.map_err(failed("writing the WAL's high-water mark"))?);
         Ok(Hosted {
@@ -124,12 +127,12 @@ impl Hosted {
         })
     }
 
-    /// Feeds one input.
+    /// Passes one input to the engine.
     pub fn on(&mut self, now: Time, input: Input<'_>) {
         self.engine.on(now, input, &mut self.effects);
     }
 
-    /// Gives the engine the wall clock, once a second.
+    /// Passes the wall-clock time to the engine, at most once a second.
     pub fn feed_wall_clock(&mut self, now: Time) {
         if now >= self.wall_clock_at {
             self.wall_clock_at = now + Duration::from_secs(1);
@@ -188,7 +191,7 @@ impl Hosted {
         Ok(())
     }
 
-    /// Retries the segment opens that failed for lack of descriptors.
+    /// Retries opening the WAL segments that could not be opened for lack of file descriptors.
     pub fn retry_opens(&mut self, now: Time) -> Result<(), Fatal> {
         while let Some((slot, _)) = self.unopened.pop_if(|(_, at)| *at <= now) {
             self.on_segment(now, slot)?;
@@ -196,13 +199,14 @@ impl Hosted {
         Ok(())
     }
 
-    /// The time of the engine's next timer, or of the next retry of a segment open.
+    /// Returns the earlier of the engine's next timer and the next retry of opening a WAL segment.
     pub fn wake_at(&self) -> Time {
         let unopened = self.unopened.iter().map(|(_, at)| *at);
         unopened.chain([self.engine.wake_at()]).min().unwrap_or(Time::MAX)
     }
 
-    /// Sends the control plane its share of the effects. Updates for the other engines go to `learned`.
+    /// Sends the control plane the effects that it must perform, such as saving snapshots. Calls `learned` with each
+    /// update for the node's other engines.
     pub fn forward_effects(
         &mut self,
         control: &mut Control,
@@ -240,24 +244,24 @@ impl Hosted {
     }
 }
 
-/// Gives an engine that was just opened the wall clock and its stamp.
+/// Gives a newly opened engine the wall-clock time and its last saved timestamp, from which it measures the outage.
 fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
     let (boot, stamp) = (stamps::boot_id(), &stamps::load(dir));
-    // In this order, a delay between the two shortens the outage that is measured.
+    // Read the wall clock first, so that a delay between the two reads can only shorten the measured outage.
     let (unix_ms, now) = (clock::unix_ms(), clock::now());
     engine.on(now, Input::Calendar { unix_ms }, effects);
     engine.on(now, Input::Started { boot, stamp }, effects);
 }
 
-/// Whether there was a snapshot.
+/// The result of looking for a snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Yes,
     No,
 }
 
-/// Classifies an open error as damage, an I/O error, or intact data that this version cannot use. `loaded` is the
-/// result of the last snapshot read.
+/// Classifies an error from opening an engine as damage, an I/O error, or intact data that this version cannot use.
+/// `loaded` is the result of the last snapshot read.
 fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> StartError {
     match (error, loaded) {
         (
@@ -280,12 +284,13 @@ fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> S
 /// The maximum number of probes and roll calls that one thread has queued for the control plane.
 const PROBES_QUEUED_MAX: usize = 4;
 
-/// The sender to the control plane, with a backlog for messages that do not fit its mailbox.
+/// Sends messages to the control plane, and keeps a backlog of those that do not fit the control plane's mailbox.
 pub(super) struct Control {
     post: Post<ToControl>,
     backlog: VecDeque<ToControl>,
     notes_dropped: u64,
-    /// Each queued probe or roll call holds a clone, so the reference count is their number plus one.
+    /// Counts the queued probes and roll calls. Each of them holds a clone of this `Arc`, so the reference count is
+    /// their number plus one.
     probe_permits: Arc<()>,
 }
 
@@ -299,14 +304,18 @@ impl Control {
         }
     }
 
-    /// A permit for one more probe or roll call, unless the limit is reached. Each of them occupies a descriptor.
+    /// Returns a permit to queue one probe or roll call, or `None` if `PROBES_QUEUED_MAX` are queued. Their number is
+    /// limited because each keeps a socket open.
     pub fn probe_permit(&self) -> Option<Arc<()>> {
         (Arc::strong_count(&self.probe_permits) <= PROBES_QUEUED_MAX)
             .then(|| self.probe_permits.clone())
     }
 
-    /// Sends a message, or adds it to the backlog. The engines' requests are bounded by their segments, groups and
-    /// in-memory snapshots, and so is the backlog.
+    /// Sends a message to the control plane. Appends it to the backlog instead if the mailbox is full, or if earlier
+    /// messages are still waiting.
+    ///
+    /// No limit is checked here, because an engine's outstanding requests are already bounded by its WAL segments, Raft
+    /// groups and in-memory snapshots.
     pub fn send(&mut self, message: ToControl) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(message);
@@ -331,7 +340,7 @@ impl Control {
         }
     }
 
-    /// Sends as much of the backlog as fits the mailbox.
+    /// Sends messages from the backlog until the control plane's mailbox is full.
     pub fn flush(&mut self, counters: &Counters) {
         counters.notes_dropped.set(self.notes_dropped);
         while let Some(message) = self.backlog.pop_front() {

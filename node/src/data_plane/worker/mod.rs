@@ -49,7 +49,7 @@ use std::sync::atomic::Ordering;
 
 /// The time that a stopping thread waits for I/O in flight.
 const STOP_MAX: Duration = Duration::from_secs(2);
-/// The longest sleep: a bound on what a lost wake-up could cost.
+/// The longest time that the thread sleeps. It bounds the delay that a lost wake-up could cause.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The retry interval while a mailbox is full, or snapshots are waiting for the disk.
 const BACKLOG_RETRY: Duration = Duration::from_millis(5);
@@ -61,10 +61,10 @@ pub(super) struct WorkerSetup {
     pub common: Arc<Common>,
 }
 
-/// Why [`Worker::run`] returned.
+/// The reason why [`Worker::run`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pause {
-    /// The doorbell rang, so the thread yields to its executor.
+    /// The mailbox's eventfd (the doorbell) was signalled. The caller yields to its executor, and calls `run` again.
     Rung,
     /// The thread has finished stopping.
     Stopped,
@@ -84,7 +84,7 @@ pub(super) struct Worker {
     links: Links,
     identity: Identity,
     completions: Vec<Completion>,
-    /// Sockets that the kernel has accepted, and that are not connections of `net` yet.
+    /// Sockets that the kernel has accepted, but that have not been added to `net` yet.
     accepted: VecDeque<OwnedFd>,
     rung: bool,
     /// True if work is left over, so the next iteration must start without sleeping.
@@ -99,7 +99,7 @@ pub(super) struct Worker {
     descriptor_shortage: sockets::Shortage,
     slot_shortage: sockets::Shortage,
     learned: Vec<EngineUpdate>,
-    /// An engine's frames for a peer to which it has several links, by the peer's engine.
+    /// Buffers that split an engine's outgoing frames among its links to one peer, indexed by the peer's engine number.
     routed: Vec<Vec<u8>>,
     /// For each thread, the member list that still has to be sent to it.
     unsent_members: Vec<Option<Arc<[u8]>>>,
@@ -107,7 +107,7 @@ pub(super) struct Worker {
     stop_by: Option<Time>,
 }
 
-/// An engine's number and its fatal error.
+/// The number of the engine that failed, and its fatal error.
 pub(super) type Broken = (u32, Fatal);
 
 impl Worker {
@@ -125,7 +125,8 @@ impl Worker {
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
         let mut ring = Ring::new(CORE_SIZES)?;
         if let (Some(cpus), Writer::Mapped) = (&plan.cpus, plan.writer) {
-            // Running the sync worker on a different CPU than the event loop costs a third of the throughput.
+            // The mapped WAL writer syncs on a worker thread. Pin that worker to the event loop's CPU, because running
+            // it on another CPU costs a third of the throughput.
             ring.pin_workers_to(cpus[thread]).map_err(ring_failed)?;
         }
         let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
@@ -161,7 +162,7 @@ impl Worker {
         Ok(core)
     }
 
-    /// Runs the event loop until the doorbell rings or the thread has stopped.
+    /// Runs the event loop until the thread's doorbell (its wake-up signal) rings, or the thread has stopped.
     pub fn run(&mut self) -> Result<Pause, Broken> {
         loop {
             let (park, inline, timeout) = self.turn()?;
@@ -181,7 +182,7 @@ impl Worker {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
         self.ring.drain(&mut completions);
-        // Read the clock after the drain, so that no input gets a time earlier than its arrival.
+        // Read the clock after draining the completions, so that no input is timestamped before its arrival.
         let now = clock::now();
         for completion in &completions {
             self.on_completion(now, completion)?;
@@ -300,7 +301,7 @@ impl Worker {
         Ok(())
     }
 
-    /// How long the thread may sleep.
+    /// The time for which the thread may sleep before its next iteration.
     fn sleep_max(&mut self, now: Time) -> Duration {
         if std::mem::take(&mut self.again) {
             return Duration::ZERO;
@@ -351,7 +352,7 @@ impl Worker {
         at.expect("the engine is on this thread")
     }
 
-    /// The fatal error for a failed ring, which stops all engines of this thread.
+    /// Converts an I/O ring failure into a fatal error. The error stops all engines of this thread.
     fn ring_failed(&self, error: io::Error) -> Broken {
         (self.engines[0].index, Fatal::Ring(error.to_string()))
     }

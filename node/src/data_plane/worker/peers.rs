@@ -45,7 +45,8 @@ impl Worker {
         // SAFETY: takes no pointers.
         let fd = unsafe { libc::socket(domain, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
         if fd < 0 {
-            // A machine without IPv6 has no socket for such an address.
+            // Creating the socket fails, for example, for an IPv6 address on a host without IPv6. Try the peer's next
+            // address.
             self.common.addresses.mark_stale(self.links.get(link).peer, to);
             return Ok(None);
         }
@@ -53,13 +54,13 @@ impl Worker {
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let index = self.net.insert(now, fd, Role::Dialing { link });
         let (address, length) = self.links.on_dial(link, self.net.id(index), to);
-        // SAFETY: the address is the link's own, in a box, and is written again only by the next attempt,
-        // which comes after this one's completion or cancelation.
+        // SAFETY: `address` points into a box that the link owns. Only the next dial attempt overwrites it, and that
+        // attempt starts after this one has completed or was cancelled.
         unsafe { self.net.connect(&mut self.ring, index, address, length)? };
         Ok(Some(index))
     }
 
-    /// Handles the completion of a connect.
+    /// Handles the result of an attempt to connect to a peer.
     pub(super) fn on_connect(&mut self, now: Time, result: i32, index: u32) -> io::Result<()> {
         self.net.on_connect(index);
         self.net.release_if_done(index);
@@ -77,7 +78,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Marks the address that a link tried last as stale.
+    /// Marks a peer address as stale: the one that `link` dialled most recently.
     pub(super) fn mark_address_stale(&self, link: usize) {
         if let Some((peer, tried)) = self.links.tried(link) {
             self.common.addresses.mark_stale(peer, tried);
@@ -97,7 +98,8 @@ impl Worker {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
-        // Any link to that peer will do: it only records which refusal was logged last.
+        // `link` is used only to avoid logging the same refusal repeatedly. For an incoming connection, any link to
+        // that peer therefore suffices.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
         match (self.identity.check_hello(hello), dialed) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
@@ -125,7 +127,7 @@ impl Worker {
         }
     }
 
-    /// A member has answered on a link that this node dialled.
+    /// Handles a member's hello on a connection that this node dialled.
     fn on_answer(
         &mut self,
         now: Time,
@@ -147,7 +149,7 @@ impl Worker {
         self.resume(now, index, used)
     }
 
-    /// A member has dialled this node.
+    /// Handles a member's hello on a connection that the member dialled.
     fn on_call(
         &mut self,
         now: Time,
@@ -157,7 +159,8 @@ impl Worker {
         used: usize,
     ) -> io::Result<()> {
         let Some(engine) = self.identity.dialled_engine(header, hello) else {
-            // The answer has this node's engine count, with which the peer dials again.
+            // The hello selects none of this node's engines. Reply with this node's hello and close, so that the peer
+            // learns the current engine count and dials again.
             self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
             self.net.close_gracefully(now, index);
             return Ok(());
@@ -176,7 +179,8 @@ impl Worker {
         self.resume(now, index, used)
     }
 
-    /// Hands a roll call to the control plane. If too many wait there, the caller calls again.
+    /// Passes a peer's `RollCall` message and its socket to the control plane. If the control plane already has too
+    /// many queued, closes the connection instead, and the peer retries.
     pub(super) fn on_roll_call(&mut self, now: Time, index: u32, call: RollCall) -> io::Result<()> {
         let Some(permit) = self.control.probe_permit() else { return self.close_now(now, index) };
         let (caller, _) = self.net.detach(now, index);
@@ -184,7 +188,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes a connection the link's current one, and closes its predecessor.
+    /// Makes connection `index` the link's current connection, and closes the link's previous connection.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
         let Link { local, peer, engine, .. } = *self.links.get(link);
         if self.links.are_all_up(link) {
@@ -250,7 +254,8 @@ impl Worker {
             if !self.net.is(gone.conn) {
                 continue;
             }
-            // Queued output is still sent. It may include the member list that tells the peer of its removal.
+            // Close an established connection gracefully, so that its queued output is still sent. That output may
+            // include the member list that tells the peer of its removal.
             match self.net.role(gone.conn.index) {
                 Role::Dialing { .. } => self.net.close(now, &mut self.ring, gone.conn.index)?,
                 _ => self.net.close_gracefully(now, gone.conn.index),
@@ -259,8 +264,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends a new member list to the other threads. Unlike a leader hint it is never dropped: a full mailbox is
-    /// retried.
+    /// Sends any pending member list to the other data threads. A member list must not be lost, so if a thread's
+    /// mailbox is full, the list is kept for the next iteration.
     pub(super) fn broadcast_members(&mut self) {
         for (post, unsent_members) in self.common.posts.iter().zip(&mut self.unsent_members) {
             if let Some(nodes) = unsent_members.take()

@@ -23,11 +23,13 @@ use wire::peer::{PeerHello, Pulse, Reach, RollCall};
 use wire::text::Readable;
 use wire::{Code, Header, WireError};
 
-/// The accepted sockets that one iteration takes in. Each may close another, and a whole listen backlog can arrive at once.
+/// The maximum number of accepted sockets that one iteration registers. The work needs a bound, because each socket may
+/// evict another connection and a whole listen backlog can arrive at once.
 const TAKEN_IN_MAX: usize = 32;
-/// The most accepted sockets that wait for a later iteration.
+/// The maximum number of accepted sockets that wait to be registered in a later iteration.
 const ACCEPTED_MAX: usize = 4096;
-/// A shortage that has not recurred for this long is over, and the next one is logged again.
+/// The time without a recurrence after which a shortage of descriptors or client slots counts as over. A later shortage
+/// is then logged again.
 const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(60);
 /// The error text for a client that is refused at the connection limit.
 const FULL: &str =
@@ -40,32 +42,32 @@ const UNFINISHED: &str =
 /// The error text for a client that is disconnected because incomplete frames use too much memory.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
-/// The message for a client that is disconnected after a reload of the security files.
+/// The error text for a client that is disconnected because the reloaded security files no longer trust its credential.
 const TRUST_WITHDRAWN: &str = "the node no longer trusts this connection's initial admin token, JWT key or client CA. Get a new credential";
 
-/// A shortage of a resource, which is logged once however long it lasts.
+/// Tracks a resource shortage, so that one continuous shortage is logged only once.
 #[derive(Default)]
 pub(super) struct Shortage {
     last_seen_at: Option<Time>,
 }
 
 impl Shortage {
-    /// Records an occurrence. Returns true if it starts a new shortage.
+    /// Records that the resource ran out. Returns true if this starts a new shortage rather than continuing one.
     fn begins(&mut self, now: Time) -> bool {
         self.last_seen_at.replace(now).is_none_or(|at| now.since(at) > SHORTAGE_OVER_AFTER)
     }
 }
 
-/// The bytes of a client's name that the status shows.
+/// The maximum length of a client's name in the status, in bytes.
 const NAME_SHOWN_MAX: usize = 64;
 
 /// The hello of a client whose credential the node has verified.
 pub(super) struct ClientHello {
     pub engine: u32,
     pub request: u64,
-    /// The version of the protocol that both speak.
+    /// The negotiated protocol version.
     pub version: u8,
-    /// The name in its hello. `None` if it asks for the node's status, or administers the cluster.
+    /// The client's name. `None` for an operator's tool that asks for the node's status or administers the cluster.
     pub name: Option<String>,
     pub credential: Verified,
     pub session: SessionId,
@@ -74,18 +76,19 @@ pub(super) struct ClientHello {
 /// The classification of a connection's first frame.
 enum Greeting {
     Client(ClientHello),
-    /// A client of an engine on this other thread.
+    /// A client whose engine runs on another thread, with that thread's index.
     Elsewhere(usize),
-    /// A hello whose [`Reach`] has not arrived yet.
+    /// A hello that carries the credential for an address probe. The [`Reach`] frame that must follow it has not
+    /// arrived yet.
     Incomplete,
     Peer(Header, PeerHello),
     /// A request to find out which node listens at an address.
     Reach(Question),
     RollCall(RollCall),
-    /// The peer that this node dialled has refused it.
+    /// A peer that this node dialled has refused the connection, with this error text.
     Unwanted(String),
     Refused(Code, String),
-    /// Refused by the rules of security.
+    /// The connection failed a security check.
     Denied(Refusal),
 }
 
@@ -103,7 +106,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Takes in some of the accepted sockets. If any remain, the next iteration starts at once.
+    /// Registers up to `TAKEN_IN_MAX` accepted sockets. If any remain, the next iteration starts at once.
     pub(super) fn take_accepted(&mut self, now: Time) -> io::Result<()> {
         if self.stop_by.is_some() {
             self.accepted.clear();
@@ -130,7 +133,8 @@ impl Worker {
         self.on_greeting(now, index)
     }
 
-    /// Registers a new connection. At the limit on newcomers, the oldest one is closed first.
+    /// Registers a new connection. If too many connections have not sent a hello or are closing, the oldest of them is
+    /// closed first.
     fn add_newcomer(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
         while let Some(oldest) = self.net.newcomer_to_evict() {
             self.counters.connections_refused.add(1);
@@ -172,7 +176,7 @@ impl Worker {
         self.on_io_outcome(now, index, received)
     }
 
-    /// Handles the outcome of a receive or a send. Its frames have been delivered already.
+    /// Handles the outcome of a receive or a send. Any received frames have already been delivered.
     pub(super) fn on_io_outcome(
         &mut self,
         now: Time,
@@ -199,7 +203,7 @@ impl Worker {
         }
     }
 
-    /// Ends a connection that sent an invalid frame, with an error reply.
+    /// Sends an error reply to a connection that sent an invalid frame, and closes the connection.
     fn on_invalid_frame(&mut self, now: Time, index: u32, error: WireError) {
         self.counters.connections_bad.add(1);
         tracing::info!(%error, "closing a connection that sent an invalid frame");
@@ -285,7 +289,8 @@ impl Worker {
         false
     }
 
-    /// Reads a connection's first frame. The body of a peer frame is parsed only if the connection may send one.
+    /// Classifies a connection's first frame. The body of a `PeerHello` or `RollCall` is parsed only after
+    /// `gate::admit_peer` has accepted the connection as a peer's.
     fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, Refusal> {
         let dialed = matches!(self.net.role(index), Role::Dialed { .. });
         let admit_peer = || gate::admit_peer(self.security(), self.net.remote(index));
@@ -342,7 +347,9 @@ impl Worker {
         })
     }
 
-    /// Checks a client's hello. Its credential is checked once, on the thread of its engine.
+    /// Checks the protocol version, cluster id, engine number and credential in a client's hello. If the engine runs on
+    /// another thread, returns `Greeting::Elsewhere` and leaves the credential to that thread, so that it is verified
+    /// only once.
     fn validate_hello(
         &self,
         index: u32,
@@ -385,7 +392,7 @@ impl Worker {
         Ok(Greeting::Client(ClientHello { engine, request, version, name, credential, session }))
     }
 
-    /// Hands a socket over to the thread that serves the engine it wants.
+    /// Hands a socket over to the thread that runs the engine requested in the connection's hello.
     pub(super) fn move_to_thread(&mut self, now: Time, index: u32, thread: usize) {
         let (socket, read) = self.net.detach(now, index);
         if self.common.posts[thread].send(ToCore::Socket { socket, read }).is_err() {
@@ -394,7 +401,7 @@ impl Worker {
         }
     }
 
-    /// Processes the bytes that followed a hello of `used` bytes.
+    /// Processes the input that arrived after the connection's hello frame. `used` is the hello's length in bytes.
     pub(super) fn resume(&mut self, now: Time, index: u32, used: usize) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
@@ -430,7 +437,7 @@ impl Worker {
         }
     }
 
-    /// Ends the connections whose time is up.
+    /// Closes the connections that `Net::sweep` reports as overdue.
     pub(super) fn sweep(&mut self, now: Time) -> Result<(), Broken> {
         let mut overdue = std::mem::take(&mut self.overdue);
         self.net.sweep(now, &mut overdue);
@@ -481,7 +488,7 @@ impl Worker {
         self.close_now(now, index)
     }
 
-    /// Tells the engine if a send has drained a client's full output buffer.
+    /// Notifies the engine when a client's output buffer, which was full, has room again after a send.
     pub(super) fn report_drained(&mut self, now: Time, index: u32) {
         if let Role::Client { local } = self.net.role(index)
             && self.net.has_room(index)
@@ -492,7 +499,7 @@ impl Worker {
     }
 }
 
-/// Gives a frame to the engine of its connection.
+/// Passes a received frame to the engine that serves the frame's connection.
 fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: CompleteFrame<'_>) {
     let CompleteFrame { since, header, body } = frame;
     match role {

@@ -5,16 +5,17 @@ use super::{BufferRing, CORE_SIZES, Ring, RingError, SMALL_SIZES};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The locked memory below which glommio refuses to start.
+/// The lowest locked-memory limit with which glommio starts, in KiB.
 const MEMLOCK_KIB_MIN: u64 = 512;
-/// An upper bound on the locked memory that a data thread needs, on kernels that charge rings to that limit.
+/// An upper bound on the locked memory that a data thread needs, in KiB, on kernels that count rings against
+/// `RLIMIT_MEMLOCK`.
 const THREAD_MEMLOCK_KIB: u64 = 1024;
-/// The time that the kernel gets to free closed rings, which it does in the background.
+/// The time to allow for the kernel to free closed rings. The kernel frees them in the background.
 const RING_TEARDOWN: Duration = Duration::from_millis(200);
 
 static CHOSEN: OnceLock<Chosen> = OnceLock::new();
 
-/// A way to do a ring's I/O.
+/// The kernel interface through which a ring performs I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
     /// io_uring.
@@ -24,7 +25,7 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// The name in settings and in the status.
+    /// Returns the backend's name as it appears in settings and status reports.
     pub fn name(self) -> &'static str {
         match self {
             Backend::Uring => "uring",
@@ -33,17 +34,17 @@ impl Backend {
     }
 }
 
-/// The backend of this process.
+/// The I/O backend that was chosen for this process.
 #[derive(Debug)]
 pub struct Chosen {
     /// The backend.
     pub backend: Backend,
-    /// The reason for it.
+    /// The reason why this backend was chosen.
     pub why: String,
 }
 
-/// Chooses the backend for a process with `threads` data threads. Unless one is `asked` for, that is io_uring where it
-/// works. Only the first choice of a process counts.
+/// Chooses the backend for a process with `threads` data threads: `asked` if given, otherwise io_uring if it works,
+/// otherwise epoll. Later calls return the first choice.
 ///
 /// # Errors
 /// When io_uring is asked for and does not work.
@@ -55,8 +56,8 @@ pub fn choose(asked: Option<Backend>, threads: u32) -> Result<&'static Chosen, R
     Ok(CHOSEN.get_or_init(|| chosen))
 }
 
-/// The backend of this process. A process that has not chosen, such as a test or the benchmark, follows `TERCET_IO`, like
-/// the nodes that it starts.
+/// Returns the backend of this process. If `choose` was never called, as in a test or the benchmark, the environment
+/// variable `TERCET_IO` selects it. Nodes started by such a process read the same variable.
 ///
 /// # Errors
 /// As [`choose`].
@@ -87,15 +88,17 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
     if limit_kib < MEMLOCK_KIB_MIN {
         return Err(RingError::Memlock { limit_kib });
     }
-    // A seccomp profile may refuse any of io_uring's three system calls.
+    // Try all three io_uring system calls (setup, register and enter), because a seccomp profile may refuse any of
+    // them.
     let mut ring = Ring::with(Backend::Uring, SMALL_SIZES)?;
     let buffers = BufferRing::new(&ring, 0, 1, 1).map_err(RingError::of)?;
     let entered = ring.wait(super::Park::Block, 0, Duration::ZERO);
     drop((ring, buffers));
     entered.map_err(RingError::of)?;
     if limit_kib < u64::from(threads) * THREAD_MEMLOCK_KIB {
-        // Whether rings count against the limit depends on the kernel and on capabilities, so try. The additional rings stand
-        // in for glommio's, and for the provided buffers.
+        // Whether rings count against the locked-memory limit depends on the kernel and on the process's capabilities.
+        // Find out by creating one ring per thread, plus 50 % more to stand in for glommio's rings and io_uring's
+        // provided buffers.
         let rings =
             (0..threads + threads.div_ceil(2)).map(|_| Ring::with(Backend::Uring, CORE_SIZES));
         drop(rings.collect::<Result<Vec<Ring>, RingError>>()?);

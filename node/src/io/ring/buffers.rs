@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// is dropped first.
 pub struct BufferRing {
     pub(super) pool: Rc<Pool>,
-    /// The free buffers, with io_uring.
+    /// The ring of free buffers that is shared with the kernel. Only the io_uring backend has one.
     shared: Option<SharedRing>,
     group: u16,
 }
@@ -31,7 +31,8 @@ pub struct BufferRing {
 pub(super) struct Pool {
     memory: MmapRaw,
     pub size: usize,
-    /// The free buffers, with epoll. The last is used first, because it is still in the CPU's cache.
+    /// The free buffers of the epoll backend. The most recently freed buffer is reused first, because it is still in
+    /// the CPU's cache.
     pub free: RefCell<Vec<u16>>,
 }
 
@@ -50,10 +51,10 @@ impl Pool {
 }
 
 impl BufferRing {
-    /// Creates `count` (a power of two) buffers of `size` bytes, and gives them all to the ring.
+    /// Creates `count` (a power of two) buffers of `size` bytes, and provides them all to the I/O ring.
     ///
     /// # Errors
-    /// When there is no memory, or the group exists already.
+    /// If memory cannot be allocated, or the buffer group id `group` is already registered.
     pub fn new(ring: &Ring, group: u16, count: u16, size: usize) -> io::Result<BufferRing> {
         assert!(count.is_power_of_two(), "the kernel's ring wraps by a mask");
         let memory = MmapMut::map_anon(usize::from(count) * size)?.into();
@@ -71,12 +72,12 @@ impl BufferRing {
         Ok(buffers)
     }
 
-    /// The group's number.
+    /// The id of this io_uring buffer group.
     pub fn group(&self) -> u16 {
         self.group
     }
 
-    /// The bytes that a receive brought, or `None` when it brought none.
+    /// The received bytes of a completion, or `None` if it filled no buffer.
     pub fn filled(&self, completion: &Completion) -> Option<&[u8]> {
         let start = self.pool.address(completion.buffer()?);
         let length = usize::try_from(completion.result).ok()?;

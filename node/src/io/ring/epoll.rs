@@ -25,11 +25,11 @@ use std::ptr::null_mut;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The most descriptors that one wait serves.
+/// The maximum number of ready descriptors that one wait serves.
 const EVENTS_MAX: usize = 1024;
-/// The most buffers that one read fills. The kernel allocates for a longer list.
+/// The maximum number of buffers that one read fills. A longer `iovec` list would make the kernel allocate.
 const READ_BUFFERS_MAX: usize = 8;
-/// The most connections that one wait accepts.
+/// The maximum number of connections that one wait accepts.
 const ACCEPTS_MAX: usize = 64;
 
 pub(super) struct Epoll {
@@ -76,7 +76,7 @@ impl Epoll {
     }
 
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
-        // Another thread may take the connection between the event and the accept.
+        // The accept must not block, because another thread may take the connection after epoll has reported it.
         check(set_nonblocking(listener))?;
         self.add_input(listener, Input::Accept, token)
     }
@@ -135,7 +135,7 @@ impl Epoll {
     }
 
     pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
-        // SAFETY: a sync names no memory, and does no harm to another file.
+        // SAFETY: a sync refers to no memory, and is harmless even if the descriptor now refers to another file.
         unsafe { self.files.submit(fd, FileOp::Sync, token) };
         Ok(())
     }
@@ -166,7 +166,8 @@ impl Epoll {
             }
             std::thread::yield_now();
         }
-        // epoll_wait counts in milliseconds, and epoll_pwait2 needs Linux 5.11.
+        // Block by polling the epoll descriptor, to get a timeout below a millisecond. `epoll_wait` takes only whole
+        // milliseconds, and `epoll_pwait2` needs Linux 5.11.
         let timeout = Timespec::try_from(block_max(inline, timeout)).ok();
         self.stats.enters += 1;
         self.stats.sleeps += 1;
@@ -237,7 +238,8 @@ impl Epoll {
         self.register(fd);
     }
 
-    /// Makes a descriptor's registration match its operations. If epoll refuses, they complete with that error.
+    /// Updates a descriptor's epoll registration to match its pending operations. If the update fails, those operations
+    /// complete with the error.
     fn register(&mut self, fd: RawFd) {
         let pending = self.pending.get_mut(&fd).expect("its operations have just changed");
         let wanted = pending.wanted();
@@ -253,7 +255,8 @@ impl Epoll {
         }
     }
 
-    /// Completes a descriptor's operations with `result`, and forgets it. Returns their number.
+    /// Completes all pending operations of `fd` with `result`, and unregisters `fd`. Returns the number of operations
+    /// completed.
     fn fail(&mut self, fd: RawFd, result: i32) -> i32 {
         let Some(Pending { input, output, .. }) = self.pending.get(&fd) else { return 0 };
         let tokens = [input.as_ref().map(|it| it.1), output.as_ref().map(|it| it.1)];
@@ -265,7 +268,7 @@ impl Epoll {
 
     fn forget(&mut self, fd: RawFd) {
         self.pending.remove(&fd);
-        // This fails only if the descriptor was never added.
+        // Ignore the result, because removal fails only if the descriptor was never added.
         control(&self.epoll, libc::EPOLL_CTL_DEL, fd, 0);
     }
 }
@@ -278,7 +281,8 @@ impl Pending {
 }
 
 impl Input {
-    /// Runs the operation on a ready descriptor, one of `ready` that are still to be served. True if it stays armed.
+    /// Runs the operation on a ready descriptor. `ready` is the number of ready descriptors still to be served,
+    /// including this one. Returns true if the operation stays armed.
     fn run(&self, fd: RawFd, token: u64, ready: usize, done: &mut Vec<Completion>) -> bool {
         let last = match self {
             Input::Accept => accept(fd, token, done),
@@ -295,10 +299,11 @@ impl Input {
     }
 }
 
-/// Accepts connections. Returns the error that stopped it, which is `-EAGAIN` if the listener is fine.
+/// Accepts up to `ACCEPTS_MAX` connections, and posts a completion for each. Returns `-EAGAIN` if the backlog is empty
+/// or that limit is reached, and otherwise the negated errno of the failed accept.
 fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     for _ in 0..ACCEPTS_MAX {
-        // SAFETY: the call gets no memory.
+        // SAFETY: both pointers are null, so the call accesses no memory.
         let accept =
             || unsafe { libc::accept4(listener, null_mut(), null_mut(), libc::SOCK_CLOEXEC) };
         match retrying(|| accept() as isize) {
@@ -310,8 +315,11 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     -EAGAIN
 }
 
-/// Reads once from a socket, with a completion for each buffer that it fills. A multishot receive takes its share of the
-/// free buffers among `sharers`. True if the receive stays armed.
+/// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the receive stays armed.
+///
+/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be served. The read uses
+/// only an equal share of the free buffers, to leave some for the others. With `None`, the receive is single-shot and
+/// uses one buffer.
 fn receive(
     fd: RawFd,
     token: u64,
@@ -370,7 +378,7 @@ impl Output {
     }
 }
 
-/// Makes a system call, again if a signal interrupts it. Returns its result, or the negated error number.
+/// Makes a system call, and retries if a signal interrupts it. Returns the call's result, or the negated error number.
 pub(super) fn retrying(mut call: impl FnMut() -> isize) -> i32 {
     loop {
         let result = call();

@@ -1,4 +1,4 @@
-//! The reasons why a ring cannot be created.
+//! Errors from creating an I/O ring.
 
 use rustix::process::{Resource, getrlimit};
 use std::io;
@@ -6,7 +6,7 @@ use std::io;
 /// The oldest kernel with all io_uring features that a ring uses.
 const URING_KERNEL_MIN: (u32, u32) = (6, 1);
 
-/// The reason why there is no ring, with its remedy.
+/// An error in creating a ring. Its message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum RingError {
     /// The kernel is too old for io_uring.
@@ -15,7 +15,7 @@ pub enum RingError {
     /// A sysctl forbids io_uring.
     #[error("E302 {}. Run sysctl kernel.io_uring_disabled=0, or use --io auto", self.cause())]
     Disabled,
-    /// Something else forbids io_uring.
+    /// Something other than the sysctl forbids io_uring, usually a seccomp profile.
     #[error("E303 {}. Run the container with the profile docker/seccomp.json, or use --io auto", self.cause())]
     Forbidden,
     /// There is too little locked memory for io_uring.
@@ -24,7 +24,7 @@ pub enum RingError {
         self.cause()
     )]
     Memlock {
-        /// The present limit, in KiB.
+        /// The current limit on locked memory, in KiB.
         limit_kib: u64,
     },
     /// io_uring failed for another reason.
@@ -36,7 +36,7 @@ pub enum RingError {
 }
 
 impl RingError {
-    /// Interprets the kernel's refusal to create an io_uring.
+    /// Converts the kernel's error from creating an io_uring into the matching `RingError`.
     pub(super) fn of(error: io::Error) -> RingError {
         let sysctl = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
         let disabled = sysctl.is_ok_and(|value| value.trim() != "0");
@@ -76,7 +76,7 @@ pub(super) fn check_kernel(release: &str) -> Result<(), RingError> {
     }
 }
 
-/// The limit on locked memory.
+/// Returns the process's limit on locked memory in KiB, or `u64::MAX` if there is none.
 pub(super) fn memlock_kib() -> u64 {
     getrlimit(Resource::Memlock).current.map_or(u64::MAX, |bytes| bytes >> 10)
 }

@@ -1,7 +1,8 @@
 //! Threads that write and sync files for the epoll backend, because epoll cannot wait for a disk.
 //!
-//! There is one thread for each operation in flight, so that one engine's sync does not delay another's. An engine has
-//! at most one in flight, which bounds the threads. They inherit the CPU affinity of the ring's thread.
+//! There is one thread for each operation in flight, so that one engine's sync does not delay another's. Each engine
+//! has at most one operation in flight, so there are never more threads than engines. The threads inherit the CPU
+//! affinity of the ring's thread.
 
 use super::Completion;
 use super::epoll::retrying;
@@ -25,7 +26,7 @@ unsafe impl Send for FileOp {}
 pub(super) struct FileWorkers {
     jobs: (Sender<Job>, Receiver<Job>),
     results: (Sender<Completion>, Receiver<Completion>),
-    /// Signalled after each result.
+    /// An eventfd that a worker signals after each result.
     event: Arc<OwnedFd>,
     threads: usize,
     in_flight: usize,
@@ -47,7 +48,7 @@ impl FileWorkers {
         Ok(workers)
     }
 
-    /// The descriptor that is readable when there are results.
+    /// Returns the eventfd that becomes readable when file operations have completed.
     pub fn event(&self) -> RawFd {
         self.event.as_raw_fd()
     }
@@ -57,7 +58,7 @@ impl FileWorkers {
     pub unsafe fn submit(&mut self, fd: RawFd, op: FileOp, token: u64) {
         self.in_flight += 1;
         if self.in_flight > self.threads {
-            // Without another thread, the operation waits for a busy one.
+            // If no thread can be started, the operation waits until an existing thread is free.
             let _ = self.add_thread();
         }
         self.jobs.0.send((fd, op, token)).expect("this value has a receiver too");
@@ -65,7 +66,7 @@ impl FileWorkers {
 
     /// Moves the results that are ready to `into`.
     pub fn collect(&mut self, into: &mut Vec<Completion>) {
-        // Reset first: a result that comes later signals again.
+        // Reset the eventfd before draining, so that a result that arrives afterwards signals it again.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
         for completion in self.results.1.try_iter() {
             self.in_flight -= 1;
@@ -95,7 +96,8 @@ impl FileWorkers {
 
 impl Drop for FileWorkers {
     fn drop(&mut self) {
-        // A worker must not write to a descriptor that has been closed and reused.
+        // Wait for the operations in flight, so that no worker writes to a descriptor that has since been closed and
+        // reused.
         self.finish(&mut Vec::new());
     }
 }
@@ -110,7 +112,7 @@ fn run(fd: RawFd, op: &FileOp) -> i32 {
                 libc::pwritev2(fd, &raw const bytes, 1, offset.cast_signed(), libc::RWF_DSYNC)
             }
         }
-        // SAFETY: the call takes no memory.
+        // SAFETY: the call takes no pointer, so it accesses none of this process's memory.
         FileOp::Sync => (unsafe { libc::fdatasync(fd) }) as isize,
     })
 }

@@ -44,7 +44,7 @@ use uring::Uring;
 
 /// The time that a busy thread polls for work before it blocks.
 pub const WATCH_MAX: Duration = Duration::from_micros(30);
-/// How long to wait for the completions of sends that did not complete inline after all.
+/// The longest wait for sends that were expected to complete during submission, but did not.
 const INLINE_MAX: Duration = Duration::from_micros(500);
 
 // The flags of a completion, in io_uring's layout.
@@ -61,48 +61,49 @@ pub struct Sizes {
     pub completions: u32,
 }
 
-/// The sizes for a data thread.
+/// The queue sizes of a data thread's ring.
 pub const CORE_SIZES: Sizes = Sizes { submissions: 2048, completions: 16_384 };
-/// The sizes for probes and benchmarks.
+/// The queue sizes of the rings that probes and benchmarks use.
 pub const SMALL_SIZES: Sizes = Sizes { submissions: 64, completions: 256 };
 
 /// The result of a submitted operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion {
-    /// The token of the submission.
+    /// The token that the caller passed when it submitted the operation.
     pub token: u64,
-    /// Its result: at least zero, or a negated errno.
+    /// The operation's result: non-negative on success, or a negated errno.
     pub result: i32,
     flags: u32,
 }
 
 impl Completion {
-    /// The last completion of an operation.
+    /// Creates the final completion of an operation.
     fn last(token: u64, result: i32) -> Completion {
         Completion { token, result, flags: 0 }
     }
 
-    /// A completion that may name a provided buffer, and that others may follow.
+    /// Creates a completion. `buffer` is the provided buffer that was filled, if any. `more` is true if the operation
+    /// stays armed.
     fn new(token: u64, result: i32, buffer: Option<u16>, more: bool) -> Completion {
         let buffer = buffer.map_or(0, |buffer| u32::from(buffer) << BUFFER_SHIFT | FLAG_BUFFER);
         Completion { token, result, flags: buffer | if more { FLAG_MORE } else { 0 } }
     }
 
-    /// Whether the submission stays armed and more completions follow.
+    /// True if the operation stays armed, so that more completions follow.
     pub fn more(&self) -> bool {
         cqueue::more(self.flags)
     }
 
-    /// The provided buffer that was filled, if any.
+    /// Returns the id of the receive buffer that the operation filled, if any.
     pub(crate) fn buffer(&self) -> Option<u16> {
         cqueue::buffer_select(self.flags)
     }
 }
 
-/// How to wait.
+/// The strategy with which a thread waits for completions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Park {
-    /// Block at once: the iteration had no work, or only the disk is awaited.
+    /// Block at once. Used when the last loop iteration had no work, or when the thread waits only for the disk.
     Block,
     /// Poll the ring for at most [`WATCH_MAX`], then block.
     Watch,
@@ -111,13 +112,13 @@ pub enum Park {
 /// The counters of a ring.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct RingStats {
-    /// System calls.
+    /// The number of system calls.
     pub enters: u64,
-    /// System calls that were allowed to block.
+    /// The number of system calls that were allowed to block.
     pub sleeps: u64,
 }
 
-/// The I/O of one thread.
+/// One thread's queue of I/O submissions and completions.
 pub struct Ring(Driver);
 
 #[allow(clippy::large_enum_variant, reason = "a thread has one, and it never moves while in use")]
@@ -126,7 +127,7 @@ enum Driver {
     Epoll(Epoll),
 }
 
-/// Evaluates the same expression for either backend.
+/// Evaluates an expression on the ring's backend, whether that is io_uring or epoll.
 macro_rules! dispatch {
     ($ring:expr, $it:ident => $call:expr) => {
         match &mut $ring.0 {
@@ -152,12 +153,14 @@ impl Ring {
         }))
     }
 
-    /// Accepts every connection of a listening socket, until a completion without [`Completion::more`].
+    /// Accepts connections on a listening socket repeatedly. The operation ends with the first completion for which
+    /// [`Completion::more`] is false.
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
         dispatch!(self, it => it.accept_multi(listener, token))
     }
 
-    /// Receives into `buffers`, until a completion without [`Completion::more`].
+    /// Receives repeatedly into `buffers`. The operation ends with the first completion for which [`Completion::more`]
+    /// is false.
     pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
         dispatch!(self, it => it.recv_multi(fd, buffers, token))
     }
@@ -167,13 +170,13 @@ impl Ring {
         dispatch!(self, it => it.recv_once(fd, buffers, token))
     }
 
-    /// Sends `bytes`. It completes when all are sent, or on an error.
+    /// Sends `bytes`. The operation completes when all bytes are sent, or on an error.
     ///
     /// # Safety
     /// `bytes` must stay in place and unchanged until the completion is drained.
     #[inline]
     pub unsafe fn send(&mut self, fd: RawFd, bytes: &[u8], token: u64) -> io::Result<()> {
-        // SAFETY: the caller's promise is the backend's requirement.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
         unsafe { dispatch!(self, it => it.send(fd, bytes, token)) }
     }
 
@@ -188,11 +191,11 @@ impl Ring {
         length: libc::socklen_t,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the caller's promise is the backend's requirement.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
         unsafe { dispatch!(self, it => it.connect(fd, address, length, token)) }
     }
 
-    /// Waits for an eventfd that nobody else reads to be signalled, and resets it.
+    /// Waits until an eventfd is signalled, then resets it. The eventfd must have no other reader.
     pub fn read_event(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         dispatch!(self, it => it.read_event(fd, token))
     }
@@ -208,7 +211,7 @@ impl Ring {
         offset: u64,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the caller's promise is the backend's requirement.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
         unsafe { dispatch!(self, it => it.write_durably(fd, bytes, offset, token)) }
     }
 
@@ -222,8 +225,10 @@ impl Ring {
         dispatch!(self, it => it.cancel(fd, token))
     }
 
-    /// Cancels all operations and waits for them, so that their memory may be freed. io_uring waits for at most
-    /// `wait_max`, since it has pinned the memory of a direct write. epoll waits as long as the disk takes.
+    /// Cancels all operations and waits for them, so that their memory may be freed.
+    ///
+    /// With io_uring, the wait ends after `wait_max`. That is safe even if a direct write is unfinished, because the
+    /// kernel has pinned the write's memory. With epoll, the wait lasts until all file operations have finished.
     pub fn cancel_all(&mut self, wait_max: Duration) {
         match &mut self.0 {
             Driver::Uring(it) => it.cancel_all(wait_max),
@@ -231,17 +236,20 @@ impl Ring {
         }
     }
 
-    /// Keeps the threads that run blocking operations, such as a sync, on `cpu`, to which this thread is pinned.
+    /// Pins the worker threads that run blocking operations, such as a sync, to `cpu`. The calling thread must already
+    /// be pinned to that CPU.
     pub fn pin_workers_to(&self, cpu: usize) -> io::Result<()> {
         match &self.0 {
             Driver::Uring(it) => it.pin_workers_to(cpu),
-            // Its workers inherit this thread's affinity.
+            // The epoll backend's workers inherit this thread's affinity.
             Driver::Epoll(_) => Ok(()),
         }
     }
 
-    /// Starts the submitted operations, and waits until one completes or `timeout` has passed. `inline` is the number of
-    /// completions that the submission itself is expected to post.
+    /// Starts the submitted operations, and waits until one completes or `timeout` has passed.
+    ///
+    /// `inline` is the number of sends that are expected to complete during submission. Their completions alone do not
+    /// end the wait. If `inline` is not zero, the call blocks for at most `INLINE_MAX`.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
         dispatch!(self, it => it.wait(park, inline, timeout))
     }
@@ -260,7 +268,8 @@ impl Ring {
     }
 }
 
-/// How long a wait may block. Inline completions may be all that comes, and must not wait for long.
+/// Returns how long a wait may block. `inline` counts the operations expected to complete during submission. If there
+/// are any, the wait is kept short, so that they are handled promptly even if nothing else completes.
 fn block_max(inline: u32, timeout: Duration) -> Duration {
     if inline > 0 { timeout.min(INLINE_MAX) } else { timeout }
 }

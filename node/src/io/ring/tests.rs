@@ -9,7 +9,7 @@ use std::time::Instant;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A ring of each backend that this host allows.
+/// Creates one ring for each I/O backend that this host allows.
 fn rings() -> impl Iterator<Item = Ring> {
     let epoll = Ring::with(Backend::Epoll, SMALL_SIZES).unwrap();
     [epoll, Ring::new(SMALL_SIZES).unwrap()].into_iter()
@@ -152,7 +152,7 @@ fn after_a_single_receive_the_socket_can_move_to_another_ring() {
 fn a_connect_reports_success_and_refusal() {
     for mut ring in rings() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // Bound but not listening: it refuses, and no other test can take its port.
+        // Bind `closed` without listening, so that it refuses connections and no other test can take its port.
         let socket = || {
             rustix::net::socket(
                 rustix::net::AddressFamily::INET,

@@ -19,23 +19,23 @@ use std::time::{Duration, Instant};
 const ENTER_GETEVENTS: u32 = 1;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
-/// From Linux 6.15 on. Without it, an idle thread counts as waiting for I/O.
+/// The flag that keeps an idle thread from being accounted as iowait. It needs Linux 6.15.
 const ENTER_NO_IOWAIT: u32 = io_uring::EnterFlags::NO_IOWAIT.bits();
 const REGISTER_RING_FDS: u32 = 20;
 
-/// The target of every read from an eventfd. The count is of no use.
+/// The buffer for every read from an eventfd. Its value is never used.
 static EVENT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// An io_uring that belongs to one thread.
 pub(super) struct Uring {
     pub(super) ring: IoUring,
-    /// The descriptor, or its index in the ring's own table (cheaper to look up).
+    /// The ring's descriptor for `io_uring_enter`, or its registered index, which the kernel looks up faster.
     enter_fd: RawFd,
     enter_flags: u32,
     stats: RingStats,
 }
 
-/// `struct io_uring_getevents_arg`.
+/// The kernel's `struct io_uring_getevents_arg`.
 #[repr(C)]
 struct EventsArg {
     sigmask: u64,
@@ -44,7 +44,7 @@ struct EventsArg {
     timespec: u64,
 }
 
-/// `struct io_uring_rsrc_update`.
+/// The kernel's `struct io_uring_rsrc_update`.
 #[repr(C)]
 struct ResourceUpdate {
     offset: u32,
@@ -68,7 +68,7 @@ impl Uring {
         let raw = ring.as_raw_fd();
         let mut update =
             ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::from(raw.cast_unsigned()) };
-        // SAFETY: `update` is a valid io_uring_rsrc_update for the length of the call; one is passed.
+        // SAFETY: `update` is a valid io_uring_rsrc_update during the call, and the count passed is 1.
         let registered = unsafe {
             let update: *mut ResourceUpdate = &raw mut update;
             libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
@@ -106,13 +106,13 @@ impl Uring {
 
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
         let entry = opcode::AcceptMulti::new(Fd(listener)).flags(libc::SOCK_CLOEXEC).build();
-        // SAFETY: the entry names no memory; a stale descriptor is an error completion.
+        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error completion.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
     pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
         let entry = opcode::RecvMulti::new(Fd(fd), buffers.group()).build();
-        // SAFETY: the kernel picks a buffer that `buffers` gave it and that lives as long as the ring.
+        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the ring.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -128,7 +128,7 @@ impl Uring {
     pub unsafe fn send(&mut self, fd: RawFd, bytes: &[u8], token: u64) -> io::Result<()> {
         let entry = opcode::Send::new(Fd(fd), bytes.as_ptr(), length(bytes));
         let entry = entry.flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL).build();
-        // SAFETY: the caller keeps the bytes in place.
+        // SAFETY: the caller keeps the bytes valid and unmoved until the operation completes.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -139,7 +139,7 @@ impl Uring {
         length: libc::socklen_t,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the caller keeps the address in place.
+        // SAFETY: the caller keeps the socket address valid and unmoved until the connect completes.
         unsafe {
             self.push(&opcode::Connect::new(Fd(fd), address, length).build().user_data(token))
         }
@@ -159,20 +159,20 @@ impl Uring {
         token: u64,
     ) -> io::Result<()> {
         let entry = opcode::Write::new(Fd(fd), bytes.as_ptr(), length(bytes)).offset(offset);
-        // SAFETY: the caller keeps the bytes in place.
+        // SAFETY: the caller keeps the bytes valid and at the same address until the write completes.
         unsafe { self.push(&entry.rw_flags(libc::RWF_DSYNC).build().user_data(token)) }
     }
 
     pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let flags = io_uring::types::FsyncFlags::DATASYNC;
         let entry = opcode::Fsync::new(Fd(fd)).flags(flags).build();
-        // SAFETY: the entry names no memory; a stale descriptor is an error completion.
+        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error completion.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
     pub fn cancel(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let entry = opcode::AsyncCancel2::new(CancelBuilder::fd(Fd(fd)).all()).build();
-        // SAFETY: the entry names no memory.
+        // SAFETY: the entry refers to no memory.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -185,7 +185,7 @@ impl Uring {
     }
 
     pub fn pin_workers_to(&self, cpu: usize) -> io::Result<()> {
-        // SAFETY: an all-zero cpu_set_t is the empty set; CPU_SET checks nothing, so we do.
+        // SAFETY: an all-zero cpu_set_t is a valid, empty set.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
         assert!(cpu < 8 * size_of::<libc::cpu_set_t>(), "CPU numbers are small");
         // SAFETY: `cpu` is inside the set, as just asserted.
@@ -234,7 +234,7 @@ impl Uring {
         self.stats
     }
 
-    /// Completions that can be drained.
+    /// The number of completions that are ready to be drained.
     fn ready(&mut self) -> u32 {
         u32::try_from(self.ring.completion().len()).expect("the queue's size is a u32")
     }

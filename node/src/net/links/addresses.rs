@@ -13,13 +13,13 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::Duration;
 
-/// The interval between lookups of a stale name.
+/// The interval between DNS lookups of a peer's name while its addresses are marked stale.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// One name of a peer: "host:port".
+/// One of a peer's "host:port" names, with the addresses that it resolves to.
 struct Name {
     text: String,
-    /// The result of the last successful lookup. The lock is held only to copy it.
+    /// The addresses from the last successful lookup. The lock is held only while they are copied.
     addresses: RwLock<Vec<SocketAddr>>,
     stale: AtomicBool,
 }
@@ -150,7 +150,8 @@ impl AddressBook {
         entries.iter().find(|entry| entry.node == peer)?.addresses().first().copied()
     }
 
-    /// Records that `peer` was not found at `tried`. Its name is resolved again, and its next address is tried.
+    /// Records that `peer` was not found at the address `tried`. The peer's host name is resolved again, and the next
+    /// attempt uses the peer's next address.
     pub fn mark_stale(&self, peer: NodeId, tried: SocketAddr) {
         let entries = self.shared.read();
         let Some(entry) = entries.iter().find(|entry| entry.node == peer) else { return };

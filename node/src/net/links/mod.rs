@@ -15,7 +15,7 @@
 //! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The member list is not used
 //! for that, because it learns a node's new count only over that node's links.
 //!
-//! The expected peers follow the membership ([`Identity::follow`], [`Links::follow`]). A new member gets links, and a removed
+//! The expected peers follow the membership ([`Identity::update_members`], [`Links::follow`]). A new member gets links, and a removed
 //! one loses them. A member whose data directory was replaced loses them until it connects with the new incarnation.
 //!
 //! A member that missed the bootstrap, or was just added, does not know that it is one. It is informed by a
@@ -42,22 +42,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use wire::random::Random;
 
-/// The first pause before another attempt to connect.
+/// The initial delay before retrying a connection to a peer.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest pause before another attempt to connect.
+/// The maximum delay before retrying a connection to a peer.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A link between an engine of this thread and an engine of a peer.
 pub struct Link {
-    /// The engine's index among those of its thread.
+    /// The engine's index among the engines on its thread.
     pub local: usize,
-    /// The engine.
+    /// The number of this node's engine.
     pub engine: u32,
-    /// The peer.
+    /// The peer's node id.
     pub peer: NodeId,
-    /// The peer's engine.
+    /// The number of the peer's engine.
     pub peer_engine: u32,
-    /// All links of the engine to the peer.
+    /// The pairing that determines which of the peer's engines this engine is linked to.
     pub pairing: Pairing,
     /// The peer's incarnation.
     incarnation: Incarnation,
@@ -68,11 +68,11 @@ pub struct Link {
     /// The connection, which may still be connecting.
     conn: Option<ConnId>,
     is_up: bool,
-    /// Whether the next attempt goes without TLS, because the peer answered the last handshake in plain text.
+    /// True if the next attempt must not use TLS, because the peer answered the last handshake in plain text.
     falls_back: bool,
     backoff: Duration,
     retry_at: Time,
-    /// The address of the last attempt.
+    /// The address of the last connection attempt.
     tried: Option<SocketAddr>,
     /// The socket address, boxed because the kernel reads it during the connect.
     address: Box<Address>,
@@ -97,33 +97,36 @@ impl Link {
 pub struct Gone {
     /// The connection.
     pub conn: ConnId,
-    /// The engine's index among those of its thread.
+    /// The engine's index among the engines on its thread.
     pub local: usize,
-    /// The peer at its other end.
+    /// The peer at the other end of the connection.
     pub peer: NodeId,
-    /// Whether the engine loses its peer by this: all its links to the peer were up until now.
+    /// True if all of the engine's links to the peer were up before this removal, so the engine must be told that the
+    /// peer is down.
     pub was_up: bool,
 }
 
-/// The links of one thread.
+/// One data thread's links to the engines of peer nodes.
 pub struct Links {
     node: NodeId,
     /// The node's number of engines.
     engine_count: u32,
-    /// The numbers of this thread's engines, by local index.
+    /// The node-wide number of each engine on this thread, indexed by the engine's position within the thread.
     engines: Vec<u32>,
     links: Vec<Link>,
     /// The RNG for backoff jitter, seeded on first use.
     rng: Option<Random>,
-    /// The socket addresses of removed links whose slots were reused.
+    /// The socket addresses of removed links whose slots were reused. They stay allocated because the kernel may still
+    /// read them.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
     retired: Vec<Box<Address>>,
-    /// Whether a link went up or down since [`Links::take_linked`].
+    /// True if a link has gone up or down since the last [`Links::take_linked`].
     changed: bool,
 }
 
 impl Links {
-    /// The links of the engines `engines` (by local index) to every peer, on a node with `engine_count` engines.
+    /// Creates the links from this thread's engines to every peer. `engines` lists those engines by local index, and
+    /// `engine_count` is the node's total.
     pub fn new(
         node: NodeId,
         engines: &[u32],
@@ -153,8 +156,9 @@ impl Links {
         gone
     }
 
-    /// Sets the engine count of a link's peer. If it has changed, all links of the engine to that peer are replaced,
-    /// and their connections are returned as by [`Links::follow`].
+    /// Records that the peer of `link` has `peer_engines` engines. If that count has changed, all links between this
+    /// link's engine and the peer are replaced. Returns the connections of the replaced links, which the caller must
+    /// close.
     pub fn resize(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
         let Link { local, peer, incarnation, pairing, .. } = self.links[link];
         if pairing.peer_engines() == peer_engines {
@@ -197,7 +201,7 @@ impl Links {
     ) {
         let at = self.links.iter().position(|link| !link.is_live);
         if let Some(at) = at {
-            // The kernel may still read the old link's address, so keep it alive.
+            // The kernel may still read the old link's socket address, so keep that allocation alive.
             self.retired.push(std::mem::take(&mut self.links[at].address));
         }
         let address = Box::default();
@@ -234,24 +238,24 @@ impl Links {
         &self.links[link]
     }
 
-    /// A link of an engine to a peer, if the engine is on this thread.
+    /// Returns the index of a link between `engine` and `peer`, if the engine is on this thread.
     pub fn find(&self, engine: u32, peer: NodeId) -> Option<usize> {
         let is_it = |link: &Link| link.is_live && link.engine == engine && link.peer == peer;
         self.links.iter().position(is_it)
     }
 
-    /// The link of an engine to one engine of a peer.
+    /// Returns the index of the link between `engine` and the engine `peer_engine` of `peer`.
     pub fn find_to(&self, engine: u32, peer: NodeId, peer_engine: u32) -> Option<usize> {
         let ends = |link: &Link| (link.engine, link.peer, link.peer_engine);
         self.links.iter().position(|link| link.is_live && ends(link) == (engine, peer, peer_engine))
     }
 
-    /// The links of the engine at a local index to a peer.
+    /// Returns the links between `peer` and the engine that has index `local` on this thread.
     pub fn to(&self, local: usize, peer: NodeId) -> impl Iterator<Item = &Link> {
         self.live().filter(move |link| link.local == local && link.peer == peer)
     }
 
-    /// Whether this link and all others of its engine to its peer are up.
+    /// True if all links between this link's engine and its peer are up.
     pub fn are_all_up(&self, link: usize) -> bool {
         let Link { local, peer, pairing, .. } = self.links[link];
         self.to(local, peer).filter(|link| link.is_up).count() == pairing.linked().len()
@@ -262,7 +266,8 @@ impl Links {
         self.live().filter(|link| link.is_up).count()
     }
 
-    /// The peers that engine 0 is linked to, if that engine is on this thread and a link changed since the last call.
+    /// Returns the peers to which engine 0 has a live link. Returns `None` if engine 0 runs on another thread, or if no
+    /// link has gone up or down since the last call.
     pub fn take_linked(&mut self) -> Option<BTreeSet<NodeId>> {
         if !std::mem::take(&mut self.changed) || !self.engines.contains(&0) {
             return None;
@@ -271,19 +276,19 @@ impl Links {
         Some(up.map(|link| link.peer).collect())
     }
 
-    /// A link that is to be connected now.
+    /// The index of a link whose next connection attempt is due.
     pub fn due(&self, now: Time) -> Option<usize> {
         let is_due = |link: &Link| link.is_idle() && link.retry_at <= now;
         self.links.iter().position(is_due)
     }
 
-    /// When the next link is to be connected.
+    /// The time of the earliest scheduled connection attempt.
     pub fn wake_at(&self) -> Time {
         let idle = self.links.iter().filter(|link| link.is_idle());
         idle.map(|link| link.retry_at).min().unwrap_or(Time::MAX)
     }
 
-    /// Records the start of a connection attempt. Returns `to` as a `sockaddr`, which stays in place until the next
+    /// Records the start of a connection attempt. Returns `to` as a `sockaddr` whose memory stays valid until the next
     /// attempt.
     pub fn on_dial(
         &mut self,
@@ -298,7 +303,7 @@ impl Links {
         link.address.set(to)
     }
 
-    /// The peer of a link, and the address of the last attempt.
+    /// Returns a link's peer, and the address that the link dialled most recently.
     pub fn tried(&self, link: usize) -> Option<(NodeId, SocketAddr)> {
         let link = &self.links[link];
         link.tried.map(|address| (link.peer, address))
@@ -313,7 +318,7 @@ impl Links {
         link.backoff = (link.backoff * 2).min(BACKOFF_MAX);
     }
 
-    /// The peer answered a handshake in plain text: it is dialled again at once, without TLS.
+    /// Schedules an immediate attempt without TLS, after the peer has answered a handshake in plain text.
     pub fn fall_back(&mut self, now: Time, link: usize, conn: ConnId) {
         let link = &mut self.links[link];
         if link.conn == Some(conn) {
@@ -321,7 +326,7 @@ impl Links {
         }
     }
 
-    /// Whether this attempt goes without TLS. The one after it tries TLS again.
+    /// Returns true if this attempt must not use TLS, and clears the flag so that the next attempt tries TLS again.
     pub fn take_fallback(&mut self, link: usize) -> bool {
         std::mem::take(&mut self.links[link].falls_back)
     }
@@ -332,7 +337,8 @@ impl Links {
         rng.u32(1..=256)
     }
 
-    /// Marks the link as up over `conn`. Returns the connection that this replaces.
+    /// Marks the link as up, using the connection `conn`. Returns the link's previous connection if `conn` replaces
+    /// one.
     pub fn on_up(&mut self, link: usize, conn: ConnId) -> Option<ConnId> {
         self.changed = true;
         let link = &mut self.links[link];
@@ -342,8 +348,11 @@ impl Links {
         link.conn.replace(conn).filter(|old| *old != conn)
     }
 
-    /// Records the loss of a connection. Returns true if all the engine's links to the peer were up until now. The
-    /// others stay open.
+    /// Records that `link` has lost the connection `conn`, and schedules a retry. The engine's other links to the same
+    /// peer stay open.
+    ///
+    /// Returns true if all of the engine's links to that peer were up until now, which means that the peer has just
+    /// gone down. Does nothing and returns false if `conn` is no longer the link's connection.
     pub fn on_down(&mut self, now: Time, link: usize, conn: ConnId) -> bool {
         if self.links[link].conn != Some(conn) {
             return false;
@@ -355,7 +364,8 @@ impl Links {
         was_up
     }
 
-    /// Records a refusal. Returns true if it differs from the previous one, and so should be logged.
+    /// Records why a peer refused the link. Returns true if the reason differs from the previous one, and so should be
+    /// logged.
     pub fn is_new_refusal(&mut self, link: usize, refusal: &str) -> bool {
         let last_refusal = &mut self.links[link].last_refusal;
         if last_refusal == refusal {
@@ -367,7 +377,7 @@ impl Links {
     }
 }
 
-/// A socket address as the kernel reads it.
+/// A socket address in the kernel's format.
 struct Address(libc::sockaddr_storage);
 
 impl Default for Address {
@@ -400,7 +410,7 @@ impl Address {
                     sin6_addr: libc::in6_addr { s6_addr: to.ip().octets() },
                     sin6_scope_id: to.scope_id(),
                 };
-                // SAFETY: as above.
+                // SAFETY: sockaddr_storage is large enough and aligned for every socket address.
                 unsafe { storage.cast::<libc::sockaddr_in6>().write(address) };
                 size_of::<libc::sockaddr_in6>()
             }

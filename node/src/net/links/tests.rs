@@ -24,7 +24,7 @@ fn identity(node: u32) -> Identity {
     }
 }
 
-/// Nodes at this epoch, each with its incarnation.
+/// Builds a member list at `epoch` from (node id, incarnation) pairs.
 fn nodes(epoch: u64, rows: &[(u32, u8)]) -> Meta {
     let node = |(id, incarnation): &(u32, u8)| Node {
         node: NodeId(*id),
@@ -35,7 +35,7 @@ fn nodes(epoch: u64, rows: &[(u32, u8)]) -> Meta {
     };
     let mut nodes = Meta::with_initial_members(ClusterId([9; 16]), 12, rows.iter().map(node));
     for change in 0..epoch {
-        // Toggle one node's standing to advance the epoch.
+        // Toggle one node between `Drained` and `In`, because each change advances the epoch.
         let standing = if change % 2 == 0 { Standing::Drained } else { Standing::In };
         let changed = Node { standing, ..node(&rows[0]) };
         let mut row = Vec::new();
@@ -46,7 +46,7 @@ fn nodes(epoch: u64, rows: &[(u32, u8)]) -> Meta {
     nodes
 }
 
-/// Peers, each with its incarnation.
+/// Builds a peer list from (node id, incarnation) pairs.
 fn peers(rows: &[(u32, u8)]) -> impl Iterator<Item = (NodeId, Incarnation)> {
     rows.iter().map(|(node, incarnation)| (NodeId(*node), Incarnation([*incarnation; 16])))
 }
@@ -154,7 +154,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
     let dialed = links.find(0, NodeId(1)).unwrap();
     links.on_dial(dialed, conn(8), "127.0.0.1:1".parse().unwrap());
 
-    // Node 1 is forgotten, node 4 is new.
+    // Remove node 1 from the peers, and add node 4.
     let gone = links.follow(peers(&[(2, 2), (4, 4)]));
     let one = Gone { conn: conn(8), local: 0, peer: NodeId(1), was_up: false };
     assert_eq!(gone, [one]);

@@ -20,7 +20,8 @@ pub(super) const SECURITY: &str = "SECURITY";
 const STOPPED: &str = "STOPPED";
 
 impl DataDir {
-    /// How the directory came to belong to its cluster. An unreadable record costs only the checks that depend on it.
+    /// Reads the record of how the directory joined its cluster. An unreadable record is not an error: it only disables
+    /// the checks that depend on the origin.
     pub fn origin(&self) -> Origin {
         let parse = |words: &[&str]| match words {
             ["implicit"] => Some(Origin::Implicit),
@@ -34,10 +35,10 @@ impl DataDir {
         origin.unwrap_or_default()
     }
 
-    /// Records the origin durably.
+    /// Durably records how the cluster was created.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`].
+    /// [`DirError::Io`] or [`DirError::Permission`] if the marker file cannot be updated.
     pub fn write_origin(&self, origin: Origin) -> Result<(), DirError> {
         let line = match origin {
             Origin::Explicit => None,
@@ -47,7 +48,8 @@ impl DataDir {
         self.write_marker(ORIGIN, line)
     }
 
-    /// The recorded security mode, as text. The caller decides what damaged text means.
+    /// Reads the security mode from the file `SECURITY`, or returns `None` if the file is missing. The text is not
+    /// validated, so the caller must handle a damaged value.
     ///
     /// # Errors
     /// [`DirError::Io`] or [`DirError::Permission`] if the file exists and cannot be read.
@@ -62,7 +64,7 @@ impl DataDir {
     /// Records the security mode durably.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`].
+    /// [`DirError::Io`] or [`DirError::Permission`] if the marker file cannot be written.
     pub fn write_security(&self, mode: String) -> Result<(), DirError> {
         self.write_marker(SECURITY, Some(mode))
     }
@@ -85,10 +87,10 @@ impl DataDir {
         halt.map_err(|error| refuse(&self.path, &error, &format!("reading {STOPPED}")))
     }
 
-    /// Records the reason to stay stopped durably, or removes it.
+    /// Durably records why the node must stay stopped, or removes that record if `halt` is `None`.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`].
+    /// [`DirError::Io`] or [`DirError::Permission`] if the marker file cannot be written or removed.
     pub fn write_halt(&self, halt: Option<Halt>) -> Result<(), DirError> {
         let line = halt.map(|halt| match halt {
             Halt::IdTaken { cluster, caller } => format!("id-taken {cluster} {caller}"),
@@ -97,7 +99,7 @@ impl DataDir {
         self.write_marker(STOPPED, line)
     }
 
-    /// The numbered error for a halt of the node with this manifest.
+    /// Builds the numbered error that tells the operator why this node must stay stopped.
     pub fn explain_halt(&self, halt: Halt, manifest: &Manifest) -> DirError {
         let (path, node, marker) = (&self.path, manifest.node, self.path.join(STOPPED));
         let rejoin = format!(

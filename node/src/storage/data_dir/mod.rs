@@ -61,13 +61,13 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub struct Manifest {
     /// The cluster; [`ClusterId::NONE`] until the node joins one.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
     /// The directory's incarnation.
     pub incarnation: Incarnation,
     /// The number of engines. Only [`DataDir::regroup`] changes it once the node belongs to a cluster.
     pub engines: u32,
-    /// Shards of the cluster.
+    /// The cluster's number of shards.
     pub shards: u32,
     /// The cache budget of one shard. It is cluster-wide: eviction is part of applying the log, so replicas with
     /// different budgets would diverge.
@@ -78,7 +78,8 @@ pub struct Manifest {
     pub writer: Writer,
     /// The report of the benchmark that chose `writer`.
     pub writer_why: String,
-    /// The cluster's initial members; empty until the node joins. An unknown address is empty.
+    /// The cluster's initial members; empty until the node joins. A member whose address is unknown has an empty
+    /// address.
     pub initial_members: Vec<InitialMember>,
     /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If it is empty, the
     /// members are the initial ones.
@@ -88,7 +89,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Whether the node belongs to a cluster.
+    /// True if the node belongs to a cluster.
     pub fn has_cluster(&self) -> bool {
         self.cluster != ClusterId::NONE
     }
@@ -98,7 +99,7 @@ impl Manifest {
         Meta::restore(&self.nodes).ok()
     }
 
-    /// The part that bootstrap and repair decide on.
+    /// The fields of the manifest that the bootstrap and repair logic uses.
     pub fn record(&self) -> NodeRecord {
         let Manifest { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } = *self;
         let Manifest { initial_members, nodes, renewed, .. } = self.clone();
@@ -115,7 +116,7 @@ impl Manifest {
         }
     }
 
-    /// This manifest with another record.
+    /// Returns a copy of this manifest, updated with the fields of `record`.
     pub fn with_record(&self, record: NodeRecord) -> Manifest {
         let NodeRecord { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } =
             record;
@@ -138,13 +139,13 @@ impl Manifest {
 /// The text encoding of a [`Manifest`]. The server supplies it, which keeps TOML out of this crate.
 #[derive(Clone, Copy, Debug)]
 pub struct Codec {
-    /// Returns the whole text of the file.
+    /// Encodes a manifest as the complete text of its file.
     pub encode: fn(&Manifest) -> String,
     /// Validates and parses the whole text of the file.
     pub decode: fn(&str) -> Result<Manifest, DecodeError>,
 }
 
-/// The reason that a [`Codec`] refuses a text.
+/// The reason why a [`Codec`] cannot decode a manifest.
 #[derive(Debug)]
 pub enum DecodeError {
     /// The text is damaged, for the given reason.
@@ -153,7 +154,7 @@ pub enum DecodeError {
     NewerFormat(i64),
 }
 
-/// Why a data directory is refused.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// The path is not a directory.
@@ -177,17 +178,17 @@ pub enum DirError {
     InUse {
         /// The data directory.
         path: PathBuf,
-        /// The process, if it is known.
+        /// The id of the process that holds the lock, if known.
         pid: Option<u32>,
     },
-    /// Written by a newer version.
+    /// The data directory was written by a newer version.
     #[error(
         "E113 the data directory {path:?} has format {got}, but this version reads only formats up to {FORMAT}. Start the newer version"
     )]
     NewerFormat {
         /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format version.
         got: i64,
     },
     /// The directory belongs to another node.
@@ -209,7 +210,7 @@ pub enum DirError {
     OtherCluster {
         /// The data directory.
         path: PathBuf,
-        /// Its cluster.
+        /// The cluster id in the manifest.
         kept: ClusterId,
         /// The peers' answers.
         why: String,
@@ -221,7 +222,7 @@ pub enum DirError {
     Damaged {
         /// The data directory.
         path: PathBuf,
-        /// The damage.
+        /// A description of the damage.
         why: String,
     },
     /// There is engine data, but no manifest.
@@ -245,9 +246,9 @@ pub enum DirError {
         "E118 --peers lists node {node}, which is not a member of cluster {cluster}. Correct --peers. To add a node, start it and run `tercet cluster add-node`"
     )]
     UnknownPeer {
-        /// The node.
+        /// The id of the unknown peer.
         node: NodeId,
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
     },
     /// The target directory of a restore is not empty.
@@ -275,9 +276,9 @@ pub enum DirError {
     Removed {
         /// The data directory.
         path: PathBuf,
-        /// The node.
+        /// The removed node's id.
         node: NodeId,
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
     },
     /// The directory has more engines than the cluster has shards.
@@ -287,14 +288,14 @@ pub enum DirError {
     IdleEngines {
         /// The data directory.
         path: PathBuf,
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
-        /// Engines of the directory.
+        /// The directory's number of engines.
         engines: u32,
-        /// Shards of the cluster.
+        /// The cluster's number of shards.
         shards: u32,
     },
-    /// The node must stay stopped: E136 or E137, in the words of [`DataDir::explain_halt`].
+    /// The node must stay stopped. The string is the E136 or E137 message from [`DataDir::explain_halt`].
     #[error("{0}")]
     Halted(String),
     /// Any other I/O error.
@@ -307,7 +308,7 @@ pub enum DirError {
     },
 }
 
-/// A data directory, locked by this process until it is dropped.
+/// A data directory. This process holds the directory's lock until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -366,10 +367,10 @@ impl DataDir {
         &self.path
     }
 
-    /// Reads the manifest, or `None` from a directory in which no node has been yet.
+    /// Reads the manifest. Returns `None` if no node has used the directory yet.
     ///
     /// # Errors
-    /// [`DirError`] when it is another node's, of a newer format, or damaged.
+    /// [`DirError`] if the manifest belongs to another node, has a newer format, or is damaged.
     pub fn read(&self, node: NodeId) -> Result<Option<Manifest>, DirError> {
         let manifest = self.read_any()?;
         if let Some(other) = manifest.as_ref().filter(|manifest| manifest.node != node) {
@@ -382,7 +383,7 @@ impl DataDir {
     /// Like [`DataDir::read`], but accepts any node id.
     ///
     /// # Errors
-    /// [`DirError`] when it is of a newer format, or damaged.
+    /// [`DirError`] if the manifest has a newer format or is damaged.
     pub fn read_any(&self) -> Result<Option<Manifest>, DirError> {
         let mut text = String::new();
         let read = File::open(self.path.join(NAME))
@@ -407,18 +408,18 @@ impl DataDir {
             DecodeError::Damaged(why) => self.damaged(&why),
             DecodeError::NewerFormat(got) => DirError::NewerFormat { path: self.path.clone(), got },
         })?;
-        // Engines are created only after joining, so this manifest is stale. With it, the node would bootstrap a new
-        // cluster over another cluster's data.
+        // Refuse a manifest without a cluster if engine data exists. Engines are created only after the node joins, so
+        // such a manifest is a stale copy. With it, the node would bootstrap a new cluster over another cluster's data.
         if !manifest.has_cluster() && self.holds_engines()? {
             return Err(DirError::OldManifest { path: self.path.clone() });
         }
         Ok(Some(manifest))
     }
 
-    /// Replaces the manifest. It is on the disk once this returns.
+    /// Replaces the manifest. The new manifest is durable once this returns.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`]; the old manifest then remains.
+    /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The old manifest then remains.
     pub fn write(&self, manifest: &Manifest) -> Result<(), DirError> {
         self.replace(manifest).map_err(|e| refuse(&self.path, &e, "writing MANIFEST"))
     }
@@ -444,10 +445,11 @@ impl DataDir {
     }
 
     /// Marks the directory as being restored, and removes the files of an interrupted restore. Until
-    /// [`DataDir::end_restore`], no node starts from the directory unless it has a manifest.
+    /// [`DataDir::end_restore`], a node can start from the directory only if a manifest exists.
     ///
     /// # Errors
-    /// [`DirError::NotEmpty`] when anything else is in it; [`DirError::Io`] or [`DirError::Permission`].
+    /// [`DirError::NotEmpty`] if the directory has any other files; [`DirError::Io`] or [`DirError::Permission`] if a
+    /// file operation fails.
     pub fn begin_restore(&self) -> Result<(), DirError> {
         let names = self.names()?;
         let interrupted = names.iter().any(|name| name == RESTORING);
@@ -478,10 +480,10 @@ impl DataDir {
         Ok(())
     }
 
-    /// Removes the restore marker. Call it after the manifest is written.
+    /// Removes the restore marker. Call this after the manifest is written.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`]. The directory is usable even then.
+    /// [`DirError::Io`] or [`DirError::Permission`] if the removal or its sync fails. The directory is still usable.
     pub fn end_restore(&self) -> Result<(), DirError> {
         let removed = std::fs::remove_file(self.path.join(RESTORING));
         let ended = removed.and_then(|()| sync_dir(&self.path));
@@ -507,12 +509,12 @@ impl DataDir {
     }
 }
 
-/// A random incarnation.
+/// Generates a random incarnation id.
 pub fn new_incarnation() -> Incarnation {
     Incarnation(random())
 }
 
-/// A random cluster id.
+/// Generates a random cluster id.
 pub fn new_cluster() -> ClusterId {
     ClusterId(random())
 }

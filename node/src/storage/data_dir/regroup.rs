@@ -1,16 +1,18 @@
-//! The driver of [`regroup`]: it gives a data directory another number of engines.
+//! Changes the number of engines in a data directory. This module does the file I/O for the logic in [`regroup`].
 //!
-//! 1. [`DataDir::regroup`] rewrites the WALs without writing anything. That finds damage, and measures the disk space.
-//! 2. It stages the new engines in `DIR/regroup-N/`, where N is their number, and syncs them. Snapshots and pages are hard links.
+//! 1. [`DataDir::regroup`] does a dry run of rewriting the WALs. That finds damage, and measures the required disk
+//!    space.
+//! 2. It stages the N new engines in `DIR/regroup-N/`, and syncs them. Snapshots and pages are hard links.
 //! 3. It replaces the manifest with one that has N engines. This is the commit point.
 //! 4. [`DataDir::finish_regroup`] moves each staged engine to its place, and removes the staging directory.
 //!
-//! After a crash, a staging directory is complete if its number is the manifest's, so step 4 is repeated. Any other is removed.
+//! A crash can leave `regroup-N` behind. If the manifest has N engines, the change was committed, so step 4 is
+//! repeated. Otherwise the staging directory is removed.
 //!
 //! # Invariants
 //!
 //! - N differs from the old count, and no staging directory exists when step 2 begins.
-//! - An engine's directory is the old one for as long as the staged one exists.
+//! - While `DIR/regroup-N/engine-KK` exists, `DIR/engine-KK` still belongs to the old engine, so step 4 may remove it.
 
 use super::{DataDir, DirError, Manifest, refuse};
 use crate::host::{clock, environment};
@@ -34,13 +36,13 @@ use wire::topology::engine_of_group;
 /// The start of a staging directory's name.
 const STAGING: &str = "regroup-";
 
-/// The reason why a data directory keeps its engines. Nothing in it has changed.
+/// The reason why a data directory's number of engines cannot be changed. The directory is left unmodified.
 #[derive(Debug, thiserror::Error)]
 pub enum RegroupRefusal {
     /// The WALs cannot be rewritten.
     #[error(transparent)]
     Wals(#[from] RegroupError),
-    /// The disk is too full.
+    /// The disk has too little free space to change the engine count.
     #[error(
         "the new engines' WALs need {} MiB of disk space, but {} MiB are free. Free some space, or lower --segments-max",
         needed.div_ceil(1 << 20),
@@ -60,15 +62,16 @@ pub enum RegroupRefusal {
     Io(#[from] io::Error),
 }
 
-/// The files of one old engine's WAL.
+/// The WAL files of one engine from before the change of the engine count.
 struct Source {
     segments: Vec<(u32, Mmap)>,
     high_water: high_water::Found,
 }
 
 impl DataDir {
-    /// Regroups the engines of `manifest` into those of `record`, and returns the new manifest. Call
-    /// [`DataDir::finish_regroup`] first, in case an earlier regrouping was interrupted.
+    /// Changes the number of engines from `manifest.engines` to `record.engines`. Returns the new manifest, or a
+    /// refusal that leaves the directory unmodified. Call [`DataDir::finish_regroup`] first, in case an earlier
+    /// regrouping was interrupted.
     ///
     /// # Errors
     /// [`DirError`] if the commit or a later step fails. The node must not start then. The next start continues.
@@ -89,10 +92,12 @@ impl DataDir {
         Ok(Ok(regrouped))
     }
 
-    /// Completes a regrouping that the manifest has committed, and discards any other. Call it before the engines are read.
+    /// Completes a change of the engine count if the manifest has committed it, and discards any uncommitted change.
+    /// Call this before reading the engines' files.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`].
+    /// [`DirError::Permission`] if access to a file is denied, and [`DirError::Io`] if a file operation fails for
+    /// another reason.
     pub fn finish_regroup(&self, manifest: &Manifest) -> Result<(), DirError> {
         let count = |name: &String| name.strip_prefix(STAGING)?.parse::<u32>().ok();
         for engines in self.names()?.iter().filter_map(count) {
@@ -162,7 +167,8 @@ impl DataDir {
         Ok(sync_dir(&self.path)?)
     }
 
-    /// Maps an engine's WAL. An engine has none before its first start, and in the middle of a repair.
+    /// Memory-maps an engine's WAL segments, and loads its high-water mark. A missing WAL is not an error, because an
+    /// engine has none before its first start or in the middle of a repair.
     fn read_wal(&self, manifest: &Manifest, engine: u32) -> Result<Source, RegroupRefusal> {
         let (dir, device) = (engine_dir(&self.path, engine), fs::metadata(&self.path)?.dev());
         for path in [dir.join("wal"), snapshots::dir(&dir), pages::dir(&dir), dir.clone()] {
@@ -179,7 +185,8 @@ impl DataDir {
         Ok(Source { segments, high_water: high_water::load(&self.path, engine)? })
     }
 
-    /// Links each file of a group, in the directory `kind` of an old engine, into that of the group's new engine.
+    /// Hard-links the snapshot or page files of the `old` engines into the staged engines that will host their Raft
+    /// groups. `kind` maps an engine's directory to the subdirectory to link.
     fn link_files(&self, old: u32, engines: u32, kind: fn(&Path) -> PathBuf) -> io::Result<()> {
         let staged = |engine| kind(&engine_dir(&self.staging(engines), engine));
         for from in 0..old {
@@ -205,7 +212,8 @@ impl DataDir {
         (0..).zip(new).try_for_each(|(engine, it)| stamps::save(&engine_dir(&staging, engine), &it))
     }
 
-    /// Moves the staged engines that remain to their places, and removes the old engines beyond them.
+    /// Moves the remaining staged engines into the data directory, and removes old engines numbered `engines` or
+    /// higher.
     fn install(&self, staging: &Path, engines: u32) -> io::Result<()> {
         let files =
             |root: &Path, engine| [engine_dir(root, engine), high_water::outer_path(root, engine)];
@@ -230,11 +238,11 @@ impl Source {
     }
 }
 
-/// The staged segments while they are written.
+/// The WAL segment files that are being written to the staging directory.
 struct SegmentFiles<'a> {
     staging: &'a Path,
     manifest: &'a Manifest,
-    /// Each engine's current slot and its file.
+    /// Maps a new engine's number to the slot and file of the segment that is being written.
     open: BTreeMap<u32, (u32, File)>,
 }
 
@@ -261,14 +269,15 @@ impl SegmentFiles<'_> {
     }
 }
 
-/// The free space to require, in segments: the staged copy must fit now, and each added engine's WAL once it has grown.
+/// The free disk space that regrouping requires, in segments. It is the larger of two amounts: the size of all staged
+/// WALs, and the maximum size to which the additional engines' WALs can grow.
 fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 {
     let staged = wals.iter().map(|wal| u64::from(wal.segments.max(segments::SEGMENTS_MIN))).sum();
     let added = (wals.len() as u64).saturating_sub(old_engines.into());
     u64::max(staged, added * u64::from(segments_max))
 }
 
-/// The group of a snapshot or a page, from a name such as `g7-1203.page`.
+/// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page`.
 fn group_of_file(name: &str) -> Option<u32> {
     name.strip_prefix('g')?.split_once('-')?.0.parse().ok()
 }

@@ -8,7 +8,7 @@ fn state(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 7 + at / 251) as u8).collect()
 }
 
-/// Saves a state in parts of this size.
+/// Saves `state` as a snapshot, in parts of `part` bytes.
 fn save(dir: &Path, index: u64, state: &[u8], part: usize) {
     let mut file = Writing::begin(dir, GROUP, Index(index), Term(3)).unwrap();
     for part in state.chunks(part) {
@@ -17,7 +17,7 @@ fn save(dir: &Path, index: u64, state: &[u8], part: usize) {
     file.finish().unwrap();
 }
 
-/// All of a snapshot's state.
+/// Loads the snapshot at `index`, and returns all of its state bytes.
 fn loaded(dir: &Path, index: Index) -> Result<Option<Vec<u8>>, LoadError> {
     let mut bytes = Vec::new();
     let found = load(dir, GROUP, index, &mut |piece| {
@@ -27,7 +27,7 @@ fn loaded(dir: &Path, index: Index) -> Result<Option<Vec<u8>>, LoadError> {
     Ok(found.then_some(bytes))
 }
 
-/// A directory on a disk, so that direct I/O is tried too.
+/// Creates a temporary engine directory on a real disk, so that direct I/O is exercised too.
 fn engine_dir() -> TempDir {
     let temp = TempDir::on_disk();
     prepare(temp.path()).unwrap();
@@ -85,7 +85,7 @@ fn no_flipped_bit_and_no_cut_gets_through() {
         fs::write(&file, &good[..at]).unwrap();
         assert!(loaded(temp.path(), Index(5)).is_err(), "cut at {at}");
     }
-    // Another snapshot under this one's name.
+    // An intact snapshot must also be refused if its file name has another index than its header.
     fs::write(&file, &good).unwrap();
     fs::rename(&file, path(temp.path(), GROUP, Index(6))).unwrap();
     let e = loaded(temp.path(), Index(6)).unwrap_err().to_string();

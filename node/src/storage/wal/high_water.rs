@@ -1,5 +1,5 @@
-//! The two copies of a WAL's high-water mark, which records outside the segments how far the WAL reaches at least
-//! ([`engine::wal::high_water_mark`]).
+//! The two copies of a WAL's high-water mark ([`engine::wal::high_water_mark`]). The mark is a position that the WAL is
+//! known to have reached, stored outside the segments.
 //!
 //! ```text
 //!  DIR/engine-00.witness       outside the engine's directory, so that it survives the loss of that directory
@@ -17,34 +17,34 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// Both copies as they are on the disk.
+/// The contents of both copies of a high-water mark, as read from disk.
 #[derive(Debug)]
 pub struct Found([Option<Vec<u8>>; HIGH_WATER_MARK_COPIES]);
 
 impl Found {
-    /// The raw bytes of each copy that exists.
+    /// The raw bytes of each existing copy of the high-water mark.
     pub fn copies(&self) -> Copies<'_> {
         self.0.each_ref().map(Option::as_deref)
     }
 
-    /// True if the engine may start without a WAL, because the copies record no write.
+    /// True if the engine may start without a WAL, because the copies of the high-water mark record no write.
     pub fn allow_new(&self) -> bool {
         let stored = read(self.copies());
         stored.is_ok_and(|it| it.is_none_or(|mark| mark.position == Position::ZERO))
     }
 }
 
-/// The paths of an engine's two copies.
+/// Returns the paths of the two copies of an engine's high-water mark.
 fn paths(data_dir: &Path, engine: u32) -> [PathBuf; HIGH_WATER_MARK_COPIES] {
     [outer_path(data_dir, engine), engine_dir(data_dir, engine).join("wal").join("witness")]
 }
 
-/// The path of the copy that is outside the engine's directory.
+/// Returns the path of the high-water mark copy that is stored outside the engine's directory.
 pub fn outer_path(data_dir: &Path, engine: u32) -> PathBuf {
     engine_dir(data_dir, engine).with_extension("witness")
 }
 
-/// Reads both copies. A copy that fails with `EIO` counts as damaged.
+/// Reads both copies of an engine's high-water mark. A copy whose read fails with `EIO` counts as damaged.
 ///
 /// # Errors
 /// Any other I/O error, except a missing file.
@@ -61,7 +61,8 @@ pub fn load(data_dir: &Path, engine: u32) -> io::Result<Found> {
     Ok(Found(found))
 }
 
-/// Replaces both copies, one after the other, and returns them open for overwriting.
+/// Replaces both copies of an engine's high-water mark, one after the other, and returns the files open for
+/// overwriting.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -84,7 +85,8 @@ fn make(path: &Path, mark: HighWaterMark) -> io::Result<File> {
     Ok(file)
 }
 
-/// Removes the outer copy. A repair then moves the inner one away with the engine's directory.
+/// Removes the copy of the mark that is outside the engine's directory, for a repair. The inner copy needs no removal,
+/// because the repair moves the whole directory away.
 ///
 /// # Errors
 /// Any error from the operating system.

@@ -58,20 +58,20 @@ use std::path::{Path, PathBuf};
 
 /// The alignment of the offset and length of every write.
 pub const PAGE_BYTES: usize = 4096;
-/// The maximum number of segments per engine, since a slot has four digits in a file name.
+/// The maximum number of segments per engine. A segment's file name has only four digits for its slot number.
 pub const SLOTS_MAX: u32 = 10_000;
 
 /// A method of writing the WAL durably.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Writer {
-    /// Through a mapped file and `fdatasync`.
+    /// Writes to a memory-mapped file, then calls `fdatasync`.
     Mapped,
-    /// By `O_DIRECT` and `RWF_DSYNC`.
+    /// Writes with `O_DIRECT` and `RWF_DSYNC`.
     Direct,
 }
 
 impl Writer {
-    /// The name in a configuration and a manifest.
+    /// Returns the write method's name, as used in the configuration and the manifest.
     pub fn name(self) -> &'static str {
         match self {
             Writer::Mapped => "mapped",
@@ -94,7 +94,7 @@ impl fmt::Display for Writer {
 /// A segment that is open for writing.
 struct Segment {
     file: File,
-    /// The file's mapping. Only [`Writer::Mapped`] has one, and not for a sparse file.
+    /// The file's memory mapping. It exists only if the writer is [`Writer::Mapped`] and the file is not sparse.
     map: Option<MmapRaw>,
     is_sparse: bool,
 }
@@ -103,11 +103,12 @@ struct Segment {
 #[derive(Clone, Copy)]
 struct InFlight {
     position: Position,
-    /// The result that the next completion has on success.
+    /// The result with which the next completion reports success: the byte count for a direct write, or 0 for an
+    /// `fdatasync`.
     expected: i32,
-    /// The slot that is written.
+    /// The slot of the segment that is being written.
     slot: u32,
-    /// The token of the write's completions.
+    /// The token that identifies this write's completions on the I/O ring.
     token: u64,
     high_water: Option<HighWaterMark>,
     /// The number of copies of the high-water mark written so far.
@@ -124,7 +125,7 @@ pub struct Wal {
     in_flight: Option<InFlight>,
     /// The files of the high-water mark. A benchmark's WAL has none.
     high_water_files: Option<[File; HIGH_WATER_MARK_COPIES]>,
-    /// An aligned buffer for bytes that `O_DIRECT` cannot write in place. Allocated on first use.
+    /// An aligned buffer into which unaligned data is copied for an `O_DIRECT` write. Allocated on first use.
     staging: Option<MmapMut>,
     failed: Option<Fatal>,
 }
@@ -163,8 +164,8 @@ impl Wal {
         let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
             Writer::Direct => {
-                // Recovery left the segment in the page cache. A direct write over cached pages is slow: it goes
-                // through a kernel worker, which drops them one by one.
+                // Evict the pages that recovery left in the page cache. A direct write over cached pages is slow,
+                // because it goes through a kernel worker that drops them one by one.
                 segments::drop_page_cache(&file);
                 None
             }
@@ -254,7 +255,7 @@ impl Wal {
             let files =
                 self.high_water_files.as_ref().expect("the high-water mark's files are set");
             let file = &files[in_flight.copies];
-            // Write one copy at a time, so that the other is intact while this one may be torn.
+            // Write one copy of the mark at a time, so that a torn write leaves the other copy intact.
             let kept = file.write_all_at(&high_water.to_bytes(), 0);
             return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
                 Ok(()) => {
@@ -269,7 +270,8 @@ impl Wal {
         let error = if result < 0 {
             io::Error::from_raw_os_error(-result)
         } else if result < in_flight.expected && segment.is_some_and(|it| it.is_sparse) {
-            // A write that can allocate only some of its blocks is short instead of failing.
+            // Report a short write to a sparse segment as a full disk. If the kernel can allocate only some of the
+            // blocks, it shortens the write and returns no error.
             io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
             io::Error::other(format!("{result} of {} bytes were written", in_flight.expected))
@@ -277,12 +279,12 @@ impl Wal {
         Err(self.fail(&error))
     }
 
-    /// Whether a write is under way.
+    /// True while a write is in flight.
     pub fn is_busy(&self) -> bool {
         self.in_flight.is_some()
     }
 
-    /// Submits the write, and returns the result that its completion has on success.
+    /// Submits the write. Returns the result value that its completion will carry if the write succeeds.
     ///
     /// # Safety
     /// As [`Wal::start`].
@@ -341,7 +343,7 @@ impl Wal {
     }
 }
 
-/// The fatal error for an I/O error of the WAL.
+/// Converts a WAL I/O error to the fatal error that stops the node.
 pub fn fatal(path: &Path, error: &io::Error) -> Fatal {
     let text = format!("{}: {error}", path.display());
     match error.raw_os_error() {

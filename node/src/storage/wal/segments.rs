@@ -10,13 +10,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Segments that a fresh directory has.
+/// The number of segments with which a new WAL is created.
 pub const SEGMENTS_MIN: u32 = 2;
-/// The pause after each piece of a throttled zero-fill.
+/// The pause after each write when zero-filling a segment is throttled.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(4);
-/// How much is zeroed by one direct write, in bytes.
+/// The size of one direct write when zero-filling a segment, in bytes.
 const ZERO_BYTES: usize = 1 << 20;
-/// The smaller piece size that is used while the segment is not urgent.
+/// The size of one zero-filling write while the segment is not yet needed urgently, in bytes.
 const ZERO_BYTES_EARLY: usize = 64 << 10;
 /// The size of one read-ahead request. The kernel may ignore a larger one.
 const AHEAD_BYTES: u64 = 128 << 10;
@@ -25,7 +25,7 @@ const BLOCK_BYTES: u64 = 512;
 /// The read errors with which the disk, or a file system checksum, reports lost data.
 const LOST: [i32; 5] = [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN];
 
-/// Why a segment can't be read.
+/// An error in reading a segment.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The disk or the file system has lost the data.
@@ -128,11 +128,12 @@ pub fn create_sparse(
     writer: Writer,
 ) -> io::Result<()> {
     create(&path(engine_dir, slot), |temporary, file| {
-        // An interrupted `prepare` may have left old WAL batches in the file.
+        // Truncate first, because an interrupted `prepare` may have left old WAL batches in the file.
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
         let filled = match (is_sparse(&file.metadata()?), slot) {
-            // The file system does not report holes, so the writer would not expect any.
+            // This file system does not report holes, so the writer would assume that the file is fully allocated.
+            // Zero-fill all of it.
             (false, _) => segment_bytes,
             (true, 0) => start_bytes(segment_bytes),
             (true, _) => return Ok(()),
@@ -159,16 +160,18 @@ fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
 pub enum Pace<'a> {
     /// At full speed, because the caller is waiting.
     AtOnce,
-    /// With a pause after each piece, so that WAL writes are not delayed. For a segment that is prepared in advance.
+    /// Pauses after each zero-filling write, so that WAL writes are not delayed. Used for a segment that is prepared in
+    /// advance.
     Throttled {
-        /// Returns true once the segment is needed soon. Until then the pieces are small, because a WAL sync waits for
-        /// the current one.
+        /// Returns true once the segment is needed soon. Until then the zero-filling writes are small, because a WAL
+        /// sync has to wait for the write in progress.
         is_urgent: &'a dyn Fn() -> bool,
     },
 }
 
 impl Pace<'_> {
-    /// Calls `write` with the offset and length of each piece of `bytes` bytes.
+    /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of each. A throttled pace
+    /// sleeps after each call.
     pub(super) fn fill(
         self,
         bytes: u64,
@@ -205,12 +208,13 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
     })
 }
 
-/// Lets `write` produce a segment under its temporary name, then syncs and renames it.
+/// Creates a segment atomically: calls `write` to fill a temporary file, then syncs that file and renames it to `path`.
 fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io::Result<()> {
     let made = path.with_extension("tmp");
     let dir = path.parent().expect("a segment's path has a directory");
     match fs::rename(path, &made) {
-        // The old segment must be gone on the disk before its first page is overwritten.
+        // An old segment is being recycled. Sync its rename before overwriting it, so that a crash cannot leave a
+        // partly zeroed file under a segment's name.
         Ok(()) => File::open(dir)?.sync_all()?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -222,8 +226,8 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
     File::open(dir)?.sync_all()
 }
 
-/// Maps a segment for recovery, after reading all of it with `pread`. A bad sector is then reported as an error.
-/// Through the mapping it would raise SIGBUS, at every start.
+/// Memory-maps a segment for recovery. The whole file is first read with `pread`, which reports a bad sector as an
+/// error. Reading that sector through the mapping would raise SIGBUS, and crash the node at every start.
 ///
 /// # Errors
 /// When it can't be opened, read or mapped, or has another size than it should.
@@ -239,7 +243,7 @@ pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
         for at in (0..bytes).step_by(AHEAD_BYTES as usize) {
             advise(&file, at, AHEAD_BYTES, libc::POSIX_FADV_WILLNEED);
         }
-        // Pages that were not read ahead must get small folios too.
+        // Disable the kernel's own read-ahead, so that any pages that the loop above missed get 4 KiB folios too.
         advise(&file, 0, 0, libc::POSIX_FADV_RANDOM);
     }
     let used = read_through(&file, bytes)?;
@@ -253,8 +257,8 @@ pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     Ok(map)
 }
 
-/// Replaces the part of a map after `used`, which was read as zeros, with anonymous memory. On tmpfs, reading a hole through a map
-/// allocates it, and raises SIGBUS if the file system is full.
+/// Replaces the all-zero tail of a file mapping, from offset `used` on, with anonymous memory. On tmpfs, reading a
+/// file's hole through a mapping allocates space for the hole, and raises SIGBUS if the file system is full.
 fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     let used = usize::try_from(used).expect("a segment fits into memory");
     let Some(zeros) = map.get(used.next_multiple_of(rustix::param::page_size())..) else {
@@ -265,7 +269,8 @@ fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     }
     let (at, length) = (zeros.as_ptr().cast_mut().cast(), zeros.len());
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
-    // SAFETY: the range begins on a page and lies within `map`, which unmaps it when dropped. It reads as zeros before and after.
+    // SAFETY: the range is page-aligned and lies within `map`, which unmaps it when dropped. Its contents are zeros
+    // both before and after this call.
     match unsafe { libc::mmap(at, length, libc::PROT_READ, flags, -1, 0) } {
         libc::MAP_FAILED => Err(io::Error::last_os_error()),
         _ => Ok(()),
@@ -304,12 +309,12 @@ pub(super) fn read_through(file: &File, bytes: u64) -> Result<u64, ReadError> {
     Ok(used)
 }
 
-/// Returns true if the disk has allocated less than the file's length.
+/// Returns true if the disk space allocated to the file is less than the file's length.
 pub(super) fn is_sparse(metadata: &fs::Metadata) -> bool {
     metadata.blocks() * BLOCK_BYTES < metadata.len()
 }
 
-/// Refuses a segment of another size.
+/// Checks that a segment file has exactly `bytes` bytes.
 pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
     let got = file.metadata()?.len();
     if got == bytes {
@@ -321,7 +326,7 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
     )))
 }
 
-/// Drops what the page cache holds of a segment.
+/// Evicts a segment from the page cache.
 pub(super) fn drop_page_cache(file: &File) {
     advise(file, 0, 0, libc::POSIX_FADV_DONTNEED);
 }
@@ -332,7 +337,8 @@ enum Zeroed {
     No,
 }
 
-/// Allocates and zero-fills the first `bytes` of the file, which is open at `path`.
+/// Allocates and zero-fills the first `bytes` bytes of `file`. `path` is the file's path, which is needed to reopen it
+/// for direct I/O.
 fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     allocate(file, bytes)?;
     if writer == Writer::Direct && zero_direct(path, bytes, pace)? == Zeroed::Yes {
@@ -341,7 +347,7 @@ fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) ->
     zero_buffered(file, bytes, pace)
 }
 
-/// Zero-fills with direct I/O, if the file system supports that.
+/// Fills the file with zeros using direct I/O. Returns `Zeroed::No` if the file system does not support direct I/O.
 fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
     let file = match file {
@@ -356,7 +362,8 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     }
 }
 
-/// Fills with zeros through the page cache, in small folios, and leaves them there for the map.
+/// Zero-fills the file through the page cache. It writes one page at a time, so that the kernel creates 4 KiB folios.
+/// The pages stay cached for the mapped writer.
 fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     drop_page_cache(file);
     advise(file, 0, 0, libc::POSIX_FADV_RANDOM);
@@ -372,7 +379,7 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     // SAFETY: takes no pointers; the descriptor is open.
     if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0 {
         let error = io::Error::last_os_error();
-        // Without `fallocate`, writing the zeros allocates the space.
+        // Ignore a lack of `fallocate` support, because the zero-fill that follows also allocates the space.
         if error.raw_os_error() != Some(libc::EOPNOTSUPP) {
             return Err(error);
         }

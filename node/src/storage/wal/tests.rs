@@ -27,7 +27,7 @@ impl Drop for Dir {
     }
 }
 
-/// A page-aligned buffer.
+/// Allocates a page-aligned buffer of `count` pages, filled with `fill`.
 fn pages(count: usize, fill: u8) -> MmapMut {
     let mut bytes = MmapMut::map_anon(count * PAGE_BYTES).unwrap();
     bytes.fill(fill);
@@ -57,7 +57,7 @@ fn write_at(offset: u64, bytes: &[u8], position: u64) -> Write {
 }
 
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result<Position, Fatal> {
-    // SAFETY: `bytes` outlives this call, and with it the completion.
+    // SAFETY: `bytes` outlives this function, and the write completes before the function returns.
     unsafe { wal.start(ring, write, bytes, 9) }?;
     assert!(wal.is_busy());
     let completion = complete(ring);
@@ -66,7 +66,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result
         .map(|durable| durable.expect("the write has no mark"))
 }
 
-/// Writes to slot 0, which is created zero-filled unless it exists.
+/// Makes three writes to segment 0, and checks that the file contains them once they are reported as durable. The
+/// segment is created zero-filled unless it exists.
 fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     segments::ensure(&dir.0, SEGMENT, writer).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
@@ -77,7 +78,7 @@ fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     assert_eq!(append(&mut wal, &mut ring, &at, &first).unwrap(), Position(5));
     let at = write_at(PAGE_BYTES as u64, &second, 6);
     assert_eq!(append(&mut wal, &mut ring, &at, &second).unwrap(), Position(6));
-    // Not aligned: goes through the staging buffer.
+    // This buffer is not page-aligned, so the direct writer must copy it to its staging buffer.
     let odd = &pages(2, 3)[100..100 + PAGE_BYTES];
     let at = write_at(SEGMENT - PAGE_BYTES as u64, odd, 7);
     assert_eq!(append(&mut wal, &mut ring, &at, odd).unwrap(), Position(7));
@@ -145,7 +146,7 @@ fn a_short_write_to_a_sparse_segment_is_a_full_disk() {
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
     let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
     let bytes = pages(2, 1);
-    // SAFETY: `bytes` lives until the completion, which `complete` takes.
+    // SAFETY: `bytes` outlives the write, because `complete` waits for the write below.
     unsafe { wal.start(&mut ring, &write_at(0, &bytes, 1), &bytes, 9) }.unwrap();
     complete(&mut ring);
     let fatal = wal.on_completion(&mut ring, 4096).unwrap_err();
@@ -220,7 +221,7 @@ fn a_memory_file_system_has_a_writer() {
     let dir = Dir::at(shm, "shm");
     let (writer, report) = trial::trial(&dir.0).unwrap();
     assert!(report.mapped.is_ok(), "{report}");
-    // tmpfs is not known to sync direct writes, so their speed does not count.
+    // tmpfs is not known to sync direct writes, so the mapped writer must be selected even if it is slower.
     assert_eq!(writer, Writer::Mapped, "{report}");
     what_is_reported_is_in_the_file(writer, &dir);
 }
@@ -341,7 +342,7 @@ fn a_failed_write_latches() {
         let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
         let bytes = pages(1, 1);
         let write = write_at(0, &bytes, 1);
-        // SAFETY: `bytes` lives until the completion, which `complete` takes.
+        // SAFETY: `bytes` outlives the write, because `complete` waits for the write below.
         unsafe { wal.start(&mut ring, &write, &bytes, 9) }.unwrap();
         complete(&mut ring);
         let fatal = wal.on_completion(&mut ring, result).unwrap_err();
@@ -352,7 +353,8 @@ fn a_failed_write_latches() {
     }
 }
 
-/// With large folios each sync would write a megabyte, which would make the mapped writer useless.
+/// If the kernel's page cache used large folios for the segment, each sync would write a megabyte, and the mapped
+/// writer would be useless.
 #[test]
 fn a_small_sync_of_the_mapped_writer_writes_little() {
     fn written() -> u64 {
@@ -375,7 +377,8 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
         let write = write_at(number * PAGE_BYTES as u64, &bytes, number + 1);
         append(&mut wal, &mut ring, &write, &bytes).unwrap();
     }
-    // Other tests of this process write at the same time: allow for a lot, but not for 1 MiB a sync.
+    // The counter includes the writes of concurrent tests, so the bound is loose. It still detects the 1 MiB per sync
+    // that large folios would cause.
     let each = (written() - before) / 100;
     assert!(each < 512 << 10, "{each} bytes were written for each sync of 4096");
 }
@@ -390,7 +393,7 @@ fn the_direct_writer_drops_the_pages_that_recovery_cached() {
         // SAFETY: nothing is read through the map.
         let map = unsafe { memmap2::Mmap::map(&file).unwrap() };
         let mut pages = vec![0u8; map.len() / PAGE_BYTES];
-        // SAFETY: the map is `map.len()` bytes from a page on, and `pages` has a byte for each page.
+        // SAFETY: the map is page-aligned and `map.len()` bytes long, and `pages` has a byte for each page.
         let rc =
             unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), map.len(), pages.as_mut_ptr()) };
         assert_eq!(rc, 0);

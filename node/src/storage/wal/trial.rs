@@ -1,10 +1,13 @@
-//! A short benchmark that selects the faster WAL writer. It runs in the data directory when that is created.
+//! A short benchmark that selects the faster WAL writer. It runs once, in a newly created data directory.
 //!
-//! A direct write is durable only because of `RWF_DSYNC`, and a file system that ignores the flag would win every trial.
-//! Timing cannot detect that, because a disk with a protected cache syncs as fast as another skips the sync. Adding
-//! `fdatasync` to each write would cancel the direct writer's advantage. The direct writer is therefore selected only on file
-//! systems whose code is known to honour the flag ([`is_known_to_sync`]). All others get the mapped writer, whose `fdatasync`
-//! every file system honours.
+//! The direct writer is a candidate only on file systems that are known to honour `RWF_DSYNC` ([`is_known_to_sync`]).
+//! All others get the mapped writer, whose `fdatasync` every file system honours. The reasons are:
+//!
+//! - A direct write is durable only because of that flag. A file system that ignores it would make the direct writer
+//!   both the fastest and unsafe.
+//! - Timing cannot detect an ignored flag. On a disk with a power-protected cache, a real sync is as fast as a skipped
+//!   one.
+//! - Adding `fdatasync` to each direct write would cancel the direct writer's advantage.
 
 use super::{PAGE_BYTES, Wal, Writer, segments};
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
@@ -21,29 +24,30 @@ use tracing::warn;
 
 /// The maximum number of rounds per writer. It is odd, so that the median is a sample.
 const ROUNDS: u32 = 9;
-/// Syncs in a round.
+/// The number of synced writes in one round.
 const SYNCS: u32 = 16;
-/// The time limit for all rounds. Each writer runs at least one.
+/// The time limit for all rounds of the trial. Each WAL writer runs at least one round, even past this limit.
 const TRIAL_MAX: Duration = Duration::from_millis(1200);
-/// The trial's segment, in bytes.
+/// The size of the trial's segment, in bytes.
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// How long one sync may take before the trial gives up on a writer.
+/// The timeout of one sync. A writer that exceeds it fails the trial.
 const SYNC_MAX: Duration = Duration::from_secs(5);
-/// The `statfs` magic numbers of the in-tree file systems whose direct writes with `RWF_DSYNC` reach
-/// `generic_write_sync`, and so their `fsync`: ext4, XFS and F2FS through `iomap_dio_complete` or their own code, and
-/// Btrfs in `btrfs_do_write_iter`.
+/// The `statfs` magic numbers of ext4, XFS, F2FS and Btrfs, which make a direct write with `RWF_DSYNC` durable.
+///
+/// In each of them, such a write reaches the kernel's `generic_write_sync`, which calls the file system's `fsync`. The
+/// first three get there through `iomap_dio_complete` or their own code, and Btrfs through `btrfs_do_write_iter`.
 const KNOWN_TO_SYNC: [u64; 4] = [0xef53, 0x5846_5342, 0xf2f5_2010, 0x9123_683e];
 
 const _: () = assert!((ROUNDS as u64) * (SYNCS as u64) * (PAGE_BYTES as u64) <= SEGMENT_BYTES);
 
-/// The result of a trial.
+/// The result of a trial that compares the sync times of the WAL writers.
 #[derive(Debug)]
 pub struct Report {
-    /// The selected writer.
+    /// The WAL write method that was selected.
     pub writer: Writer,
-    /// The median sync time of the mapped writer.
+    /// The median sync time of the WAL writer that uses memory-mapped files.
     pub mapped: Result<Duration, String>,
-    /// The median sync time of the direct writer.
+    /// The median sync time of the WAL writer that uses direct I/O.
     pub direct: Result<Duration, String>,
 }
 
@@ -58,7 +62,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Tries both writers in `dir`, in turn, and takes the faster one. Removes what it made.
+/// Benchmarks both writers in `dir`, and selects the faster one. The trial's files are removed afterwards.
 ///
 /// # Errors
 /// When not even the mapped writer works: the disk is full or broken.
@@ -88,12 +92,12 @@ pub fn check_direct(dir: &Path) -> io::Result<()> {
     let path = dir.join("trial.direct");
     let opened =
         fs::File::options().append(true).create(true).custom_flags(libc::O_DIRECT).open(&path);
-    // A refused open may have created the file all the same.
+    // Remove the file even if the open failed, because it may have been created before `O_DIRECT` was refused.
     let removed = fs::remove_file(&path);
     opened.and(removed)
 }
 
-/// Whether a write with `RWF_DSYNC` in a directory is known to be durable when it returns.
+/// True if the file system of `dir` is known to make a write with `RWF_DSYNC` durable before it returns.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -107,8 +111,11 @@ fn syncs(kind: u64) -> bool {
     KNOWN_TO_SYNC.contains(&kind)
 }
 
-/// The writer to use for a directory whose manifest names `stored`. An older build may have chosen direct writes where
-/// they are not known to sync. They are then replaced by the mapped writer, unless the operator has `configured` them.
+/// Returns the writer to use for a directory whose manifest names the writer `stored`.
+///
+/// An older build may have chosen the direct writer on a file system that is not known to sync direct writes. In that
+/// case this logs a warning and returns the mapped writer. If `configured` is true, the operator has set `--wal
+/// direct`, so it only warns.
 pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     if stored == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
         return stored;
@@ -125,15 +132,18 @@ pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     Writer::Mapped
 }
 
-/// Chooses the direct writer unless it is more than 10 % slower. The choice is permanent, so noise must not decide it,
-/// and under load the direct writer does better than single syncs suggest.
+/// Chooses the direct writer unless it is more than 10 % slower than the mapped one. The margin keeps measurement noise
+/// from deciding a permanent choice. It favours the direct writer, which does better under load than single syncs
+/// suggest.
 fn choose(mapped: Duration, direct: Duration) -> Writer {
     let clearly = direct.as_nanos() * 10 > mapped.as_nanos() * 11;
     if clearly { Writer::Mapped } else { Writer::Direct }
 }
 
-/// The sync times of the mapped and the direct writer, each as the median of its rounds' medians. The rounds alternate,
-/// so that other disk activity affects both, and the median discards a disturbed round.
+/// Measures the sync times of both writers, and returns them as `[mapped, direct]`.
+///
+/// The writers take turns, one round each, so that other disk activity affects both. Each round yields a median sync
+/// time. A writer's result is the median over its rounds, which discards a disturbed round.
 fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
     let began = Instant::now();
     let mut rounds = [Writer::Mapped, Writer::Direct].map(|writer| {
@@ -163,12 +173,12 @@ fn median(mut taken: Vec<Duration>) -> Duration {
     taken[taken.len() / 2]
 }
 
-/// One writer's part of the trial.
+/// The state and measurements of one WAL writer during the trial.
 struct Rounds {
     wal: Wal,
     ring: Ring,
     page: MmapMut,
-    /// Writes so far.
+    /// The number of writes so far.
     number: u32,
     medians: Vec<Duration>,
 }
@@ -205,8 +215,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
     };
-    // SAFETY: `page` is not touched before the completion below; when that never comes, the whole trial
-    // ends with an error and `cancel_all` has waited.
+    // SAFETY: `page` is not touched until the write completes below. If the write times out, `cancel_all` waits for it,
+    // and the whole trial ends with an error.
     unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
@@ -238,7 +248,7 @@ mod tests {
     #[test]
     fn only_file_systems_that_are_known_to_sync_are_written_to_directly() {
         assert!([0xef53, 0x5846_5342, 0xf2f5_2010, 0x9123_683e].into_iter().all(syncs));
-        // FUSE, NFS, tmpfs, 9p, overlayfs, SMB, CephFS.
+        // The `statfs` magic numbers of FUSE, NFS, tmpfs, 9p, overlayfs, SMB and CephFS.
         let others =
             [0x6573_5546, 0x6969, 0x0102_1994, 0x0102_1997, 0x794c_7630, 0xff53_4d42, 0x00c3_6400];
         assert!(!others.into_iter().any(syncs));

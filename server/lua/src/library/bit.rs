@@ -28,7 +28,7 @@ pub(super) fn install(library: &Library) -> Result<()> {
     library.define("tohex", tohex)
 }
 
-/// An argument, rounded and reduced modulo 2^32.
+/// Returns the argument at `index`, rounded and reduced modulo 2^32.
 fn bits(call: &Call, index: usize) -> Result<i32> {
     Ok(call.number(index)?.round_ties_even() as i64 as i32)
 }

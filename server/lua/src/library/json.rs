@@ -8,16 +8,16 @@ use super::{Call, Library, fail, type_name};
 use crate::convert::{entries, format_number, number};
 use crate::meter::{Buffer, Meter, VALUE_STEPS};
 
-/// The default limit on nesting, and the highest that takes effect.
+/// The default limit on nesting depth. A script can lower the limit, but not raise it above this value.
 const MAX_DEPTH: i64 = 1000;
 
-/// The settings of the library. They last for one run.
+/// The `cjson` settings. They are reset before each script run.
 #[derive(Clone, Copy)]
 pub(super) struct Settings {
     encode_depth: i64,
     decode_depth: i64,
     precision: i64,
-    /// Whether an excessively sparse array becomes an object instead of an error.
+    /// True to encode an excessively sparse array as a JSON object. False to raise an error.
     sparse_convert: bool,
     sparse_ratio: i64,
     sparse_safe: i64,
@@ -76,7 +76,8 @@ pub(super) fn install(library: &Library) -> Result<()> {
     })
 }
 
-/// Defines a function that changes the settings for which it has arguments, and returns their values.
+/// Defines a `cjson` configuration function, such as `encode_max_depth`. `update` stores any arguments of the call in
+/// the settings, and returns the resulting values to the script.
 fn setting<R: mlua::IntoLuaMulti + 'static>(
     library: &Library,
     name: &'static str,
@@ -174,7 +175,7 @@ impl Encoder<'_> {
         self.out.push(b"\"")
     }
 
-    /// The highest index of a table that is to be an array, or 0 for an object.
+    /// Returns a table's highest index if it is to be encoded as a JSON array, or 0 if as an object.
     fn array_length(&self, table: &Table) -> Result<i64> {
         let (mut highest, mut count) = (0, 0_i64);
         for entry in entries(self.meter, table)? {
@@ -269,7 +270,7 @@ impl Decoder<'_> {
         found
     }
 
-    /// The error for the token at the current offset, which has lua-cjson's name.
+    /// Builds the error for an unexpected token at the current offset, using lua-cjson's token names.
     fn expected(&self, what: &str) -> Error {
         let found = match &self.text[self.at..] {
             [] => "T_END",

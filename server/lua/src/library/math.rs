@@ -1,15 +1,17 @@
-//! `math.random` and `math.randomseed`. Lua's own use the C library's generator, which the whole process shares.
+//! Replacements for `math.random` and `math.randomseed`. Lua's own versions use the C library's generator, whose state
+//! would be shared by all scripts in the process.
 
 use mlua::Result;
 
 use super::{Call, Library, fail};
 
-/// The generator of POSIX's `lrand48`, so that a seed gives the same numbers as in Redis.
+/// The random number generator of POSIX `lrand48`. Redis uses it too, so the same seed gives the same numbers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Consecutive seeds give correlated first numbers, so the run's number is hashed.
+    /// Seeds a generator from a run's sequence number. The number is hashed, because consecutive seeds give correlated
+    /// first outputs.
     pub(super) fn for_run(run: u32) -> Random {
         let mixed = u64::from(run).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Random(mixed ^ (mixed >> 29))
@@ -19,7 +21,7 @@ impl Random {
         Random((u64::from(seed) << 16) | 0x330e)
     }
 
-    /// A number in `[0, 1)`.
+    /// Returns the next random number in `[0, 1)`.
     fn next(&mut self) -> f64 {
         const MAX: u64 = i32::MAX as u64;
         self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);

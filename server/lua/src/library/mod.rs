@@ -1,4 +1,5 @@
-//! The functions that scripts can call. Those written in Rust are here; `prelude.lua` wraps Lua's own and seals the environment.
+//! The functions that scripts can call. This module has those that are written in Rust. The prelude, `prelude.lua`,
+//! wraps Lua's built-in functions and makes the global environment read-only.
 
 mod bit;
 mod json;
@@ -20,10 +21,10 @@ use crate::compile::{Compiler, DYNAMIC_CHUNK};
 use crate::meter::Meter;
 use crate::{Limits, failure};
 
-/// The state of the current run that library functions share.
+/// The state that the library functions share during one run of a script.
 pub struct Context {
     pub meter: Meter,
-    /// The version that `redis.setresp` chose.
+    /// The RESP version that the script chose with `redis.setresp`.
     pub protocol: Cell<Protocol>,
     /// The chunk and the line at which the script raised an uncaught error.
     pub error_position: Cell<Option<(&'static str, usize)>>,
@@ -42,7 +43,7 @@ impl Context {
         }
     }
 
-    /// Forgets the settings of the previous run.
+    /// Resets the state left by the previous script run, and reseeds the random number generator.
     pub fn reset(&self, run: u32) {
         self.protocol.take();
         self.error_position.take();
@@ -51,7 +52,8 @@ impl Context {
     }
 }
 
-/// Installs every library. Returns the prelude's function that runs a script, and the compiler for the sealed environment.
+/// Installs every library, and runs `prelude.lua`. Returns the Lua entry function through which each script is run, and
+/// a compiler that binds scripts to the read-only global environment.
 pub fn install(lua: &Lua, context: &Rc<Context>) -> Result<(Function, Compiler)> {
     let library = |name: &str| {
         let table =
@@ -91,7 +93,7 @@ pub fn install(lua: &Lua, context: &Rc<Context>) -> Result<(Function, Compiler)>
     Ok((entry, compiler))
 }
 
-/// A table of functions under construction.
+/// A builder for a Lua table of library functions.
 struct Library<'a> {
     lua: &'a Lua,
     context: &'a Rc<Context>,
@@ -158,7 +160,7 @@ impl Call<'_> {
     }
 }
 
-/// The name that Lua's `type` gives.
+/// Returns the type name that Lua's `type` function reports for `value`.
 fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",

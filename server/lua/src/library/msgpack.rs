@@ -1,4 +1,4 @@
-//! The `cmsgpack` library: MessagePack without the binary and extension types, as Redis has it.
+//! The `cmsgpack` library. As in Redis, it implements MessagePack without the binary and extension types.
 
 use mlua::{Error, LuaString, MultiValue, Result, Table, Value};
 
@@ -6,12 +6,12 @@ use super::{Call, Library, fail};
 use crate::convert::entries;
 use crate::meter::{Buffer, Meter, VALUE_STEPS};
 
-/// The depth from which tables are packed as nil. It makes circular references finite.
+/// The nesting depth from which tables are packed as nil, so that packing a circular reference terminates.
 const MAX_PACK_DEPTH: usize = 16;
 
 const MAX_UNPACK_DEPTH: usize = 1000;
 
-/// The size of the stack of a C function, which holds its results.
+/// The maximum number of unpacked values. It equals Lua's limit on the stack slots of a C function.
 const MAX_RESULTS: usize = 8000;
 
 pub(super) fn install(library: &Library) -> Result<()> {
@@ -58,13 +58,14 @@ impl Packer<'_> {
         }
     }
 
-    /// Appends a marker and the low `width` bytes of `bits`.
+    /// Appends a MessagePack type marker, followed by the low `width` bytes of `bits`.
     fn marked(&mut self, marker: u8, bits: u64, width: usize) -> Result<()> {
         self.out.push(&[marker])?;
         self.out.push(&bits.to_be_bytes()[8 - width..])
     }
 
-    /// Appends a length: within the marker if it is below `short_limit`, or else in 2 or 4 bytes.
+    /// Appends the type marker and length of a string, array or map. A length below `short_limit` is added to the
+    /// marker `short`. A larger one follows the marker `long` in 2 bytes, or the marker `long + 1` in 4 bytes.
     fn header(&mut self, length: usize, short: u8, short_limit: usize, long: u8) -> Result<()> {
         match length {
             _ if length < short_limit => self.out.push(&[short + length as u8]),
@@ -104,7 +105,8 @@ impl Packer<'_> {
     }
 }
 
-/// Returns the offset at which the unpacking stopped, or -1 at the end of the input, and up to `limit` values.
+/// Unpacks up to `limit` values from the call's first argument, starting at byte `offset`. Returns the offset of the
+/// next value (-1 if no input remains) and the unpacked values.
 fn unpack(call: &Call, limit: i64, offset: i64) -> Result<(i64, MultiValue)> {
     let input = call.string(0)?.as_bytes();
     if offset < 0 || limit < 0 {

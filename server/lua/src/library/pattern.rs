@@ -1,4 +1,5 @@
-//! A matcher for Lua 5.1 patterns that observes the time limit and bounds its recursion. Lua's own does neither.
+//! A matcher for Lua 5.1 patterns that observes the time limit and bounds its recursion. Lua's built-in matcher does
+//! neither.
 
 use std::ops::Range;
 
@@ -14,10 +15,10 @@ const MAX_DEPTH: usize = 500;
 
 #[derive(Clone)]
 pub enum Capture {
-    /// A capture whose closing parenthesis has not been reached, with its start.
+    /// The start offset of a capture whose closing parenthesis has not been reached.
     Open(usize),
     Text(Range<usize>),
-    /// The offset that `()` matched at.
+    /// A position capture, written `()` in the pattern: the offset at which it matched.
     Position(usize),
 }
 
@@ -192,7 +193,7 @@ impl<'a> Matcher<'a> {
         }
         let (set, rest) = split_class(pattern)?;
         self.meter.tick(set.len())?;
-        // Both ends of the subject count as a zero byte.
+        // The positions before and after the subject are treated as zero bytes.
         let inside = |at: usize| in_class(set, self.subject.get(at).copied().unwrap_or(0));
         Ok(((!inside(at.wrapping_sub(1)) && inside(at)).then_some(at), rest))
     }
@@ -216,7 +217,7 @@ fn split_class(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
         [b'%'] => return fail("malformed pattern (ends with '%')"),
         [b'%', ..] => 2,
         [b'[', rest @ ..] => {
-            // The first member may be `]`.
+            // A `]` at the start of a set is a literal, and does not close the set.
             let mut at = 1 + usize::from(rest.starts_with(b"^"));
             loop {
                 let Some(byte) = pattern.get(at) else {

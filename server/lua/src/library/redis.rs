@@ -1,4 +1,4 @@
-//! The `redis` table, except for `call` and `pcall`, which each run supplies.
+//! The Lua `redis` table, except for `call` and `pcall`. Those two functions are supplied for each script execution.
 
 use mlua::{Result, Table, Value};
 use resp::Protocol;
@@ -42,7 +42,7 @@ fn reply_table(call: &Call, tag: &str, text: fn(&[u8]) -> Vec<u8>) -> Result<Tab
     call.lua.create_table_from([(tag, call.lua.create_string(text)?)])
 }
 
-/// The first word is the error's code, unless it is the only word.
+/// Normalizes the text given to `redis.error_reply`. The first word is the error code, unless it is the only word.
 fn error_text(given: &[u8]) -> Vec<u8> {
     let mut text = given.strip_prefix(b"-").unwrap_or(given);
     while let [rest @ .., b'\r' | b'\n'] = text {
@@ -65,7 +65,7 @@ fn sha1hex(call: &Call) -> Result<String> {
     Ok(hash.digest().to_string())
 }
 
-/// Validates its arguments and logs nothing.
+/// Implements `redis.log`. It validates its arguments, but logs nothing.
 fn log(call: &Call) -> Result<()> {
     match call.integer(0) {
         _ if call.args.len() < 2 => Err(raise("ERR redis.log() requires two arguments or more.")),
@@ -87,7 +87,7 @@ fn setresp(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// Validates its argument and changes nothing: every write is replicated.
+/// Implements `redis.set_repl`. It only validates its argument, because every write is always replicated.
 fn set_repl(call: &Call) -> Result<()> {
     match call.integer(0).unwrap_or(0) {
         _ if call.args.len() != 1 => Err(raise("ERR redis.set_repl() requires two arguments.")),

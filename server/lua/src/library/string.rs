@@ -1,4 +1,4 @@
-//! Replacements for the functions of Lua's `string` library whose running time has no bound.
+//! Replacements for those Lua `string` functions that could otherwise run for an unbounded time.
 
 use std::ops::Range;
 
@@ -15,18 +15,19 @@ pub(super) fn install(library: &Library) -> Result<()> {
     library.define("rep", rep)
 }
 
-/// The values that a search returns.
+/// Selects which values a pattern search returns.
 #[derive(Clone, Copy, PartialEq)]
 enum Results {
-    /// The bounds of the match, then its captures.
+    /// For `string.find`: the bounds of the match, then its captures.
     Find,
-    /// The captures, or else the whole match.
+    /// For `string.match`: the captures, or the whole match if the pattern has no captures.
     Match,
-    /// The bounds of the match, then what `Match` returns.
+    /// The bounds of the match, followed by the same values as for `Match`.
     Scan,
 }
 
-/// The search on which the prelude builds `gmatch`, and `gsub` with a function or a table.
+/// Finds one match, and returns its bounds and captures. `prelude.lua` uses it to implement `gmatch`, and also `gsub`
+/// when the replacement is a function or a table.
 pub(super) fn scan(call: &Call) -> Result<MultiValue> {
     search(call, Results::Scan)
 }
@@ -70,7 +71,7 @@ fn search(call: &Call, results: Results) -> Result<MultiValue> {
     Ok(values)
 }
 
-/// `gsub` with a string as the replacement.
+/// Implements Lua's `string.gsub` for the case in which the replacement is a string.
 fn gsub(call: &Call) -> Result<(LuaString, i64)> {
     let (subject, pattern) = (call.string(0)?.as_bytes(), call.string(1)?.as_bytes());
     let template =

@@ -8,7 +8,7 @@ use crate::meter::{Buffer, Meter, VALUE_STEPS};
 
 const MAX_INTEGER_BYTES: usize = 32;
 
-/// The size of the stack of a C function, which holds its results.
+/// The maximum number of unpacked values. It equals Lua's limit on the stack slots of a C function.
 const MAX_RESULTS: usize = 8000;
 
 pub(super) fn install(library: &Library) -> Result<()> {
@@ -23,16 +23,17 @@ enum Kind {
     Unsigned,
     Float,
     Padding,
-    /// A string of a given size. Size 0 means the whole string, or when unpacking the preceding value.
+    /// A fixed-length string. With size 0, packing writes the whole string, and unpacking takes the length from the
+    /// previously unpacked value.
     Chars,
-    /// A string that a zero byte ends.
+    /// A NUL-terminated string.
     Terminated,
 }
 
 struct Field {
     kind: Kind,
     size: usize,
-    /// The bytes before the field that align it.
+    /// The number of alignment bytes before the field.
     padding: usize,
 }
 
@@ -60,7 +61,8 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// The next field, which follows `offset` bytes.
+    /// Parses the next field of the format. `offset` is the current position in the packed data, which determines the
+    /// padding.
     fn field(&mut self, offset: usize) -> Result<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
             self.meter.tick(VALUE_STEPS)?;

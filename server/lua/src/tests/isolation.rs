@@ -1,4 +1,4 @@
-//! What a script cannot reach, and cannot leave behind.
+//! Tests that a script cannot escape the sandbox, or leave state behind for a later script.
 
 use super::*;
 

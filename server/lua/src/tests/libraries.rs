@@ -1,8 +1,8 @@
-//! The libraries, against Lua's own functions or against known encodings.
+//! Tests that compare the library functions with Lua's built-in ones, or with known encodings.
 
 use super::*;
 
-/// Runs a script that returns lines, in the sandbox and in an unmodified Lua, and compares them.
+/// Runs a script in the sandbox and in an unmodified Lua, and asserts that both return the same lines.
 fn assert_same_as_lua(source: &str) {
     let source = format!(
         "local lines, seed = {{}}, 1

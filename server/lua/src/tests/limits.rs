@@ -1,10 +1,10 @@
-//! Scripts that would never end, or would exhaust the heap or the stack.
+//! Tests of scripts that would never end, or would exhaust the heap or the stack.
 
 use std::time::Instant;
 
 use super::*;
 
-/// A table whose length is 2^29, although it has few entries.
+/// Lua code that builds `sparse`, a table with few entries whose length is 2^29.
 const SPARSE: &str =
     "local source = 'return {' for i = 29, 0, -1 do source = source .. '[' .. 2^i .. ']=1,' end
     local sparse = loadstring(source .. '}')() assert(#sparse == 2^29) ";
@@ -20,7 +20,7 @@ fn assert_aborted(limits: Limits, reason: &str, sources: &[&str]) {
         };
         assert!(String::from_utf8_lossy(text).contains(reason), "{source:.200}: {text:?}");
         assert!(started.elapsed() < limits.time + Duration::from_secs(5), "{source:.200}");
-        // A busy machine can take longer than a short limit even for this.
+        // Retry, because on a busy host even a trivial script can exceed a short time limit.
         assert!(
             (0..20).any(|_| run(&mut sandbox, "return 1") == Outcome::Finished(Reply::Integer(1)))
         );

@@ -31,7 +31,7 @@ impl Host for Recorder {
     }
 }
 
-/// A sandbox whose time limit a busy machine does not reach.
+/// Creates a sandbox with a time limit long enough for a busy host.
 fn sandbox() -> Sandbox {
     Sandbox::new(Limits { time: Duration::from_secs(120), ..Limits::default() }).unwrap()
 }
@@ -48,7 +48,7 @@ fn run(sandbox: &mut Sandbox, source: &str) -> Outcome {
     run_with(sandbox, source, &mut Recorder::new(Reply::OK))
 }
 
-/// The reply of a finished run in RESP3, with spaces for line breaks.
+/// Formats a finished script's reply as RESP3, with line breaks replaced by spaces.
 #[track_caller]
 fn shown(outcome: Outcome) -> String {
     let Outcome::Finished(reply) = outcome else { panic!("{outcome:?}") };
@@ -78,7 +78,7 @@ fn assert_passes(source: &str) {
     assert_eq!(shown(run(&mut sandbox(), &format!("{HELPERS}{source} return 1"))), ":1");
 }
 
-/// Runs a test on a stack of the size that the crate requires.
+/// Runs a test on a thread with the 8 MiB stack that this crate requires.
 fn on_worker_stack(test: fn()) {
     std::thread::Builder::new().stack_size(8 << 20).spawn(test).unwrap().join().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Conversions, errors and the `redis` table.
+//! Tests of value conversions, errors and the `redis` table in scripts.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The commands on a connection, and on scripts.
+//! Parsers for the connection and scripting commands.
 
 use super::strings::one;
 use super::{Command, Context, Hello, Parsed, ScriptCommand, integer, is};
@@ -62,7 +62,7 @@ pub(super) fn hello(args: &[Bytes], _: Context) -> Parsed {
     }
 }
 
-/// A flush accepts `ASYNC`, but always finishes before it replies.
+/// Parses the mode of a flush command. `ASYNC` is accepted, but the flush always finishes before the reply.
 pub(super) fn flush(args: &[Bytes], command: Command) -> Parsed {
     match args {
         [] => Ok(command),
@@ -71,7 +71,7 @@ pub(super) fn flush(args: &[Bytes], command: Command) -> Parsed {
     }
 }
 
-/// No function can be loaded, so there is never one to flush.
+/// Parses `FUNCTION`. Only `FLUSH` is supported, and it does nothing because functions cannot be loaded.
 pub(super) fn function(args: &[Bytes], _: Context) -> Parsed {
     match is(&args[0], "flush") {
         true => flush(&args[1..], Command::Reply(Reply::OK)),
@@ -104,7 +104,7 @@ pub(super) fn script(args: &[Bytes], _: Context) -> Parsed {
         }
         (b"flush", mode) => flush(mode, Command::Script(ScriptCommand::Flush))
             .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-        // A script blocks no other client, and ends by itself at its time limit.
+        // `SCRIPT KILL` never kills anything: a script blocks no other client, and is aborted at its time limit.
         (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
         (b"load" | b"exists" | b"kill", _) => {
             Err(errors::arity(&format!("script|{}", errors::quote(&name))))

@@ -52,7 +52,7 @@ fn info(spec: &Spec) -> Reply {
     fields.push(Reply::Set(flags));
     fields.extend(keys.map(|it| Reply::Integer(it.into())));
     fields.push(Reply::Set(categories(spec).map(Reply::status).collect()));
-    // Tips, key specifications and subcommands.
+    // The remaining fields (tips, key specifications and subcommands) are empty.
     fields.resize(10, Reply::Array(Vec::new()));
     Reply::Array(fields)
 }
@@ -67,7 +67,7 @@ fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
     if !spec.takes(frame.len()) {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
-    // `COMMAND` has no keys, and parsing it here would recurse once for each repetition.
+    // Skip `COMMAND` itself: it has no keys, and a repeated `COMMAND GETKEYS` would recurse once per repetition.
     let keys = match Some(spec).filter(|it| it.name != "command").map(|it| it.parse(frame, cx)) {
         Some(Ok(Command::Data(data))) => {
             data.parts.iter().flat_map(|it| it.keys()).cloned().collect()

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use wire::cache::ops::{Op, TtlWhen};
 use wire::limits::APPLY_TTL_MS_MAX;
 
-/// The unit of a time, and whether it counts from 1970 instead of from now.
+/// The unit of a time argument, and whether the argument is a Unix timestamp or relative to now.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Unit {
     ms: i64,
@@ -26,7 +26,7 @@ impl Unit {
         ["ex", "px", "exat", "pxat"].iter().position(|it| is(option, it)).map(|at| units[at])
     }
 
-    /// The TTL that ends at a time; 0 if that has passed.
+    /// Converts an expiry time in this unit to a TTL in milliseconds. Returns 0 if the time has passed.
     fn ttl_ms(self, time: i64, cx: Context, command: &str) -> Result<u64, Reply> {
         let base_ms = if self.is_absolute { 0 } else { cx.now_ms() };
         let end_ms = time.checked_mul(self.ms).and_then(|it| it.checked_add(base_ms));
@@ -34,7 +34,7 @@ impl Unit {
         Ok(u64::try_from(left_ms).unwrap_or(0).min(APPLY_TTL_MS_MAX))
     }
 
-    /// The same for an argument that must be above 0.
+    /// Like `ttl_ms`, but parses the time from an argument, which must be positive.
     pub(super) fn positive_ttl_ms(
         self,
         time: &[u8],

@@ -1,4 +1,4 @@
-//! Commands: the table of those that exist, and the parsing of their arguments.
+//! The table of supported Redis commands, and the parsing of their arguments.
 
 mod control;
 mod describe;
@@ -18,7 +18,7 @@ use wire::limits::NAME_BYTES_MAX;
 pub enum Command {
     /// A command on keys, or a script.
     Data(Data),
-    /// A command whose reply is known, such as `PING`.
+    /// A command whose reply is already determined by parsing, such as `PING`.
     Reply(Reply),
     /// A command on a whole database.
     Keyspace(Keyspace),
@@ -32,7 +32,7 @@ pub enum Command {
     Exec,
     /// `DISCARD`.
     Discard,
-    /// `WATCH`, with stored keys.
+    /// `WATCH`, with its keys, each including the database prefix.
     Watch(Vec<Bytes>),
     /// `UNWATCH`.
     Unwatch,
@@ -48,7 +48,7 @@ pub enum Command {
     Client(Vec<Bytes>),
     /// `CONFIG`, with its subcommand and arguments.
     Config(Vec<Bytes>),
-    /// `INFO`, with the sections.
+    /// `INFO`, with the names of the requested sections.
     Info(Vec<Bytes>),
 }
 
@@ -70,11 +70,11 @@ pub enum Keyspace {
 /// A subcommand of `SCRIPT`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScriptCommand {
-    /// `LOAD`, with the source.
+    /// `SCRIPT LOAD`, with the script's source code.
     Load(Bytes),
-    /// `EXISTS`, with the digests.
+    /// `SCRIPT EXISTS`, with the digests of the scripts to look up.
     Exists(Vec<Bytes>),
-    /// `FLUSH`.
+    /// `SCRIPT FLUSH`.
     Flush,
 }
 
@@ -89,7 +89,7 @@ pub struct Hello {
     pub name: Option<Bytes>,
 }
 
-/// The facts on which a command's meaning depends.
+/// The connection state and the time that are needed to parse a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Context {
     /// The selected database.
@@ -99,7 +99,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// The prefix of the database's stored keys.
+    /// Returns the prefix under which the selected Redis database's keys are stored in the cache.
     pub fn prefix(self) -> &'static [u8] {
         redis::prefix(self.database)
     }
@@ -108,7 +108,7 @@ impl Context {
         self.now_us / 1000
     }
 
-    /// The cache key in which a key is stored.
+    /// Converts a Redis key to its cache key by adding the database prefix.
     #[inline]
     fn key(self, key: &[u8]) -> Result<Bytes, Reply> {
         let most = NAME_BYTES_MAX - self.prefix().len();
@@ -129,7 +129,7 @@ fn integer(text: &[u8]) -> Result<i64, Reply> {
     ops::parse_integer(text).ok_or(errors::NOT_INTEGER)
 }
 
-/// Whether an argument is this keyword, in any case.
+/// Compares an argument with a keyword, ignoring ASCII case.
 fn is(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
 }

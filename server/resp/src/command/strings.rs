@@ -11,14 +11,15 @@ pub(super) fn one(part: Part) -> Parsed {
     Ok(Command::Data(Data::one(part)))
 }
 
-/// A command with one part for each of the items.
+/// Builds a command with one part for each item. `combine` selects how the parts' results form the reply.
 #[inline]
 pub(super) fn each<T>(
     items: impl IntoIterator<Item = T>,
     combine: Combine,
     part: impl FnMut(T) -> Result<Part, Reply>,
 ) -> Parsed {
-    // `collect` would not know the length, and would allocate room for four parts.
+    // Allocate the exact capacity. Collecting into a `Result` loses the length, and would allocate room for at least
+    // four parts.
     let items = items.into_iter();
     let mut parts = Vec::with_capacity(items.size_hint().0);
     for part in items.map(part) {
@@ -31,7 +32,7 @@ pub(super) fn read(cx: Context, keys: &[Bytes], read: Read, combine: Combine) ->
     each(keys, combine, |key| Ok(Part::Read(cx.key(key)?, read)))
 }
 
-/// An operation whose result is the reply.
+/// Builds a command that applies `op` to a key, and replies with the result as an integer.
 pub(super) fn op(cx: Context, key: &[u8], op: Op<Bytes>) -> Parsed {
     one(Part::Op(cx.key(key)?, op, Shape::Integer))
 }
@@ -40,7 +41,7 @@ pub(super) fn edit(cx: Context, key: &[u8], edit: Edit) -> Parsed {
     one(Part::Edit(cx.key(key)?, edit))
 }
 
-/// An operation whose reply is the earlier value.
+/// Builds a command that applies `op` to a key, and replies with the key's previous value.
 pub(super) fn exchange(cx: Context, key: &[u8], op: Op<Bytes>) -> Parsed {
     edit(cx, key, Edit::Apply(Condition::Always, op, None))
 }
@@ -88,13 +89,15 @@ pub(super) fn set_with_ttl(args: &[Bytes], cx: Context, unit: Unit, name: &str) 
 #[derive(Clone, Copy)]
 enum Expiry<'a> {
     Unset,
-    /// `KEEPTTL` or `PERSIST`.
+    /// An expiry option that takes no time argument: `KEEPTTL` or `PERSIST`.
     Keyword,
     Time(Unit, &'a [u8]),
 }
 
 impl<'a> Expiry<'a> {
-    /// Takes an option from the front of `rest`. An option may be repeated, but not combined with another.
+    /// Parses the expiry option at the front of `rest` into `self`, and returns the arguments after it. `keyword` is
+    /// the option that takes no time: `KEEPTTL` or `PERSIST`. Repeating an option is allowed, but two different expiry
+    /// options are a syntax error.
     fn take(&mut self, rest: &'a [Bytes], keyword: &str) -> Result<&'a [Bytes], Reply> {
         let after;
         (*self, after) = match (*self, Unit::of_option(&rest[0]), rest) {

@@ -11,17 +11,17 @@ use wire::cache::ops::{Op, Ttl, When};
 /// A property of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flag {
-    /// It may change keys.
+    /// The command may change keys.
     Write,
-    /// It reads keys, and changes none.
+    /// The command reads keys, and changes none.
     ReadOnly,
-    /// A script cannot call it.
+    /// Scripts cannot call the command.
     NoScript,
-    /// It is accepted before authentication.
+    /// The command is accepted before authentication.
     NoAuth,
-    /// `MULTI` does not queue it.
+    /// The command runs immediately inside `MULTI`, instead of being queued.
     NoMulti,
-    /// The positions of its keys: the first, the last (negative from the end), and the step.
+    /// The argument positions of the command's keys: the first, the last (negative counts from the end), and the step.
     Keyed(i8, i8, i8),
 }
 
@@ -30,14 +30,14 @@ pub struct Spec {
     /// The name, in lower case.
     pub name: &'static str,
     sort_key: u128,
-    /// The number of arguments with the name; if negative, the least number.
+    /// The number of arguments, including the command name. A value of -N means at least N.
     pub(super) arity: i8,
     pub(super) flags: &'static [Flag],
     parse: fn(&[Bytes], Context) -> Parsed,
 }
 
 impl Spec {
-    /// Finds a command by its name, in any case.
+    /// Finds a command by name, ignoring case.
     #[inline]
     pub fn find(name: &[u8]) -> Option<&'static Spec> {
         let at = COMMANDS.binary_search_by_key(&sort_key(name), |spec| spec.sort_key).ok()?;
@@ -54,7 +54,7 @@ impl Spec {
         if spec.takes(args.len()) { Ok(spec) } else { Err(errors::arity(spec.name)) }
     }
 
-    /// Whether it has a property.
+    /// True if the command has this flag.
     pub fn has(&self, flag: Flag) -> bool {
         self.flags.contains(&flag)
     }
@@ -64,7 +64,7 @@ impl Spec {
         count == arity || (self.arity < 0 && count > arity)
     }
 
-    /// Parses a frame whose number of arguments was checked.
+    /// Parses a command's arguments. The caller must already have checked their number.
     ///
     /// # Errors
     /// The reply for an invalid argument.
@@ -84,7 +84,7 @@ const fn spec(
     Spec { name, sort_key: sort_key(name.as_bytes()), arity, flags, parse }
 }
 
-/// The first 16 bytes of a name in lower case, as a number that sorts like the name.
+/// Packs the first 16 bytes of a name, in lower case, into a number that sorts in the same order as the name.
 const fn sort_key(name: &[u8]) -> u128 {
     let (mut key, mut at) = (0, 0);
     while at < name.len() && at < size_of::<u128>() {
@@ -103,7 +103,7 @@ const WRITES_TWO: &[Flag] = &[Write, Keyed(1, 2, 1)];
 const CONNECTION: &[Flag] = &[NoScript, NoAuth];
 const IMMEDIATE: &[Flag] = &[NoScript, NoMulti];
 
-/// Sorted by name. A parser gets the arguments after the name.
+/// All supported commands, sorted by name. Each parser receives the arguments after the command name.
 #[rustfmt::skip]
 pub(super) static COMMANDS: &[Spec] = &[
     spec("append", 3, WRITES, |a, cx| strings::op(cx, &a[0], Op::Append(a[1].clone()))),

@@ -9,7 +9,7 @@ const PLACES: usize = 17;
 const ONE: i128 = 10_i128.pow(PLACES as u32);
 const TEXT_BYTES_MAX: usize = 5 << 10;
 
-/// An operand.
+/// An operand of `INCRBYFLOAT`, as an `f64` and, if it fits, as a fixed-point number.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Number {
     float: f64,
@@ -24,7 +24,7 @@ impl Number {
         Ok(Number { float, fixed: fixed(text).or_else(|| fixed(&float.to_string())) })
     }
 
-    /// The text of the sum.
+    /// Adds two numbers, and formats the sum as decimal text.
     pub(crate) fn add(self, other: Number) -> Result<String, Reply> {
         let Some(sum) = self.fixed.zip(other.fixed).and_then(|(a, b)| a.checked_add(b)) else {
             let sum = Some(self.float + other.float).filter(|it| it.is_finite());
@@ -37,7 +37,8 @@ impl Number {
     }
 }
 
-/// Converts a valid number that has no exponent, and rounds it to [`PLACES`].
+/// Converts decimal text to a fixed-point number, rounded to [`PLACES`] decimal places. Returns `None` if the text has
+/// an exponent or the number does not fit.
 fn fixed(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if !fraction.bytes().all(|it| it.is_ascii_digit()) {

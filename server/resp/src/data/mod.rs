@@ -1,4 +1,4 @@
-//! Commands on keys: their parts, how those run, and how their replies combine.
+//! Redis commands on keys: splitting a command into parts, running the parts, and combining their replies.
 
 mod float;
 mod overlay;
@@ -16,12 +16,13 @@ use crate::Reply;
 use std::collections::HashMap;
 use wire::cache::ops::Op;
 
-/// A command on keys. Its parts need not be in one shard.
+/// A command on keys, divided into parts that each run atomically. For example, `MGET` has one part per key. Different
+/// parts may belong to different shards.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Data {
-    /// The parts, in order. There is at least one.
+    /// The command's parts, in order. There is at least one.
     pub parts: Vec<Part>,
-    /// The rule that combines the parts' replies.
+    /// The rule for combining the replies to the command's parts into one reply.
     pub combine: Combine,
 }
 
@@ -36,14 +37,14 @@ pub enum Combine {
     Sum,
 }
 
-/// The way in which parts run.
+/// The execution strategy for a set of command parts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// The parts only read.
+    /// All of the command's parts are reads.
     Read,
-    /// The parts are operations that a shard applies.
+    /// The command's parts are cache operations that a shard applies directly, without a prior read.
     Apply,
-    /// The parts need a read, and then a conditional commit.
+    /// The command's parts must first read their keys, and then commit only if those keys are unchanged.
     Transaction,
 }
 
@@ -52,14 +53,14 @@ impl Data {
         Data { parts: vec![part], combine: Combine::Last }
     }
 
-    /// Whether it deletes keys, as the release of a lock does.
+    /// True if the command deletes keys, as a client does to release a Redis lock.
     pub fn deletes(&self) -> bool {
         matches!(self.parts[0].op(), Some((_, Op::Delete)))
     }
 }
 
 impl Combine {
-    /// Combines the replies of a command's parts, and consumes them all. The first error wins.
+    /// Combines the replies to a command's parts into one, or returns the first error. It always exhausts the iterator.
     pub fn of(self, replies: impl Iterator<Item = Reply>) -> Reply {
         let start =
             if self == Combine::Array { Reply::Array(Vec::new()) } else { Reply::Integer(0) };
@@ -76,7 +77,7 @@ impl Combine {
 }
 
 impl Class {
-    /// The cheapest way in which these parts can run together.
+    /// Returns the cheapest execution strategy that supports all of these parts.
     pub fn of(parts: &[Part]) -> Class {
         if parts.iter().all(|part| matches!(part, Part::Read(..))) {
             Class::Read
@@ -88,8 +89,8 @@ impl Class {
     }
 }
 
-/// Orders the parts in `range` so that those with one hash tag are adjacent and keep their order. It appends the index of each
-/// part, with whether it has the tag of the one before.
+/// Groups the parts in `range` by hash tag, preserving their order within a tag. For each part, it appends to `out` the
+/// part's index and whether its tag equals the previous part's.
 pub fn group_by_tag(parts: &[Part], range: std::ops::Range<usize>, out: &mut Vec<(usize, bool)>) {
     if range.len() == 1 {
         return out.push((range.start, false));

@@ -1,13 +1,16 @@
-//! Fetched entries with the changes that transactions have made to them.
+//! Optimistic transactions. They run on a local copy of entries fetched from a shard (the overlay), and their changes
+//! are committed afterwards.
 //!
-//! The commit checks the version of every key that was used, absent ones too. So it succeeds only if the transactions would have
-//! given the same replies at the moment of the commit. A watched key that is absent must also have been absent since the fetch.
+//! The commit checks that every key that was used still has its fetched version, or is still absent. It therefore
+//! succeeds only if the transactions would have given the same replies at the moment of the commit.
+//!
+//! For an absent key under `WATCH`, the check is stricter: the key must not have existed at any time since the fetch.
 
 use bytes::Bytes;
 use wire::cache::ops::{Entry, NO_EXPIRY, Op, Outcome, Ttl, When};
 use wire::limits::APPLY_TTL_MS_MAX;
 
-/// A key's entry.
+/// A key's cache entry, as fetched from its shard.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Stored {
     /// The version that was fetched; 0 = there was no entry.
@@ -28,7 +31,7 @@ impl Stored {
     }
 }
 
-/// The keys that transactions may use.
+/// A private copy of the fetched entries, which transactions read and modify before their changes are committed.
 #[derive(Clone, Default, Debug)]
 pub struct Overlay(Vec<Slot>);
 
@@ -44,7 +47,7 @@ struct Slot {
 }
 
 impl FromIterator<(Bytes, Stored)> for Overlay {
-    /// The keys must be distinct.
+    /// Builds an overlay from fetched entries, whose keys must be distinct.
     fn from_iter<I: IntoIterator<Item = (Bytes, Stored)>>(entries: I) -> Overlay {
         let slot = |(key, entry)| {
             let (is_used, is_watched, is_changed, has_new_value, has_new_ttl) = Default::default();
@@ -62,8 +65,9 @@ impl Overlay {
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// The operations of one atomic group that commits the changes; empty if nothing has changed. `mark` is the shard's
-    /// position at the fetch.
+    /// Returns the operations that commit the changes atomically, or an empty list if nothing has changed. `mark` is
+    /// the shard's watermark when the entries were fetched. The commit checks that each absent watched key has stayed
+    /// absent since that watermark.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();
@@ -111,7 +115,8 @@ impl Overlay {
 }
 
 impl Slot {
-    /// One operation that leaves the stored entry like this one. It sends the value only if that has changed.
+    /// Returns the operation that writes this slot's entry to the shard. It includes the value only if the value has
+    /// changed.
     fn write(&self) -> Op<&[u8]> {
         let ttl = match self.entry.left_ms {
             0 => return Op::Delete,

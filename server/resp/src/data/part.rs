@@ -1,4 +1,4 @@
-//! The smallest unit of a command that must run atomically.
+//! Command parts: the units into which a Redis command is divided. Each part runs atomically.
 
 use super::{Eval, Number, Overlay, Stored};
 use crate::{Reply, errors};
@@ -7,14 +7,14 @@ use wire::auth::{Verb, Verbs, rules};
 use wire::cache::ops::{NO_EXPIRY, Op, Outcome, Ttl, When};
 use wire::limits::VALUE_BYTES_MAX;
 
-/// A part of a command. Its keys are stored keys, which start with their database's prefix.
+/// An atomic part of a Redis command. Its keys are in stored form: each starts with its database's prefix.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Part {
     /// A read of one key.
     Read(Bytes, Read),
     /// An operation on one key, and the form of its reply.
     Op(Bytes, Op<Bytes>, Shape),
-    /// A write of one key that needs its value.
+    /// A write of one key that must first read the key's current value.
     Edit(Bytes, Edit),
     /// `RENAME`, or `RENAMENX` if the flag is set.
     Rename([Bytes; 2], bool),
@@ -24,49 +24,51 @@ pub enum Part {
     Script(Box<Eval>),
 }
 
-/// The result that a read returns.
+/// The property of a key that a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
-    /// The value.
+    /// Returns the key's value.
     Value,
     /// The bytes between two offsets, both included. Negative offsets count from the end.
     Range(i64, i64),
     /// The value's length.
     Length,
-    /// The bytes of the key and the value.
+    /// The combined size of the key and the value, in bytes.
     Size,
     /// A result that is derived from the remaining TTL.
     Ttl(Shape),
 }
 
-/// The form in which an operation's result is replied.
+/// The conversion from an operation's numeric result to a Redis reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// As an integer.
+    /// The result itself, as an integer.
     Integer,
-    /// `OK`, or null for 0.
+    /// `OK`, or null if the result is 0.
     Ok,
-    /// 1 for any result but 0.
+    /// 1 if the result is nonzero, otherwise 0.
     Exists,
     /// The name of the key's type.
     Type,
-    /// A TTL plus `from_ms`, in units of `unit_ms`.
+    /// The reply of `TTL`, `EXPIRETIME` and their millisecond variants: the remaining TTL plus `from_ms`, divided by
+    /// `unit_ms`.
     Time {
-        /// The Unix time for an absolute result, or else 0.
+        /// The current Unix time in milliseconds if the reply is an expiry time, or 0 if it is a remaining TTL.
         from_ms: i64,
-        /// 1 or 1000.
+        /// Milliseconds per unit of the reply: 1 or 1000.
         unit_ms: i64,
     },
 }
 
-/// A write that needs the key's value.
+/// A write that must first read the key's current value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Edit {
-    /// Applies an operation if the condition holds. The reply has the shape, or without one is the earlier value.
+    /// Applies an operation if the condition is met. The `Shape` formats the reply; with `None`, the reply is the key's
+    /// previous value.
     Apply(Condition, Op<Bytes>, Option<Shape>),
-    /// `INCRBYFLOAT`.
+    /// `INCRBYFLOAT`: adds this number to the value.
     AddFloat(Number),
-    /// `SETRANGE`.
+    /// `SETRANGE`: overwrites the value with these bytes, starting at this offset.
     Overwrite(u64, Bytes),
 }
 
@@ -82,22 +84,22 @@ pub enum Condition {
 }
 
 impl Part {
-    /// `GET` of a stored key.
+    /// Creates a `GET` of `key`, which must include its database's prefix.
     pub fn get(key: Bytes) -> Part {
         Part::Read(key, Read::Value)
     }
 
-    /// `SET` of a stored key.
+    /// Creates a `SET` of `key`, which must include its database's prefix.
     pub fn set(key: Bytes, value: Bytes) -> Part {
         Part::Op(key, Op::Put(value, Ttl::None, When::Always), Shape::Ok)
     }
 
-    /// `DEL` of a stored key.
+    /// Creates a `DEL` of `key`, which must include its database's prefix.
     pub fn delete(key: Bytes) -> Part {
         Part::Op(key, Op::Delete, Shape::Integer)
     }
 
-    /// The keys that it may use. Only a script can have none.
+    /// The keys that this part may use. Only a script can have none.
     pub fn keys(&self) -> &[Bytes] {
         match self {
             Part::Read(key, _) | Part::Op(key, ..) | Part::Edit(key, _) => {
@@ -109,12 +111,12 @@ impl Part {
         }
     }
 
-    /// The hash tag of its first key.
+    /// The hash tag of this part's first key.
     pub fn tag(&self) -> &[u8] {
         self.keys().first().map_or(&[], |key| wire::name::tag(key))
     }
 
-    /// Whether it can change a key.
+    /// True if this part can change a key.
     pub fn writes(&self) -> bool {
         match self {
             Part::Read(..) => false,
@@ -123,7 +125,8 @@ impl Part {
         }
     }
 
-    /// The permissions that it needs on each of its keys. A script's commands are checked when it calls them.
+    /// The permissions that this part needs on each of its keys. A script's commands are checked when the script calls
+    /// them.
     pub fn needs(&self) -> impl Iterator<Item = Verbs> + use<> {
         let reads = !matches!(self, Part::Op(..));
         let writes = !matches!(self, Part::Read(..) | Part::Script(_));
@@ -131,7 +134,7 @@ impl Part {
         reads.then_some(rules::CACHE_READ).into_iter().chain(write)
     }
 
-    /// Its key and operation, if a shard can apply it.
+    /// Returns this part as a key and a cache operation, if a shard can apply it without a prior read.
     #[inline]
     pub fn op(&self) -> Option<(&Bytes, Op<&[u8]>)> {
         match self {
@@ -142,7 +145,7 @@ impl Part {
         }
     }
 
-    /// The reply for the result of [`Part::op`].
+    /// Converts the result of [`Part::op`] into a Redis reply.
     #[inline]
     pub fn reply(&self, outcome: Outcome) -> Reply {
         match self {
@@ -151,7 +154,7 @@ impl Part {
         }
     }
 
-    /// The reply of a read, given its key's entry.
+    /// Builds the reply to a read from its key's cache entry.
     ///
     /// # Panics
     /// If this is not a read.
@@ -169,7 +172,7 @@ impl Part {
         }
     }
 
-    /// Runs it on an overlay that has its keys.
+    /// Runs this part on an overlay, which must contain the part's keys.
     ///
     /// # Panics
     /// If this is a script, which needs an interpreter and a [`ScriptHost`](crate::ScriptHost).

@@ -1,22 +1,23 @@
-//! A call of a script.
+//! The parsed form of a command that runs a script.
 
 use bytes::Bytes;
 
-/// `EVAL` or one of its variants.
+/// A parsed `EVAL` command, or one of its variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Eval {
-    /// The source, or its SHA-1 digest.
+    /// The script's source code, or the SHA-1 digest of that source.
     pub script: Bytes,
-    /// Whether `script` is a digest. It must be replaced by the source before the script runs.
+    /// True if `script` is a digest rather than source code. The digest must be replaced by the source before the
+    /// script runs.
     pub is_digest: bool,
-    /// Whether the script must not write.
+    /// True if the script is forbidden to write.
     pub is_read_only: bool,
     /// The caller's database.
     pub database: u8,
     /// The declared keys, as the script sees them.
     pub keys: Vec<Bytes>,
-    /// The same keys with their database's prefix, each once.
+    /// The declared keys with the database prefix added, without duplicates.
     pub stored_keys: Vec<Bytes>,
-    /// The other arguments.
+    /// The arguments after the keys, which the script sees as `ARGV`.
     pub args: Vec<Bytes>,
 }

@@ -74,7 +74,7 @@ struct Write {
     value: Option<String>,
     /// For a put: the encoding of the value, `utf-8` by default.
     encoding: Option<Encoding>,
-    /// For a put, an increment or a touch: the TTL, as in the single operation.
+    /// For a put, an increment or a touch: the TTL, with the same meaning as outside a batch.
     ttl: Option<Span>,
     /// For an increment: the amount to add, 1 by default.
     by: Option<Signed>,
@@ -85,7 +85,7 @@ struct Write {
 }
 
 impl Write {
-    /// Refuses a member that the operation would ignore, and a missing one that it needs.
+    /// Fails if the write has a JSON field that its operation would ignore, or lacks a required field.
     fn validate(&self) -> Result<(), String> {
         use Op::{Check, Delete, Increment, Put, Touch};
         let if_absent = self.if_absent == Some(true);
@@ -109,7 +109,8 @@ impl Write {
         }
     }
 
-    /// Adds the write to a batch. The first put or delete takes the guard, which then covers the whole batch.
+    /// Adds the write to a batch. The lock condition in `guard` is attached to the first put or delete, and then covers
+    /// the whole batch.
     fn add(&self, batch: Batch, cache: &Cache, value: Vec<u8>, guard: &mut Option<Guard>) -> Batch {
         let (key, ttl) = (&self.key.0, self.ttl.map(|ttl| ttl.0));
         let version = self.if_version.map(|version| version.0);
@@ -187,7 +188,7 @@ fn refusal(error: client::Error, writes: &[Write]) -> Problem {
     let is_conditional = |write: &Write| write.op != Op::Delete && write.if_version.is_some();
     let is_precondition = writes.get(usize::from(place)).is_some_and(is_conditional);
     let problem = match error.code() {
-        // As for a single put, a missing entry fails the precondition.
+        // The write has `if_version`, but its entry is missing. Answer 412 instead of 404, as a single put does.
         Some(code @ Code::KeyUnknown) if is_precondition => {
             Problem::new(hyper::StatusCode::PRECONDITION_FAILED, code, error.to_string())
         }

@@ -18,7 +18,8 @@ use serde_json::json;
 use std::time::Duration;
 use wire::Code;
 
-/// The interval at which a stream without changes sends its position, which would otherwise age out of the shards' history.
+/// The interval at which a stream without changes sends its current position as an event id. Otherwise the client's
+/// last id would age out of the shards' change history, and the client could not resume from it.
 const POSITION_EVERY: Duration = Duration::from_secs(10);
 
 pub fn route() -> Route {
@@ -57,7 +58,7 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
         Some(position) => cache.watch_from(prefix, position).await,
     };
     let watch = match begun.map_err(Problem::from) {
-        // An EventSource never reconnects after an error status.
+        // Report the error as an event, because an EventSource never reconnects after an HTTP error status.
         Err(why) if why.code == Code::ChangesForgotten && ctx.accepts(MEDIA_TYPE) => {
             return Stream::new(&ctx.gateway, stream::once(last_event(&why)), it.within);
         }
@@ -75,7 +76,7 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
     Stream::new(&ctx.gateway, stream::once(ready).chain(changes), it.within)
 }
 
-/// The next change, or only the position if no change comes in time.
+/// Returns an event for the next change, or an event with only the position if nothing changes within `POSITION_EVERY`.
 async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
     let quiet = async {
         sleep(POSITION_EVERY).await;
@@ -85,7 +86,7 @@ async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
         Some(change) => change_event(&change?),
         None => Bytes::from_static(b"\n"),
     };
-    // A method call would resolve to `Iterator::position`.
+    // Use the qualified form, because `watch.position()` would resolve to `Iterator::position`.
     Ok(with_id(&event, &cache::Watch::position(watch).to_string()))
 }
 
@@ -97,13 +98,14 @@ fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
     event("change", &change.to_string())
 }
 
-/// The event that ends a failed stream. It clears an id from which the stream cannot be resumed.
+/// Builds the `problem` event that ends a failed stream. If the shards no longer retain the requested changes, the
+/// event has an empty id. That clears the client's `Last-Event-ID`, so it starts over when it reconnects.
 fn last_event(why: &Problem) -> Bytes {
     let event = events::problem(why);
     if why.code == Code::ChangesForgotten { with_id(&event, "") } else { event }
 }
 
-/// Adds an id as an event's last field, so that the other fields keep their lines.
+/// Adds an `id` field to an event. It goes last, so that the line positions of the other fields do not change.
 fn with_id(event: &[u8], id: &str) -> Bytes {
     let fields = event.strip_suffix(b"\n").expect("an event ends with an empty line");
     [fields, b"id: ", id.as_bytes(), b"\n\n"].concat().into()

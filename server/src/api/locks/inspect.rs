@@ -21,9 +21,11 @@ use wire::Code;
 
 /// The maximum number of edges in a wait-for graph.
 const WAITS_MAX: usize = 2_000;
-/// The interval at which a watched lock is read. A shard notifies only a lock's holders of changes.
+/// The interval at which a watched lock is polled. Polling is needed because a shard notifies only a lock's holders of
+/// changes.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// The maximum time for which the lookup of a lock's holder delays a refusal.
+/// The time limit for looking up a lock's holder after a failed acquire. When it expires, the error is sent without the
+/// holder.
 const HOLDER_WITHIN: Duration = Duration::from_millis(250);
 
 pub fn routes() -> [Route; 5] {
@@ -76,9 +78,9 @@ choice!(Mode = client::LockMode { Shared, Exclusive, Counted });
 /// A holder of a lock, or a waiter.
 #[derive(Serialize, JsonSchema)]
 struct Party {
-    /// An opaque identifier of its session.
+    /// An opaque identifier of the holder's or waiter's session.
     owner: String,
-    /// The id of its lock transaction.
+    /// The id of the holder's or waiter's lock transaction.
     transaction: Decimal,
     /// The fencing token; null for a waiter.
     fence: Option<Decimal>,
@@ -198,7 +200,7 @@ fn lock_event(name: &Name, seen: &LockInfo) -> Bytes {
     event("lock", &json!(Lock::of(&name.0, seen)).to_string())
 }
 
-/// Compares 2 states of a lock, apart from their waiters and running times.
+/// True if two states of a lock differ, ignoring waiters and elapsed or remaining times.
 fn has_changed(before: &LockInfo, after: &LockInfo) -> bool {
     let grant = |it: &locks::Party| (it.number, it.mode);
     !before.held.iter().map(grant).eq(after.held.iter().map(grant))
@@ -207,8 +209,14 @@ fn has_changed(before: &LockInfo, after: &LockInfo) -> bool {
         || before.closed.is_zero() != after.closed.is_zero()
 }
 
-/// Converts the error of an acquire. If the lock was not free, the problem names its holder, provided that a read finds the grant
-/// in time.
+/// Converts the error of a failed acquire to a problem document. If the lock was not free, this reads the lock and adds
+/// these members where they apply:
+///
+/// - `holder`: the grant that blocked the acquire.
+/// - `closed_ms`: the remaining minimum hold time, if no such grant is found.
+/// - `token`: the token of a grant that the caller's session already holds.
+///
+/// They are omitted if the read fails or takes longer than `HOLDER_WITHIN`.
 pub async fn refusal(
     ctx: &RequestContext,
     name: &Name,
@@ -241,7 +249,8 @@ pub async fn refusal(
     }
 }
 
-/// The token of the session's own grant, in case the session has lost the response to an earlier acquire.
+/// Returns the token of the grant that `session` already holds on this lock, if there is one. A caller that lost the
+/// response to an earlier acquire can recover its token this way.
 async fn own_token(
     ctx: &RequestContext,
     name: &Name,
@@ -250,7 +259,8 @@ async fn own_token(
 ) -> Option<Token> {
     let session = session?;
     let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
-    // A grant with a deadline may be provisional, and then the caller must not rely on it.
+    // A grant with a deadline may be only a reservation, so confirm that the session holds it before returning its
+    // token.
     if grant.left.is_some()
         && let Some(delegate) = ctx.gateway.delegate_if_upgraded().await.ok()?
     {
@@ -265,7 +275,8 @@ struct Chain {
     holder: Party,
     holds: Name,
     waits_for: Name,
-    /// True if the same transaction holds and waits; false if only the session is the same.
+    /// True if one transaction both holds the first lock and waits for the second; false if the grant and the wait
+    /// share only a session.
     same_transaction: bool,
 }
 
@@ -274,7 +285,7 @@ struct Chain {
 struct Why {
     /// The requested lock, followed by the other locks in the chains.
     locks: Vec<Lock>,
-    /// The waits that were followed.
+    /// The wait-for edges that were followed, starting at the requested lock.
     waits: Vec<Chain>,
     /// The deadlock cycles among those waits.
     circles: Vec<Vec<Chain>>,
@@ -285,12 +296,12 @@ struct Why {
 impl Document for Why {}
 
 async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
-    let why = ctx.gateway.client().await?.locks().why(&name.0).await?;
+    let why = ctx.gateway.client().await?.locks().explain(&name.0).await?;
     let chain = |hop: &Hop| Chain {
         holder: Party::from(&hop.holder),
         holds: Name::of(&hop.lock),
         waits_for: Name::of(&hop.wait.name),
-        same_transaction: hop.is_one(),
+        same_transaction: hop.is_same_transaction(),
     };
     let last_deadlock = match &why.broken {
         Ok(last) => last
@@ -301,7 +312,7 @@ async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, 
     Ok(Why {
         locks: why.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
         waits: why.hops().map(chain).collect(),
-        circles: why.circles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
+        circles: why.cycles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
         last_deadlock,
     })
 }
@@ -340,7 +351,7 @@ async fn list(ctx: RequestContext, asked: List, (): ()) -> Result<Locks, Problem
     let mut list =
         ctx.gateway.client().await?.locks().list().prefix(asked.prefix.unwrap_or_default().0);
     if asked.awaited == Some(true) {
-        list = list.awaited();
+        list = list.contended();
     }
     if let Some(cursor) = asked.cursor {
         list = list.from(cursor.0);
@@ -384,7 +395,7 @@ async fn graph(ctx: RequestContext, _: Plain, (): ()) -> Result<Graph, Problem> 
     let graph = ctx.gateway.client().await?.locks().graph(WAITS_MAX).await?;
     let waits = graph.waits().take(WAITS_MAX).map(|(waiter, holder, lock)| Wait {
         lock: Name::of(lock),
-        in_circle: graph.is_caught(waiter, holder),
+        in_circle: graph.is_in_cycle(waiter, holder),
         waiter: waiter.into(),
         holder: holder.into(),
     });

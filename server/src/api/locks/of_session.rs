@@ -1,4 +1,4 @@
-//! The routes of a session that concern its locks: issuing a transaction's id, and listing what it holds.
+//! The HTTP routes for a session's locks: issuing a transaction id, and listing the locks that the session holds.
 
 use super::token::{Holder, Token, TransactionId};
 use crate::api::PAGE_ROWS;
@@ -42,7 +42,7 @@ struct Begin {
 /// A new lock transaction.
 #[derive(Serialize, JsonSchema)]
 struct Begun {
-    /// The value for the `transaction` parameter of its acquires.
+    /// The transaction's id. Pass it as the `transaction` parameter of each acquire in this transaction.
     transaction: TransactionId,
 }
 
@@ -71,11 +71,11 @@ struct SessionLock {
     fence: Decimal,
     /// The token that releases the lock.
     token: Token,
-    /// The number of the lock transaction that holds it.
+    /// The number of the transaction that holds the lock.
     transaction: Decimal,
-    /// The number of releases that are needed to free it.
+    /// The number of releases that are needed to free the lock.
     acquires: u32,
-    /// The time for which it has been held, in milliseconds.
+    /// The time for which the lock has been held, in milliseconds.
     since_ms: Option<u64>,
 }
 
@@ -99,7 +99,7 @@ async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Pro
     let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {
         let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
-        // The child of a shard that splits meanwhile repeats the locks that moved.
+        // Skip duplicates: if a shard splits during the listing, the new shard lists the moved locks again.
         let page = page.into_iter().filter(|it| listed.insert((it.name.clone(), it.party.number)));
         locks.extend(page.map(|Listed { name, party, .. }| SessionLock {
             name: Name::of(&name),

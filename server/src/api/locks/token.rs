@@ -24,9 +24,10 @@ textual!(Token, {
 pub enum Holder {
     /// A lease, which exists only for this lock.
     Lease = b'l',
-    /// The caller's session. A release undoes one acquire.
+    /// The caller's session. Acquires are reentrant, so each one needs its own release.
     Session = b's',
-    /// The caller's session, outside a transaction and with an `Idempotency-Key`. A release undoes all retries.
+    /// The caller's session, for an acquire with an `Idempotency-Key` and no transaction. One release undoes the
+    /// acquire and all its retries.
     Keyed = b'k',
 }
 
@@ -50,10 +51,10 @@ impl fmt::Display for Token {
     }
 }
 
-/// A lock transaction: `start.number` as a node issues it, or one number that serves as both.
+/// The ID of a lock transaction. Nodes issue the form `begun_ms.number`; a single number sets both fields.
 #[derive(Clone, Copy)]
 pub struct TransactionId {
-    /// The start time in Unix milliseconds. It only chooses the victim of a deadlock.
+    /// The start time in Unix milliseconds. It is used only to choose the victim of a deadlock.
     pub begun_ms: u64,
     /// The transaction's number, unique within its session.
     pub number: u64,

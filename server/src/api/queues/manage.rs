@@ -135,9 +135,9 @@ policy! {
     deliveries_max: Count = deliveries_max by number, Within;
     /// The backoff after the first failure. It doubles with each further failure.
     backoff: Span = backoff_ms by to_ms, of_ms;
-    /// The maximum backoff.
+    /// The maximum backoff before a failed delivery is retried.
     backoff_max: Span = backoff_ms_max by to_ms, of_ms;
-    /// The waiting time for which a message gains one priority level. 0 disables priority ageing.
+    /// A message gains one priority level each time it has waited this long. 0 disables priority ageing.
     ageing: Span = ageing_ms by to_ms, of_ms;
     /// The deduplication window: the time for which a deduplication id is remembered.
     dedup: Span = dedup_ms by to_ms, of_ms;
@@ -147,9 +147,10 @@ policy! {
     retain: Span = retain_ms by to_ms, of_ms;
     /// The maximum number of messages in flight per group.
     group_flights: Count = group_flights by number, Within;
-    /// The minimum interval between two deliveries of a group.
+    /// The minimum interval between two deliveries from the same message group.
     group_gap: Span = group_gap_us by to_us, of_us;
-    /// The effect of a failed message on its group: with `block` the others wait for it, with `skip` they overtake it, and with `bury` they wait and are dead-lettered if it is.
+    /// The effect of a failed message on the rest of its group. With `block`, the other messages wait for it. With
+    /// `skip`, they overtake it. With `bury`, they wait, and are dead-lettered together with it.
     on_failure: OnFailure = on_failure by Into::into, OnFailure::from;
     /// The behavior of a push to a full partition: it is refused (`reject`), or it waits (`wait`).
     when_full: WhenFull = when_full by Into::into, WhenFull::from;
@@ -157,7 +158,8 @@ policy! {
     messages_max: Decimal = messages_max by whole, Decimal;
     /// The maximum total size in bytes.
     bytes_max: Decimal = bytes_max by whole, Decimal;
-    /// The number of failed dead letters at which delivery halts. At most this many expired dead letters are kept.
+    /// The limit on dead letters. Delivery halts once this many failed messages are dead-lettered. Expired messages are
+    /// counted separately, and at most this many of them are kept as dead letters.
     dead_max: Decimal = dead_max by whole, Decimal;
     /// The percentage of failed deliveries above which the circuit breaker opens. 0 disables the breaker.
     breaker_percent: Within<0, 100> = breaker_percent by |it| number(it) as u8, |it| Within(u32::from(it));
@@ -172,7 +174,8 @@ policy! {
 impl Document for Policy {}
 
 impl Policy {
-    /// Refuses a member that is out of range. A shard would too, but without naming it.
+    /// Fails if a field is out of range. The shard would also refuse the policy, but its error would not name the
+    /// field.
     fn validate(self) -> Result<(), Problem> {
         let mut it = topic::Policy::DEFAULT;
         self.apply(&mut it);
@@ -207,8 +210,8 @@ fn whole(it: Decimal) -> u64 {
     it.0
 }
 
-/// Converts to milliseconds, rounding up. A saturated value is either out of the policy's range or effectively
-/// unlimited.
+/// Converts a duration to milliseconds, rounding up. An overlong duration becomes `u32::MAX`, which `Policy::validate`
+/// refuses as out of range.
 fn to_ms(it: Span) -> u32 {
     u32::try_from(it.0.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }
@@ -388,7 +391,7 @@ async fn configure(
     }
     let configure = || topic.configure(move |policy| change.apply(policy));
     let create = async |policy| match topic.create(policy).await {
-        // Another caller has just created the topic.
+        // Another caller has just created the topic, so apply the change to that topic's policy instead.
         Err(error) if error.code() == Some(Code::TopicChanged) => configure().await,
         created => created.map(|()| policy),
     };
@@ -399,7 +402,7 @@ async fn configure(
             change.apply(&mut policy);
             create(policy).await?
         }
-        // A change without an effect leaves a plain queue plain, but the caller asked for a topic.
+        // A no-op policy change does not convert a plain queue to a topic, so create the topic explicitly.
         Ok(policy) if policy == topic::Policy::PLAIN => create(policy).await?,
         configured => configured?,
     };
@@ -520,7 +523,7 @@ async fn schedule(
     schedule.missed = new.missed.map_or(schedule.missed, Into::into);
     schedule.priority = new.priority.map_or(schedule.priority, |it| it.0 as u8);
     let topic = ctx.gateway.topic(&it.topic.0).await?;
-    // A zone's name is looked up in a file.
+    // Run on a blocking thread, because resolving the time zone reads a file.
     Ok(ctx.gateway.blocking(move || super::schedule::set(&topic, &it.label.0, schedule)).await??)
 }
 

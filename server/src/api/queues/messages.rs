@@ -75,7 +75,8 @@ pub fn routes() -> [Route; 7] {
     ]
 }
 
-/// The cursor of a list of messages: the next id in each partition that was read, joined by `_`.
+/// A pagination cursor for listing messages. It has the next message id of each partition read so far. Its text form
+/// joins these ids with `_`.
 #[derive(Default)]
 struct Cursor(BTreeMap<u32, u64>);
 textual!(Cursor, { "pattern": "^([0-9]{1,9}:)?[0-9]{1,20}(_([0-9]{1,9}:)?[0-9]{1,20})*$" });
@@ -125,7 +126,7 @@ impl Filter {
         })
     }
 
-    /// Selects live messages, but refuses to select all of them because a parameter was forgotten.
+    /// Selects live messages. An empty filter is refused, so that a forgotten parameter does not select every message.
     async fn select_some(self, topic: &Topic) -> Result<Selection, Problem> {
         let which = self.select(topic, SubQueue::Live).await?;
         match which == Selection::of(SubQueue::Live) {
@@ -135,9 +136,11 @@ impl Filter {
     }
 }
 
-/// The current id of the dead letter whose current or first id is `id`, or `id` itself if there is none.
+/// Resolves `id` to a dead letter's current ID. `id` may be the current ID, or the original one that the push returned.
+/// Returns `id` unchanged if no dead letter matches.
 ///
-/// A shard has no index of first ids. A dead letter stays in its partition and gets a higher id, so the search starts at `id`.
+/// A shard has no index of original IDs. A dead letter stays in its partition and gets a higher ID, so the scan starts
+/// at `id`.
 async fn dead_letter_id(
     topic: &Topic,
     among: Selection,
@@ -145,7 +148,7 @@ async fn dead_letter_id(
 ) -> Result<topic::MessageId, Problem> {
     let ends = (0..PARTITIONS_MAX).map(|partition| topic::MessageId { partition, id: u64::MAX });
     let mut reader = ends.fold(topic.peek(among), Reader::from).from(id);
-    // The first read is enough if `id` is a current id.
+    // Start with a batch of one message, which is enough if `id` is already the current ID.
     let mut most = 1;
     loop {
         let batch = reader.next(most).await?;
@@ -161,7 +164,7 @@ async fn dead_letter_id(
 #[derive(Serialize, JsonSchema)]
 struct MessagePage {
     messages: Vec<Message>,
-    /// The cursor of the next page, which may be empty; null if no messages follow.
+    /// The cursor of the next page, or null if no messages follow. The next page may be empty.
     next: Option<Cursor>,
 }
 
@@ -340,7 +343,7 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     if delay.is_none() && priority.is_none() {
         return Err(Problem::invalid("there is nothing to change. Add delay or priority"));
     }
-    // Checked here, because the priority is changed first.
+    // Validate the delay now, so that an invalid one cannot fail the request after the priority has changed.
     if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
         return Err(Problem::invalid(format!("delay must be at most 30d; got {delay}")));
     }

@@ -13,7 +13,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The number of partitions at which a scrape is truncated.
+/// The maximum number of partitions that one metrics scrape reports.
 const SCRAPED_PARTITIONS_MAX: usize = 2_000;
 
 pub fn route() -> Route {

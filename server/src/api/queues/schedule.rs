@@ -1,4 +1,4 @@
-//! The answer to a schedule that was set: no body, with its next tick and its warnings in headers.
+//! Setting a schedule. The response has no body; headers carry the next firing time and any warnings.
 
 use crate::api::route::{self, Reply};
 use crate::http::Answer;
@@ -10,19 +10,19 @@ use std::time::{Duration, UNIX_EPOCH};
 const NEXT_TICK: &str = "Tercet-Next-Ms";
 const WARNING: &str = "Tercet-Warning";
 
-/// A schedule was set.
+/// The response to a request that set a schedule.
 pub struct ScheduleSet {
-    /// The next tick, as the time since the Unix epoch.
+    /// The time at which the schedule next fires, since the Unix epoch.
     next: Option<Duration>,
-    /// Always ASCII, and so valid in a header: a warning quotes only a number or a UTC offset.
+    /// Warnings about the schedule. They quote only numbers and UTC offsets, so they are ASCII and valid in a header.
     warnings: Vec<String>,
 }
 
-/// Sets a schedule. It blocks.
+/// Sets a schedule, blocking the calling thread.
 pub fn set(topic: &Topic, label: &[u8], schedule: Schedule) -> Result<ScheduleSet, client::Error> {
     let warnings = schedule.warnings();
     topic.schedule(label, schedule).wait()?;
-    // The schedule is set, whether or not its tick can be read.
+    // Ignore a failure to read the next firing time, because the schedule is already set.
     let next = topic.wait_for_next_tick(label).ok().flatten();
     Ok(ScheduleSet { next: next.and_then(|it| it.duration_since(UNIX_EPOCH).ok()), warnings })
 }

@@ -1,4 +1,4 @@
-//! The cache pages: entries, the near caches that hold them, and the cost of invalidations.
+//! The console's cache pages, which show entries, the near caches that have copies, and the cost of invalidations.
 
 use super::{Sources, in_api, with_prefix};
 use crate::console::limits::{KEY_VALUE_BYTES_MAX, ROWS_MAX};
@@ -49,7 +49,8 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
     }
 }
 
-/// The value on a key's page, with its version. It is read once per version, because each read counts as a hit.
+/// The version and the formatted value that a key's page last read. The page reads the value again only when the
+/// version increases, because each read counts as a hit in the cache statistics.
 #[derive(Default)]
 pub struct Value(Option<(u64, String)>);
 
@@ -112,7 +113,7 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
     }
 }
 
-/// Returns the near-cache map, and a table of the same entries.
+/// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a table.
 async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
     let mut found = cx.list(|it, shard| it.cache().list().prefix(prefix).shard(shard), page).await;
@@ -152,7 +153,8 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     (map(&found.rows, &states).missing(unknown), table)
 }
 
-/// Draws a square for each entry, in the row of the near cache that its shard reports.
+/// Builds a card with one row per near cache and one square per key. A shard reports only one of the near caches that
+/// hold a key, so each key appears in one row.
 fn map(entries: &[Listed], states: &[CacheState]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, state) in entries.iter().zip(states) {
@@ -182,7 +184,8 @@ fn map(entries: &[Listed], states: &[CacheState]) -> Card {
     )
 }
 
-/// Describes a key's near-cache state: the map's symbol and CSS class, a text and a tone.
+/// Returns the display of a key's near-cache state: its symbol and CSS class on the map, a description, and the
+/// description's colour.
 fn copies(entry: &CacheState) -> ((&'static str, &'static str), String, Tone) {
     match entry {
         CacheState { owned_ms: 1.., .. } => {

@@ -8,7 +8,7 @@ use client::survey::{Group, MemberKind, Node, State};
 use client::text::format_ranges;
 use std::cmp::Reverse;
 
-/// The smallest follower lag that is shown, in entries. Entries in flight explain a smaller lag.
+/// The smallest follower lag that is shown, in log entries. A smaller lag is normal while entries are being replicated.
 const LAG_SHOWN_MIN: u64 = 100;
 
 pub fn sheet(overview: &Overview) -> Sheet {
@@ -82,7 +82,7 @@ fn nodes(overview: &Overview) -> Card {
         .command("status")
 }
 
-/// The replica map: a row for each node, and a column for each shard.
+/// Renders the replica map, with a row for each node and a column for each shard.
 fn map(overview: &Overview) -> Card {
     let mut groups: Vec<&Group> = overview.view.groups.iter().collect();
     let more = (groups.len() > ROWS_MAX).then(|| {
@@ -146,7 +146,7 @@ fn transfer(group: u32, node: u32) -> Action {
 
 fn moves(overview: &Overview) -> Card {
     let row = |group: &Group| {
-        let mut voters = group.those(MemberKind::Voters);
+        let mut voters = group.member_ids(MemberKind::Voters);
         voters.sort_unstable();
         let wanted: Vec<u32> = group.wanted.iter().flatten().copied().collect();
         let cells =

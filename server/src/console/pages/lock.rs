@@ -1,4 +1,4 @@
-//! The page of one lock: its holders, its wait queue, the reason why it is unavailable, and its history.
+//! The console page for one lock. It shows the lock's holders, wait queue and history, and why the lock is unavailable.
 
 use super::{Sources, in_api};
 use crate::console::routes::Page;
@@ -12,7 +12,7 @@ const WHY: &str = "Why it is unavailable";
 
 pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
     let seen = cx.ask(async |client| client.locks().show(name).await);
-    let history = cx.ask(async |client| client.locks().journal(name).await);
+    let history = cx.ask(async |client| client.locks().history(name).await);
     let (seen, history) = zip(seen, history).await;
     let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
     let shard = cx.overview.layout.shard(name);
@@ -29,7 +29,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
             sheet.tiles = tiles(&seen, history.as_ref().ok());
             sheet.cards = vec![holders(name, &seen).command(command("show")), wait_queue(&seen)];
             if !seen.is_free() {
-                let why = cx.ask(async |client| client.locks().why(name).await).await;
+                let why = cx.ask(async |client| client.locks().explain(name).await).await;
                 let card = why.map_or_else(|why| Card::failed(WHY, why), |why| steps(&why));
                 sheet.cards.push(card.command(command("why")));
             }
@@ -41,7 +41,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
     sheet
 }
 
-/// A cell with a client's ID and note.
+/// Builds a table cell with a client's ID and note.
 pub fn client(party: &Party) -> Cell {
     Cell::code(format!("{:016x}", party.owner)).note(show::name(&party.note))
 }
@@ -84,8 +84,8 @@ fn holders(name: &[u8], seen: &LockInfo) -> Card {
 
 fn revoke(name: &[u8], fence: u64) -> Option<Action> {
     Some(Action {
-        verb: "Break",
-        title: format!("Break lock {} at fence {fence}", show::name(name)),
+        verb: "Revoke",
+        title: format!("Revoke lock {} at fence {fence}", show::name(name)),
         consequence: "The next waiter gets the lock. The holder keeps running until it notices: make sure that it has stopped, or that the protected resource rejects stale fencing tokens.",
         method: "POST",
         url: format!("{}/break?fence={fence}", in_api("locks", name)?),
@@ -131,13 +131,17 @@ fn steps(why: &Explanation) -> Card {
         Finding::NoWait => vec![Cell::text("which waits for no lock").tone(Tone::Good)],
         Finding::Upgrade(_) => vec![Cell::text("which waits to upgrade to exclusive")],
         Finding::Wait(hop) => {
-            let who = if hop.is_one() { "which waits for" } else { "whose client waits for" };
+            let who = if hop.is_same_transaction() {
+                "which waits for"
+            } else {
+                "whose client waits for"
+            };
             vec![Cell::text(who), lock(&hop.wait.name)]
         }
         Finding::Earlier(name) => vec![lock(name), Cell::text("is explained above")],
         Finding::TooFar(name) => vec![lock(name), Cell::text("is beyond the search depth")],
         Finding::Circle(it) => {
-            vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(it.meaning())]
+            vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(it.description())]
         }
         Finding::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
     };

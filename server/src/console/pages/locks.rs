@@ -1,4 +1,4 @@
-//! All locks: which are held, which are busy, and who waits for whom.
+//! The pages about all locks: the lists of held and busiest locks, and the wait-for graph.
 
 use super::Sources;
 use super::lock::client;
@@ -133,14 +133,14 @@ async fn broken(cx: &Sources<'_>) -> Card {
         .command("lock history --deadlocks")
 }
 
-/// The graph as a picture of clients, and as a table of waits.
+/// Renders the wait-for graph as a diagram of clients and as a table of waits.
 fn waits(graph: &Graph) -> Vec<Card> {
     let clients = graph.clone().by_client();
     let row = |(waits, holds, lock): (&Party, &Party, &[u8])| {
         let whole = |party: &Party| Party { transaction: 0, ..party.clone() };
         let is_of_clients =
-            waits.owner != holds.owner && clients.is_caught(&whole(waits), &whole(holds));
-        let state = match (graph.is_caught(waits, holds), is_of_clients) {
+            waits.owner != holds.owner && clients.is_in_cycle(&whole(waits), &whole(holds));
+        let state = match (graph.is_in_cycle(waits, holds), is_of_clients) {
             (true, _) => Cell::badge("deadlock", Tone::Bad),
             (_, true) => Cell::badge("in a cycle", Tone::Bad),
             _ => Cell::badge("waiting", Tone::Plain),

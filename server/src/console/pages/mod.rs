@@ -71,7 +71,7 @@ impl Renderer {
 }
 
 impl Sources<'_> {
-    /// Runs a query on the cluster, and cancels it after a short timeout.
+    /// Runs a query on the cluster. The query is cancelled if it exceeds a short timeout.
     async fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, String> {
         let asked = async {
             let client = self.gateway.client().await.map_err(|why| why.to_string())?;
@@ -88,7 +88,9 @@ impl Sources<'_> {
         future::or(asked, too_late).await
     }
 
-    /// Lists the first rows from each shard that has a leader. `page` fetches some rows, and returns the continuation.
+    /// Collects rows from each shard that has a leader, until it reaches `LIST_ROWS_MAX` rows or `LIST_PAGES_MAX`
+    /// requests. `of_shard` builds a shard's first list request. `page` sends a request, and returns its rows and the
+    /// request for the next page, if any.
     async fn list<L, T>(
         &self,
         of_shard: impl Fn(&Client, u32) -> L,
@@ -143,7 +145,8 @@ impl Sources<'_> {
     }
 }
 
-/// The URL of a name in the HTTP API. Returns `None` for `.` and `..`, which a browser would resolve to another path.
+/// Returns the HTTP API URL of the named object. Returns `None` for the names `.` and `..`, which a browser would
+/// resolve to another path.
 fn in_api(service: &str, name: &[u8]) -> Option<String> {
     (!matches!(name, b"." | b"..")).then(|| format!("../v1/{service}/{}", show::encoded(name)))
 }

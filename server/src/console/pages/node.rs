@@ -1,4 +1,4 @@
-//! The page of this node: its identity, its configuration and the tail of its log.
+//! The console page about this node: its identity, its configuration and the tail of its log.
 
 use crate::console::overview::Overview;
 use crate::console::settings::{Configured, Setting, Source};

@@ -1,4 +1,4 @@
-//! One queue or topic: its depth, messages, consumers, schedules, partitions and policy.
+//! The console page for one queue or topic: its depth, messages, consumers, schedules, partitions and policy.
 
 use super::Sources;
 use super::queues::{Rates, action, redrive, state};
@@ -14,7 +14,8 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::{Instant, SystemTime};
 
-/// The numbers of ready and in-flight messages at each rendering in the last minute.
+/// The last minute of queue depth samples. Each rendering of the page adds one sample: the counts of ready and
+/// in-flight messages.
 #[derive(Default)]
 pub struct Depths(VecDeque<(Instant, [u64; 2])>);
 
@@ -31,10 +32,11 @@ impl Depths {
 
 pub async fn sheet(cx: &Sources<'_>, name: &[u8], rates: &mut Rates, depths: &mut Depths) -> Sheet {
     let mut sheet = Sheet { kind: Some("Queue"), ..Sheet::default() };
-    let stats = match cx.ask(async |client| client.topic(name).as_it_is().stats().await).await {
-        Ok(stats) => stats,
-        Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
-    };
+    let stats =
+        match cx.ask(async |client| client.topic(name).without_creating().stats().await).await {
+            Ok(stats) => stats,
+            Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
+        };
     let [pushed, acked] = rates.of(cx, std::slice::from_ref(&stats)).remove(0);
     let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", show::argument(name)));
     let lists = zip(messages(cx, &stats, SubQueue::Dead), messages(cx, &stats, SubQueue::Live));
@@ -90,7 +92,7 @@ fn actions(name: &[u8], total: &QueueState<'_>) -> Vec<Action> {
     all.into_iter().flatten().collect()
 }
 
-/// The first messages of a sub-queue, from every partition that has some. Reading consumes none.
+/// Renders the first messages of a sub-queue from every non-empty partition, without consuming them.
 async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
     let (title, empty, count): (_, _, fn(&QueueState<'_>) -> u64) = match sub_queue {
         SubQueue::Dead => (
@@ -141,7 +143,8 @@ async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card 
 }
 
 async fn consumers(cx: &Sources<'_>, stats: &Stats) -> Card {
-    let all = cx.ask(async |it| it.topic(&stats.name[..]).as_it_is().consumers().await).await;
+    let all =
+        cx.ask(async |it| it.topic(&stats.name[..]).without_creating().consumers().await).await;
     let mut all: Vec<(u64, Breakdown)> = match all {
         Ok(all) => all.into_iter().collect(),
         Err(why) => return Card::failed("Consumers", why),
@@ -169,7 +172,7 @@ async fn schedules(cx: &Sources<'_>, name: &[u8]) -> Card {
         ]
     };
     let columns = ["Name", "When", "Next tick in", "Sent", "Skipped"];
-    match cx.ask(async |client| client.topic(name).as_it_is().schedules().await).await {
+    match cx.ask(async |client| client.topic(name).without_creating().schedules().await).await {
         Ok(all) => Card::table("Schedules", &columns, all.iter().map(row))
             .or_empty("The topic has no schedule."),
         Err(why) => Card::failed("Schedules", why),

@@ -1,4 +1,4 @@
-//! All queues and topics, with their depths and rates.
+//! The console page that lists all queues and topics, with their depths and rates.
 
 use super::{Sources, in_api, with_prefix};
 use crate::console::limits::{LIST_PAGES_MAX, LIST_ROWS_MAX};
@@ -10,13 +10,16 @@ use client::topic::{Halt, QueueState, Stats, Totals};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// The topics' counters at the previous rendering of their page.
+/// Each topic's sample from the page's previous rendering, by topic name: the time, the partition count and the
+/// counters.
 #[derive(Default)]
 pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
 
 impl Rates {
-    /// Returns each topic's push and ack rates per second. Each replica counts from its own start, so no rate spans a
-    /// leader change.
+    /// Returns each topic's push and ack rates per second since the previous call.
+    ///
+    /// A placeholder is returned instead if a leader, a node's state or the topic's partition count has changed since
+    /// then. Each replica's counters begin when that replica starts, so those of two leaders cannot be compared.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Stats]) -> Vec<[String; 2]> {
         let changed = cx.overview.changes.front().map(|(at, _)| *at);
         let now =

@@ -1,4 +1,4 @@
-//! Tests of the HTTP port of an open node, and the fixtures for all tests of the port.
+//! Tests of the HTTP port of a node without authentication, and the fixtures for all tests of the port.
 
 mod secure;
 
@@ -166,7 +166,7 @@ fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
     (stream, String::from_utf8_lossy(&line).into_owned())
 }
 
-/// Starts an HTTP port on its own executor, for the rest of the test.
+/// Starts an HTTP server on its own executor, and returns its address. It runs until the test ends.
 fn site(leader: Option<u32>) -> SocketAddr {
     let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
     site_of(leader, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) })
@@ -176,7 +176,7 @@ fn site_of(leader: Option<u32>, handlers: Handlers) -> SocketAddr {
     start(leader, testing::open(), handlers).0
 }
 
-/// The state of a node that has started, for tests that make no request.
+/// Creates the HTTP state of a node that has finished starting, for tests that make no request.
 pub fn serving_site(guard: Arc<Guard>) -> Arc<Site> {
     let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
     start(None, guard, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) }).1
@@ -204,7 +204,7 @@ fn exchange(to: SocketAddr, bytes: &[u8]) -> String {
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     stream.write_all(bytes).unwrap();
     let mut heard = Vec::new();
-    // The close may come as a reset when not all that was sent was read.
+    // Ignore errors: the server resets the connection if it closes with unread input.
     let _ = stream.read_to_end(&mut heard);
     String::from_utf8(heard).unwrap()
 }
@@ -398,7 +398,7 @@ fn connections_are_spread_evenly_over_the_gateway_threads() {
     assert_eq!(counts.into_values().collect::<Vec<_>>(), [4; THREADS]);
 }
 
-/// A front that answers `/api` itself, and forwards all other paths.
+/// A `Front` handler that answers `/api` itself, and forwards all other paths to the control thread.
 fn forwarding(site: Arc<Site>) -> Front {
     Box::new(move |request, caller| {
         let site = Arc::clone(&site);

@@ -1,7 +1,10 @@
-//! Finds the shards of a cluster that was split, and the states from which each can be recovered.
+//! Determines the shard layout to recover after shard splits, and the saved states from which each shard can be
+//! recovered.
 //!
-//! The survivors may have seen different numbers of splits, and a node may have a parent's cut but not yet the child's. So a shard's
-//! candidates are its own states, and those of its ancestors that still have its names. A restore drops the other names.
+//! The surviving nodes may have seen different numbers of splits. A node may also have applied a split to the parent
+//! shard but not yet to the child. A shard is therefore recovered either from one of its own states, or from the state
+//! of an ancestor shard that still contains its names. In the second case, the restore drops the names that belong to
+//! other shards.
 
 use super::{RecoverError, Survivor};
 use engine::engine::machine_config;
@@ -13,17 +16,17 @@ use node::host::environment::random_secret;
 use std::borrow::Cow;
 use std::io;
 
-/// One survivor's state of one group.
+/// The state of one Raft group, as salvaged from one surviving node.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate {
-    /// The position among the other survivors; `None` = this node.
+    /// The index in `Survivor::others` of the survivor that has this state; `None` for this node.
     pub(super) other: Option<usize>,
     pub(super) group: GroupId,
-    /// The term and the index of its last entry.
+    /// The term and the index of the state's last log entry.
     pub(super) last: (Term, Index),
 }
 
-/// A candidate with its snapshot.
+/// One surviving node's state of a group, together with its snapshot.
 type Loaded<'a> = (Candidate, Cow<'a, [u8]>);
 
 impl Survivor {
@@ -32,12 +35,13 @@ impl Survivor {
         machine_config(self.manifest.cluster, self.manifest.cache_bytes_max, random_secret())
     }
 
-    /// This node's state of each group of the layout.
+    /// Returns this node's salvaged state of the meta shard, and of each shard in `self.layout`.
     pub(super) fn kept(&self) -> impl Iterator<Item = &Salvaged> {
         self.groups.range(..=GroupId(self.layout.count())).map(|(_, kept)| kept)
     }
 
-    /// Raises the layout to the latest cut in any state, and adds the groups that this node lacks then.
+    /// Advances the shard layout to the latest split in any survivor's state. Adds an empty state for each shard of
+    /// that layout that this node lacks.
     pub(super) fn follow_splits(&mut self) -> Result<(), RecoverError> {
         let mut layout = self.layout;
         let last = self.groups.keys().last().map_or(0, |group| group.0).max(layout.count());
@@ -56,7 +60,9 @@ impl Survivor {
         Ok(())
     }
 
-    /// The states that have all names of a group. The group's own come first, and of each group this node's.
+    /// Returns the survivors' states from which `group` can be recovered: its own states, and those of ancestor shards
+    /// that still contain all its names. Its own states come first, then its parent's, and so on. Among the states of
+    /// one shard, this node's comes first.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
         let parent = |group: &GroupId| {
             let (shard, initial_shards) = (group.shard()?, self.manifest.shards);
@@ -79,7 +85,7 @@ impl Survivor {
         Ok(found)
     }
 
-    /// The members and the state of a candidate.
+    /// Returns a candidate's snapshot, which contains the group's membership and its state machine.
     pub(super) fn snapshot(&self, candidate: Candidate) -> Result<Cow<'_, [u8]>, RecoverError> {
         Ok(match candidate.other {
             None => Cow::Borrowed(&self.groups[&candidate.group].snapshot),

@@ -58,10 +58,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// An error of `tercetd recover`.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The data directory is refused.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// The directory has no data of a cluster member.
+    /// The directory does not contain a cluster member's data.
     #[error(
         "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir"
     )]
@@ -69,12 +69,12 @@ pub enum RecoverError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The responding nodes still form a majority with this one.
+    /// This node and the responding nodes still form a majority, so quorum is not lost.
     #[error(
         "E151 recovery refused: {groups} still have a majority, because {answer}. Start this node instead, or skip this check with --others-are-gone"
     )]
     NotLost {
-        /// The groups that have a majority.
+        /// The Raft groups in which a majority of the voters is still available.
         groups: String,
         /// The nodes that respond.
         answer: String,
@@ -87,7 +87,7 @@ pub enum RecoverError {
     /// An engine's data cannot be read.
     #[error("engine {engine}: {error}. Recover from another node")]
     Open {
-        /// The engine.
+        /// The index of the engine.
         engine: u32,
         /// The cause.
         error: OpenError,
@@ -100,15 +100,15 @@ pub enum RecoverError {
         /// The operating system's error.
         why: io::Error,
     },
-    /// A file that was recovered from another node is refused.
+    /// A file recovered from another node cannot be used.
     #[error(transparent)]
     With(#[from] RestoreError),
     /// A file in `--with` is from another cluster.
     #[error("E154 {file:?} is from a different cluster, {cluster}. Omit it from --with")]
     OtherCluster {
-        /// The file.
+        /// The path given in `--with`.
         file: PathBuf,
-        /// Its cluster.
+        /// The ID of the cluster that the file is from.
         cluster: ClusterId,
     },
 }
@@ -117,23 +117,25 @@ pub enum RecoverError {
 pub struct Survivor {
     data_dir: PathBuf,
     manifest: Manifest,
-    /// The latest layout that any survivor's state implies.
+    /// The latest shard layout found in any survivor's state.
     layout: Layout,
-    /// Every group of the layout, and any child that was being prepared.
+    /// This node's recovered state of each group in the layout, and of any child shard of an unfinished split.
     groups: BTreeMap<GroupId, Salvaged>,
-    /// In a merge this node has position 0, and these follow.
+    /// The other survivors, from `--with`. In a merge, this node is source 0 and the others follow.
     others: Vec<OtherSurvivor>,
-    /// The time of the last write to this data, in Unix microseconds.
+    /// The time of the last write to this node's WALs, in Unix microseconds. If a file in `--with` is older, its time
+    /// is used instead. This becomes the backup's timestamp.
     written_us: u64,
 }
 
-/// The outcome of each group's merge, the state that it takes, and the size of its page files in bytes.
+/// Maps each group to the outcome of its merge, the survivor's state that was chosen, and the size of its page files in
+/// bytes.
 pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
 
-/// Runs `tercetd recover`. `print` prints the report.
+/// Runs `tercetd recover`, and passes the text of its report to `print`.
 ///
 /// # Errors
-/// [`RecoverError`]; then nothing was written.
+/// A [`RecoverError`] if any step fails. In that case nothing was written.
 pub fn recover(
     data_dir: &Path,
     arguments: &RecoverArguments,
@@ -172,10 +174,10 @@ pub fn recover(
 }
 
 impl Survivor {
-    /// Reads all that a data directory has.
+    /// Reads the state of every replica in a data directory.
     ///
     /// # Errors
-    /// [`RecoverError::Open`] and [`RecoverError::Io`].
+    /// [`RecoverError::Open`] if an engine's data cannot be read. [`RecoverError::Io`] if a file operation fails.
     pub fn open(
         data_dir: &Path,
         manifest: Manifest,
@@ -201,7 +203,7 @@ impl Survivor {
         Ok(survivor)
     }
 
-    /// The other nodes that answer as nodes of this cluster.
+    /// Probes the other known nodes, and returns those that respond as members of this cluster.
     fn ask(&self, security: Option<&tls::Security>) -> BTreeSet<NodeId> {
         let manifest = &self.manifest;
         let others: Vec<(NodeId, String)> = match manifest.known_nodes() {
@@ -214,13 +216,14 @@ impl Survivor {
                 let ask = || bootstrap::is_member_at(manifest, address, ANSWER_WITHIN, security);
                 (*node, scope.spawn(ask))
             });
-            // All are asked before the first answer is waited for.
+            // Start all probes before waiting for any, so that they run concurrently.
             let asked: Vec<_> = asked.collect();
             asked.into_iter().filter_map(|(node, it)| it.join().ok()?.then_some(node)).collect()
         })
     }
 
-    /// Fails if the responding nodes and this one form a majority of any group.
+    /// Checks that quorum is really lost: fails if this node and the responding nodes in `answer` form a majority of
+    /// any Raft group.
     fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
         let goes_on = |kept: &&Salvaged| {
             let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
@@ -242,10 +245,10 @@ impl Survivor {
         Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
     }
 
-    /// Adds a file that was recovered from another survivor, or a backup of the same cluster.
+    /// Adds a file to merge: one recovered from another surviving node, or a backup of the same cluster.
     ///
     /// # Errors
-    /// [`RecoverError::With`] and [`RecoverError::OtherCluster`].
+    /// [`RecoverError::With`] if the file is unusable. [`RecoverError::OtherCluster`] if it is from another cluster.
     pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
         let other = OtherSurvivor::open(file)?;
         let (head, cluster) = (other.head, ClusterId(other.head.cluster));
@@ -262,10 +265,11 @@ impl Survivor {
         self.follow_splits()
     }
 
-    /// Merges every group, and writes nothing.
+    /// Does a dry run of the merge of the survivors' data. The result says which state each group will use, and which
+    /// messages are lost. Nothing is written.
     ///
     /// # Errors
-    /// [`RecoverError::With`] and [`RecoverError::Io`].
+    /// [`RecoverError::With`] if another survivor's file is unusable. [`RecoverError::Io`] if a file operation fails.
     pub fn plan(&self) -> Result<Plan, RecoverError> {
         let plan = |kept: &Salvaged| {
             let mut bytes = 0;
@@ -275,7 +279,8 @@ impl Survivor {
         self.kept().map(plan).collect::<Result<_, _>>().map(Plan)
     }
 
-    /// Merges a group, and hands the files of its pages to `each`. Also returns the state that it takes.
+    /// Merges the survivors' data for a group, and passes each page file to `each`. Returns the outcome, and the state
+    /// that was chosen.
     fn merge(
         &self,
         group: GroupId,
@@ -318,7 +323,7 @@ impl Survivor {
         }
     }
 
-    /// The report of the data that was found, and of possible losses.
+    /// Renders the recovery report, which lists the data that was found and the possible losses.
     pub fn table(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
@@ -367,16 +372,17 @@ impl Survivor {
         out + &plan.of_messages()
     }
 
-    /// Writes the backup. Gives its size in bytes.
+    /// Writes the backup to a temporary file, then renames it to `file`. Returns the backup's size in bytes.
     ///
     /// # Errors
-    /// [`RecoverError::Io`] and [`RecoverError::With`]; then there is no such file, or the one that was there before.
+    /// [`RecoverError::Io`] if a file operation fails. [`RecoverError::With`] if another survivor's file is unusable.
+    /// An error never leaves a partial backup at `file`.
     pub fn write(&self, plan: &Plan, file: &Path) -> Result<u64, RecoverError> {
         let failed = |why| RecoverError::Io { what: format!("writing {file:?}"), why };
         let mut new = file.as_os_str().to_owned();
         new.push(".tmp");
         let new = PathBuf::from(new);
-        // An earlier run may have left one. If it can't be removed, opening fails.
+        // Remove any temporary file of an earlier run. If that fails, the open below reports the error.
         let _ = std::fs::remove_file(&new);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
@@ -389,7 +395,8 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// Each group is merged a second time here, so that only one of its pages is in memory at once.
+    /// Writes the backup's content. Each group is merged again rather than cached in the plan, so that only one page is
+    /// in memory at a time.
     fn write_to(
         &self,
         plan: &Plan,
@@ -438,7 +445,7 @@ impl Survivor {
 }
 
 impl Plan {
-    /// Which messages came from other survivors, and which are lost.
+    /// Reports which messages came from other survivors, and which are lost.
     fn of_messages(&self) -> String {
         let mut out = String::new();
         for (group, (Merged { borrowed, incomplete, lost, .. }, ..)) in &self.0 {
@@ -465,7 +472,8 @@ impl Plan {
     }
 }
 
-/// The regular file that the backup becomes. A symbolic link is followed, and anything else is refused rather than replaced.
+/// Resolves the path to write the backup to. A symbolic link is followed; an existing path that is not a regular file
+/// is refused rather than replaced.
 fn target(file: &Path) -> io::Result<PathBuf> {
     let refused = || io::Error::other("it is not a regular file. Give the path of a file on disk");
     match std::fs::metadata(file) {
@@ -479,7 +487,7 @@ fn target(file: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Opens an engine as at a start, and writes nothing.
+/// Opens an engine as node startup does, but writes nothing to disk.
 fn open_engine(
     data_dir: &Path,
     engine_dir: &Path,
@@ -518,7 +526,7 @@ fn open_engine(
     opened.map_err(|error| RecoverError::Open { engine: index, error })
 }
 
-/// When any of an engine's segments was written last.
+/// The latest modification time of an engine's WAL segments, in Unix microseconds.
 fn written_us(engine_dir: &Path) -> io::Result<u64> {
     let mut newest = UNIX_EPOCH;
     for (_, path) in segments::list(engine_dir)? {

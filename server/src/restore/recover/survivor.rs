@@ -1,4 +1,5 @@
-//! A file recovered from another survivor (`--with`): an index of its pages and snapshots, which are read on demand.
+//! Reads a file recovered from another surviving node (`--with`). The file's pages and snapshots are indexed first, and
+//! read on demand.
 
 use crate::restore::{self, RestoreError};
 use engine::ids::{GroupId, Index, Term};
@@ -10,19 +11,19 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use wire::backup::{HEAD_BYTES, Head, Part, SECTION_BYTES, SUM_BYTES};
 
-/// The size of the prefix of a page file that contains its length, in bytes.
+/// The number of bytes to read from the start of a page file to learn the file's length.
 const PAGE_FRONT_BYTES: u64 = 8;
 
-/// A validated file from another survivor, or a backup.
+/// A validated input file: either the data recovered from another surviving node, or a backup.
 pub(super) struct OtherSurvivor {
     pub(super) path: PathBuf,
     pub(super) head: Head,
     file: File,
-    /// Indexed by group number.
+    /// The location of each group's data in the file, indexed by group number.
     groups: Vec<GroupIndex>,
 }
 
-/// Where the parts of a group lie in the file.
+/// The byte ranges of one group's pages and snapshot in the file, and the position of its last log entry.
 struct GroupIndex {
     last: (Term, Index),
     pages: BTreeMap<u64, Range<u64>>,
@@ -54,7 +55,8 @@ impl OtherSurvivor {
         Ok(other)
     }
 
-    /// Finds the pages at the front of a section. The rest of it is the snapshot.
+    /// Indexes the pages of message bodies at the start of a file section. The remainder of the section is the
+    /// snapshot.
     fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
         let mut pages = BTreeMap::new();
         let front = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
@@ -74,7 +76,7 @@ impl OtherSurvivor {
         Ok(GroupIndex { last, pages, snapshot: rest })
     }
 
-    /// The term and the index of a group's last entry. `None`: the file is from before the group's split.
+    /// The term and the index of a group's last entry, or `None` if the file predates the split that created the group.
     pub(super) fn last(&self, group: GroupId) -> Option<(Term, Index)> {
         self.groups.get(group.0 as usize).map(|it| it.last)
     }
@@ -83,7 +85,7 @@ impl OtherSurvivor {
         self.read(&self.groups[group.0 as usize].snapshot)
     }
 
-    /// The file of a page, if it has that page.
+    /// Reads a page file's content, or returns `None` if this survivor lacks the page.
     pub(super) fn page(&self, group: GroupId, page: u64) -> Result<Option<Vec<u8>>, RestoreError> {
         self.groups[group.0 as usize].pages.get(&page).map(|range| self.read(range)).transpose()
     }

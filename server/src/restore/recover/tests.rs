@@ -33,7 +33,8 @@ fn write(survivor: &Survivor, file: &Path) -> u64 {
     survivor.write(&survivor.plan().unwrap(), file).unwrap()
 }
 
-/// Node 3 of a cluster of five. Each group is given as the term and index of its last entry, and its voters.
+/// Creates a surviving node 3 of a five-node cluster. Each element of `groups` has the term and index of a group's last
+/// entry, and the group's voters.
 fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
     let manifest = Manifest {
         cluster: CLUSTER,
@@ -149,8 +150,8 @@ fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() 
     }
 }
 
-/// A survivor of a cluster that was bootstrapped with 2 shards. Each state has a group, and the term and index of its
-/// last entry.
+/// Creates a surviving node of a cluster that was bootstrapped with 2 shards. Each element of `states` has a group, the
+/// term and index of its last entry, and its state machine.
 fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
     let mut it = survivor(&[(2, 9, &[1u32, 2, 3][..]); 3]);
     it.groups.get_mut(&GroupId::META).unwrap().snapshot = meta_of(2);
@@ -189,14 +190,15 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
         write(&ours, &file);
         check_restore(&file, 4).unwrap();
     }
-    // The child's names are only in a file from before the split.
+    // This survivor's parent shard has already dropped the child's names, and it has no replica of the child. Those
+    // names can come only from another survivor's file that predates the split.
     let mut ours = with(cut(shard(0), Some(0)), None);
     assert!(ours.table(&ours.plan().unwrap()).contains("GONE: groups 3 "));
     write(&preparing(), &other);
     ours.add(&other).unwrap();
     write(&ours, &file);
     check_restore(&file, 4).unwrap();
-    // A survivor that has missed the split learns of it from another.
+    // A survivor that missed the split gets the new shard layout from another survivor's file.
     let mut behind = with(shard(0), None);
     behind.add(&file).unwrap();
     assert_eq!(behind.layout.count(), 3);

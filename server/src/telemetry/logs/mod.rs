@@ -18,10 +18,10 @@ use tracing_subscriber::prelude::*;
 
 /// The number of log lines that are kept in memory.
 pub const TAIL_LINES_MAX: usize = 200;
-/// The maximum size of each kept line, in bytes.
+/// The maximum size of a line in the tail of recent log lines, in bytes.
 pub const TAIL_LINE_BYTES_MAX: usize = 1 << 10;
 
-/// The last lines, the oldest first. A process has one log.
+/// The most recent log lines, oldest first. This is global, because a process has one log.
 static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Starts logging as the configuration says, and logs the configuration's warnings.
@@ -41,18 +41,20 @@ pub fn start(config: &Config) {
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
-/// Adds the audit log to a filter, unless the filter is `off` or names it. A quiet log level must not drop audit records.
+/// Appends `audit=info` to a log filter, so that a quiet log level does not drop audit records. A filter that is `off`,
+/// or already has an `audit` directive, is left unchanged.
 fn with_audit(filter: &str) -> String {
     let is_decided = filter == "off" || filter.split(',').any(|it| it.starts_with("audit"));
     if is_decided { filter.into() } else { format!("{filter},audit=info") }
 }
 
-/// The last lines, the oldest first: each a time, a level and what happened.
+/// Returns the most recent log lines, oldest first. Each has a time, a level and a message.
 pub fn tail() -> Vec<String> {
     TAIL.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
-/// A layer that copies each log line into the tail, as text regardless of the log format.
+/// Creates a tracing layer that copies each log line into the in-memory buffer of recent lines, as text regardless of
+/// the log format.
 fn kept<S>() -> impl tracing_subscriber::Layer<S>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
@@ -64,7 +66,7 @@ where
         .with_writer(|| Tail)
 }
 
-/// A writer that appends to the tail. Each write must be one whole line.
+/// A writer that appends to the in-memory buffer of recent log lines. Each write must be one whole line.
 struct Tail;
 
 impl io::Write for Tail {

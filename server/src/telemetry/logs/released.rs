@@ -1,13 +1,14 @@
-//! Support for log filters that name the modules of the releases, such as `engine=debug` or `engine::edge::birth=debug`.
+//! Support for log filters that use the module paths of earlier releases, such as `engine=debug` or
+//! `engine::edge::birth=debug`.
 //!
-//! A directive selects every log target that starts with its text, and the longest directive that matches decides. In the
-//! releases all targets but `tercetd` started with `engine::edge::`. A directive for those is repeated for the modules
-//! that have that code now.
+//! A directive selects every log target that starts with its text, and the longest matching directive wins. In earlier
+//! releases, all targets but `tercetd` started with `engine::edge::`. A directive for such a target is copied for the
+//! modules that now contain that code.
 
-/// The common prefix of the released targets.
+/// The common prefix of the log targets of earlier releases.
 const EDGE: &str = "engine::edge::";
 
-/// Each released target after [`EDGE`], with the present target of its log lines.
+/// Maps each log target of earlier releases, without the `EDGE` prefix, to its current target.
 const TARGETS: &[(&str, &str)] = &[
     ("birth", "node::bootstrap"),
     ("birth::prober", "node::bootstrap::probe"),
@@ -32,11 +33,11 @@ const TARGETS: &[(&str, &str)] = &[
     ("wal::trial", "node::storage::wal::trial"),
 ];
 
-/// Returns the filter with its directives for released targets repeated for the present ones.
+/// Returns the filter, with each directive for an old log target copied for the corresponding current targets.
 pub(super) fn extend(filter: &str) -> String {
     let split = |directive| str::split_at(directive, target_len(directive));
     let mut directives: Vec<(&str, &str)> = filter.split(',').map(split).collect();
-    // Of two directives for one target the later counts, so the more specific source has to come later.
+    // Sort the most specific directives last, because the last directive for a target wins.
     directives.sort_by_key(|(target, _)| target.len());
     let mut extended = String::new();
     for (target, rest) in directives {

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-/// A format of metrics.
+/// A text format in which metrics are exposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exposition {
-    /// Prometheus' text, version 0.0.4: every collector reads it.
+    /// The Prometheus text format, version 0.0.4, which every collector can read.
     Text,
     /// OpenMetrics, version 1.0.
     OpenMetrics,
 }
 
 impl Exposition {
-    /// Chooses OpenMetrics if `Accept` lists it with at least the quality of plain text.
+    /// Chooses OpenMetrics if the `Accept` header gives it a quality value (`q`) at least as high as that of plain
+    /// text.
     pub fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Exposition {
         let (mut open, mut plain) = (0.0_f32, 0.0_f32);
         for range in values.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase) {
@@ -28,7 +29,7 @@ impl Exposition {
         if open > 0.0 && open >= plain { Exposition::OpenMetrics } else { Exposition::Text }
     }
 
-    /// Its `Content-Type`.
+    /// The `Content-Type` of this format.
     pub fn media_type(self) -> &'static str {
         match self {
             Exposition::Text => "text/plain; version=0.0.4; charset=utf-8",

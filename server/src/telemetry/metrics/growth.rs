@@ -1,4 +1,4 @@
-//! The metrics of splits and of state checks.
+//! The metrics of shard splits, and of the checks that compare the replicas' state hashes.
 
 use super::Families;
 use crate::telemetry::status::{Facts, Gathered};

@@ -22,7 +22,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
-/// All metrics, as OpenMetrics.
+/// Renders all metrics in the OpenMetrics text format.
 pub fn text(facts: &Facts, gathered: &Gathered) -> String {
     written(Scrape { facts: facts.clone(), gathered: gathered.clone(), process: Process::now() })
 }
@@ -59,7 +59,7 @@ impl Collector for Scrape {
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
-    /// A family of counters; `rows` gives labels and numbers. The format adds `_total`.
+    /// Encodes a family of counters from `rows` of labels and values. The encoder appends `_total` to the name.
     fn counter<L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -73,7 +73,7 @@ impl Families<'_> {
         Ok(())
     }
 
-    /// A family of gauges.
+    /// Writes a family of gauges.
     fn gauge<L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -87,18 +87,18 @@ impl Families<'_> {
         Ok(())
     }
 
-    /// One gauge without labels.
+    /// Writes one gauge without labels.
     fn number(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
         self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&number)
     }
 
-    /// One counter without labels.
+    /// Writes one counter without labels.
     fn total(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
         let mut counter = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         counter.encode_counter::<NoLabelSet, _, f64>(&number, None)
     }
 
-    /// A family of histograms, whose numbers are divided by `per`.
+    /// Encodes a family of histograms. Bucket bounds and sums are divided by `per` to convert their unit.
     fn histogram<'h, L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -469,9 +469,9 @@ impl Scrape {
             out.gauge(name, help, rows)?;
         }
         let peers = self.gathered.engines.iter().flat_map(|e| e.peers.iter().map(move |t| (e, t)));
-        let suspicion = peers.map(|(e, twin)| {
-            let peer = ("peer", twin.node.to_string());
-            ([("engine", e.engine.to_string()), peer], twin.phi)
+        let suspicion = peers.map(|(e, link)| {
+            let peer = ("peer", link.node.to_string());
+            ([("engine", e.engine.to_string()), peer], link.phi)
         });
         out.gauge(
             "peer_suspicion_phi",

@@ -123,7 +123,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     )
 }
 
-/// A certificate's name, without the characters that a label value would have to escape.
+/// Returns a certificate's name as a metric label value. Characters that would need escaping become `_`.
 fn label(name: &str) -> String {
     name.replace(|it: char| it.is_control() || it == '"' || it == '\\', "_")
 }

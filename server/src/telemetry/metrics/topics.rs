@@ -7,26 +7,28 @@ use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 use wire::queues::{Halt, QueueState};
 
-/// The result of a scrape.
+/// The topic statistics that one metrics scrape collected.
 #[derive(Default, Debug)]
 pub struct TopicScrape {
-    /// Each topic of each shard.
+    /// The statistics of each topic, with one element per shard that has a part of it.
     pub found: Vec<ScrapedTopic>,
     /// True if the scrape was truncated at its limit.
     pub is_cut: bool,
 }
 
-/// One shard's part of a topic.
+/// The scraped metrics of a topic's partitions in one shard.
 #[derive(Debug)]
 pub struct ScrapedTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// The shard's Raft group.
     pub group: GroupId,
-    /// The leader's term, as a label. Followers count too, so without it a returning leader would report again the
-    /// increase that other leaders have reported.
+    /// The leader's Raft term. It is exported as a label, so that each term starts a new time series.
+    ///
+    /// Only the leader reports a topic's counters, but they also advance on followers. Without the label, a re-elected
+    /// leader's series would jump by the messages that other leaders have already reported, and count them twice.
     pub term: Term,
-    /// The sum over the topic's partitions in this shard.
+    /// The queue statistics, summed over the topic's partitions in this shard.
     pub total: QueueState<'static>,
 }
 
@@ -67,7 +69,7 @@ const COUNTERS: [TopicFamily; 8] = [
 ];
 
 impl TopicScrape {
-    /// As OpenMetrics.
+    /// Encodes the scrape as OpenMetrics text.
     pub fn text(self) -> String {
         super::written(self)
     }

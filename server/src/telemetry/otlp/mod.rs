@@ -29,13 +29,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
-/// Traced requests that wait for the exporter, at most; past that they are dropped.
+/// The maximum number of traced requests queued for the exporter. Further ones are dropped.
 const WAITING_MAX: usize = 8192;
-/// Requests in one post, at most: about 1 MiB.
+/// The maximum number of traced requests in one HTTP POST, which is then about 1 MiB.
 const BATCH_MAX: usize = 512;
-/// How long the first request of a batch waits for others.
+/// The maximum time spent collecting a batch, counted from its first request.
 const BATCH_WITHIN: Duration = Duration::from_millis(500);
-/// How long a node that stops waits for its last spans to leave.
+/// The maximum time for which a stopping node waits for its remaining spans to be exported.
 const FINISH_WITHIN: Duration = Duration::from_millis(200);
 
 /// The numbers of exported and dropped spans.
@@ -60,16 +60,16 @@ impl Tally {
 /// The handle of the exporting thread.
 pub struct Exporter {
     waiting: Sender<(u32, Timing)>,
-    /// Nothing is sent on it: it is closed when the thread ends.
+    /// A channel that closes when the exporting thread ends. Nothing is sent on it.
     ended: Receiver<()>,
     tally: Arc<Tally>,
 }
 
 impl Exporter {
-    /// Starts the thread.
+    /// Starts the exporting thread.
     ///
     /// # Errors
-    /// When the system refuses it.
+    /// If the thread cannot be spawned.
     pub fn start(collector: Collector, facts: &Facts, tally: Arc<Tally>) -> io::Result<Exporter> {
         let ((waiting, timings), (ending, ended)) = (bounded(WAITING_MAX), bounded(0));
         let (encoder, counted) = (spans::Encoder::new(facts), Arc::clone(&tally));
@@ -91,7 +91,7 @@ impl Exporter {
     /// Waits briefly for the queued spans to be exported.
     pub fn finish(self) {
         drop(self.waiting);
-        // The shutdown continues after a timeout too.
+        // Ignore a timeout: the shutdown must continue even if some spans were not exported.
         let _ = self.ended.recv_timeout(FINISH_WITHIN);
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 /// The timeout for connecting, for each write, and for the response.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How much of an answer's first line is read, in bytes.
+/// The maximum number of bytes read from the response's status line.
 const STATUS_LINE_BYTES_MAX: u64 = 200;
 
-/// Posts a document, on a connection of its own.
+/// Posts a JSON document to the collector over a new connection.
 pub(super) fn post(collector: &Collector, json: &[u8]) -> io::Result<()> {
     let Collector { address, path } = collector;
     let mut stream = connect(address)?;
@@ -32,7 +32,7 @@ pub(super) fn post(collector: &Collector, json: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Connects to the first resolved address that accepts.
+/// Resolves `address`, and tries each result in order until a connection succeeds.
 fn connect(address: &str) -> io::Result<TcpStream> {
     let mut connected = Err(io::Error::other("its host name resolves to no address"));
     for address in address.to_socket_addrs()? {

@@ -11,11 +11,11 @@ use serde::Serialize;
 use wire::Code;
 use wire::random::Random;
 
-/// `SPAN_KIND_INTERNAL`.
+/// The OTLP value `SPAN_KIND_INTERNAL`.
 const INTERNAL: u8 = 1;
-/// `SPAN_KIND_SERVER`.
+/// The OTLP value `SPAN_KIND_SERVER`.
 const SERVER: u8 = 2;
-/// `STATUS_CODE_ERROR`.
+/// The OTLP value `STATUS_CODE_ERROR`.
 const ERROR: u8 = 2;
 /// The error codes that mark a span as failed. Others are normal results, such as a held lock, a missing key or a
 /// redirect.

@@ -1,4 +1,4 @@
-//! The status document as it is sent over the wire protocol, where it has to fit one frame.
+//! The status document for the wire protocol. It must fit in one frame.
 
 use super::{GroupRow, Report};
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use wire::message::StatusReply;
 const DOCUMENT_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES - StatusReply::FIXED;
 
 impl Report<'_> {
-    /// As JSON that fits a frame if possible: indented, else compact, else with only those fields of groups that health depends on.
+    /// Encodes the report as JSON, in the first form that fits a frame: indented, compact, or with each group reduced
+    /// to the fields that determine its health. The last form may still be too large.
     pub fn json_for_frame(mut self) -> Vec<u8> {
         let indented = self.json();
         if indented.len() <= DOCUMENT_BYTES_MAX {
@@ -28,7 +29,8 @@ impl Report<'_> {
     }
 }
 
-/// The fields that `client::survey` reads. It takes the members from the leader's row, so a follower that has a leader omits them.
+/// Reduces a group's row to the fields that `client::survey` reads. A follower that knows a leader omits the members,
+/// because the survey takes them from the leader's row.
 fn brief(row: &GroupRow) -> Value {
     let mut out = json!({
         "group": row.group, "role": row.role, "leader": row.leader, "term": row.term, "commit": row.commit,

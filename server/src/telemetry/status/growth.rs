@@ -5,17 +5,17 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use wire::layout::{EPOCH_STRIDE, Layout};
 
-/// Fields at the top level of the document.
+/// The top-level fields of the status document that concern shard splits.
 #[derive(Serialize, Debug)]
 pub(super) struct GrowthRow {
     /// The current number of shards.
     shards: u32,
-    /// The number at bootstrap or restore.
+    /// The number of shards at bootstrap or restore.
     birth_shards: u32,
     split: Option<SplitRow>,
     /// The number of CPUs that the process may use.
     host_cpus: Option<usize>,
-    /// Connected clients that cannot follow a split.
+    /// The connected clients that are too old to adapt to a change in the number of shards.
     old_clients: Vec<OldClientRow>,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct GrowthRow {
 struct SplitRow {
     /// The shard that is being split.
     shard: u32,
-    /// The number of shards after the last split.
+    /// The number of shards once all pending splits are complete.
     target: u32,
 }
 
@@ -35,20 +35,21 @@ struct OldClientRow {
 }
 
 impl Gathered {
-    /// The newest shard layout that an engine knows.
+    /// Returns the newest shard layout that the meta state or any engine reports.
     pub fn layout(&self, facts: &Facts) -> Layout {
         let initial = Layout::even(facts.shards);
         let recorded = if self.nodes.has_settings() { self.nodes.layout() } else { initial };
         self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
     }
 
-    /// The epoch that the node's topology has.
+    /// The epoch of the topology that this node reports to clients. It increases with membership changes and shard
+    /// doublings.
     pub fn topology_epoch(&self, facts: &Facts) -> u64 {
         let doublings = (self.layout(facts).base() / facts.shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
     }
 
-    /// The number of shards that the splits in progress lead to, or else the current number.
+    /// Returns the shard count after the splits in progress finish, or the current count if there are none.
     pub fn target_shards(&self, facts: &Facts) -> u32 {
         self.nodes.target_shards().max(self.layout(facts).count())
     }

@@ -28,17 +28,17 @@ use std::time::{Duration, Instant};
 /// The properties of a node that are fixed while it runs.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Its cluster.
+    /// The ID of the node's cluster.
     pub cluster: ClusterId,
-    /// Its data directory's incarnation.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
     /// The number of engines.
     pub engines: u32,
-    /// Data-plane threads.
+    /// The number of data-plane threads.
     pub threads: u32,
-    /// The CPU of each thread, when they are pinned.
+    /// The CPU to which each thread is pinned, or `None` without pinning.
     pub cpus: Option<Vec<usize>>,
     /// The engines that were rebuilt after damage.
     pub renewed: Vec<u32>,
@@ -46,23 +46,23 @@ pub struct Facts {
     pub shards: u32,
     /// The I/O backend.
     pub io: &'static str,
-    /// The reason for that backend.
+    /// The reason why the I/O backend was chosen.
     pub io_why: String,
     /// The WAL write method.
     pub writer: &'static str,
-    /// The reason for that write method.
+    /// The reason why the WAL write method was chosen.
     pub writer_why: String,
     /// The listen address for clients and peers.
     pub listen: String,
     /// The advertised address.
     pub advertise: String,
-    /// Where HTTP is served.
+    /// The listen address for HTTP.
     pub http: String,
-    /// The address of the Redis port, if it is on.
+    /// The address of the Redis port, or `None` if that port is disabled.
     pub resp: Option<String>,
-    /// When the process began.
+    /// The time at which the process started.
     pub started: Instant,
-    /// How long it took until the node served.
+    /// The time from the start of the process until the node began serving.
     pub startup: Duration,
     /// The configuration.
     pub settings: Settings,
@@ -81,7 +81,7 @@ pub enum Phase {
 /// The node's state at one point in time.
 #[derive(Clone, Debug)]
 pub struct Gathered {
-    /// The engines that answered, in order.
+    /// The status reports of the engines that answered, in order.
     pub engines: Vec<EngineStatus>,
     /// The counters of each data thread.
     pub counters: Vec<Arc<Counters>>,
@@ -91,10 +91,10 @@ pub struct Gathered {
     pub phase: Phase,
     /// The fatal error that is stopping the node, if any.
     pub fatal: Option<Fatal>,
-    /// The cluster's nodes, as this one knows them.
+    /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
-    /// The number of replicas placed on this node that are missing or catching up. It stays 0 once the node has had all
-    /// of them.
+    /// The number of replicas placed on this node that are missing or catching up. Once it has reached 0, it stays 0
+    /// until the node restarts.
     pub lacking: usize,
     /// The security mode, the certificates, and the counters of the HTTP port.
     pub security: SecurityStatus,
@@ -103,27 +103,27 @@ pub struct Gathered {
 /// Counts of the events that were reported to the control plane.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct NoteCounts {
-    /// A group's leader changed.
+    /// The number of leader changes, over all of this node's shards.
     pub leader_changes: u64,
-    /// This node began to campaign.
+    /// The number of elections that this node started.
     pub campaigns: u64,
-    /// Snapshots that were made here.
+    /// The number of snapshots that this node created.
     pub snapshots_made: u64,
-    /// Snapshots that came from a leader.
+    /// The number of snapshots installed from a leader.
     pub snapshots_installed: u64,
-    /// Snapshots that went to a follower.
+    /// The number of snapshots sent to followers.
     pub snapshots_sent: u64,
-    /// Snapshots that were made for a backup.
+    /// The number of snapshots created for backups.
     pub snapshots_backed_up: u64,
-    /// Sessions that ended without being closed, counted by each replica.
+    /// The number of sessions that expired instead of being closed. Each replica counts a session separately.
     pub sessions_expired: u64,
-    /// Times that a WAL had no free segment.
+    /// The number of times that a WAL had no free segment.
     pub journal_full: u64,
-    /// WAL segments that were created.
+    /// The number of WAL segments that were created.
     pub segments_made: u64,
-    /// Spans that the collector accepted.
+    /// The number of trace spans that the OpenTelemetry collector accepted.
     pub spans_exported: u64,
-    /// Spans that the collector did not accept, or that did not fit a queue.
+    /// The number of spans dropped because the collector did not accept them or a queue was full.
     pub spans_dropped: u64,
 }
 
@@ -152,14 +152,15 @@ impl Gathered {
         if self.engines.iter().any(|engine| engine.should_offload_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
-        // A node that lost its disk, or an engine that is being rebuilt, starts without replicas.
+        // Check for missing replicas too. A node that lost its disk, or an engine that is being rebuilt, starts without
+        // replicas, and so passes the leader check above.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
         })
     }
 
-    /// How long requests took on all engines together, in microseconds, by the names of their family and their kind.
+    /// Maps (request family, request kind) to a latency histogram in microseconds, summed over all engines.
     pub fn latencies(&self) -> BTreeMap<(&'static str, &'static str), Histogram> {
         let mut kinds = BTreeMap::<_, Histogram>::new();
         for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
@@ -177,14 +178,14 @@ impl Gathered {
         peers.any(|it| it.node == node && it.linked && it.phi < engine::SUSPECTED)
     }
 
-    /// Lists the unreachable peers, as a suffix for a message.
+    /// Lists the unreachable peers, as text to append to a message.
     fn unheard(&self, own: NodeId) -> String {
         let unheard = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
         unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
     }
 }
 
-/// The whole document.
+/// The complete `/status` document.
 #[derive(Serialize, Debug)]
 pub struct Report<'a> {
     node: u32,
@@ -223,7 +224,8 @@ pub struct Report<'a> {
     cpu_ms: u64,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
-    /// The topology's epoch minus 1. Tools, released ones too, compare the two to find a node that lags.
+    /// The topology epoch minus 1. The CLI, including older releases, compares this with the topology epoch to detect a
+    /// lagging node.
     nodes_epoch: u64,
     level: u32,
     level_max: u32,
@@ -233,7 +235,7 @@ pub struct Report<'a> {
     groups: Vec<GroupRow>,
     journals: Vec<WalRow>,
     cores: Vec<CoreRow>,
-    /// Each kind of request that was answered since the start.
+    /// The latency statistics of each request kind that was answered since the node started.
     requests: Vec<RequestRow>,
     notes: NoteCounts,
     config: Settings,
@@ -289,9 +291,9 @@ struct GroupRow {
     split_backlog_bytes: Option<u64>,
     /// On a leader, the voters that are not ready for the split yet.
     split_waits_for: Vec<u32>,
-    /// The last index at which hashes of the state were compared, or 0.
+    /// The last log index at which the replicas compared hashes of their state, or 0 if they have not.
     checked_index: u64,
-    /// The nodes whose replica had another hash than the majority.
+    /// The nodes whose replica's state hash differed from the majority's.
     diverged: Vec<u32>,
     peers: Vec<PeerRow>,
     copies: CopiesRow,
@@ -361,7 +363,7 @@ struct MachineRow {
     shadow_other_hits: u64,
 }
 
-/// The counters of entries that near caches hold.
+/// A shard's near-cache counters: the copies of entries that clients hold, and their invalidations.
 #[derive(Serialize, Debug)]
 struct CopiesRow {
     agents: u64,
@@ -383,7 +385,7 @@ struct CopiesRow {
 struct WalRow {
     engine: u32,
     connections: u32,
-    /// "lease" or "read-index": how reads are made just now.
+    /// The method currently used for linearizable reads: "lease" or "read-index".
     reads: &'static str,
     synced: u64,
     appended: u64,
@@ -429,7 +431,8 @@ struct RequestRow {
     duration_us: HistogramRow,
 }
 
-/// A histogram since the node's start. The difference between two gives the percentiles of that interval.
+/// A cumulative histogram since the node started. Subtracting an earlier sample gives the histogram of the interval
+/// between the two.
 #[derive(Serialize, Debug)]
 struct HistogramRow {
     /// Bucket `i` counts values in `2^(i-1)..2^i`. Trailing empty buckets are omitted.
@@ -438,7 +441,7 @@ struct HistogramRow {
 }
 
 impl<'a> Report<'a> {
-    /// Builds the document from the node's state.
+    /// Builds the `/status` document from the node's state.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
         let because = gathered.unready(facts);
         let (engines, process) = (&gathered.engines, Process::now());
@@ -505,7 +508,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// As JSON, indented for people.
+    /// Encodes the report as indented JSON.
     pub fn json(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).expect("numbers, texts and lists are all that it holds")
     }

@@ -1,4 +1,4 @@
-//! The key `security` of the status document. It contains nothing secret.
+//! The `security` object of the status document. It contains nothing secret.
 
 use super::Gathered;
 use crate::config::SecurityMode;
@@ -6,17 +6,17 @@ use engine::anonymous::AnonymousClient;
 use serde::Serialize;
 use std::time::Duration;
 
-/// The start of the name in a gateway's hello.
+/// The prefix of the client name that a gateway sends in its `Hello` message.
 pub const GATEWAY_NAME: &str = "http of node ";
 
 /// The security state that the control plane keeps.
 #[derive(Clone, Default, Debug, Serialize)]
 pub struct SecurityStatus {
-    /// The mode.
+    /// The node's security mode.
     pub mode: SecurityMode,
-    /// The warning for a node that other hosts can use without a credential.
+    /// A warning, set if other hosts can use this node without a credential.
     pub warning: Option<String>,
-    /// The fingerprints of the trusted node CAs. The first one issues.
+    /// The fingerprints of the trusted node CAs. The first CA issues the node certificates.
     pub ca_fingerprints: Vec<String>,
     /// The certificates in use.
     pub certificates: Vec<Certificate>,
@@ -28,7 +28,7 @@ pub struct SecurityStatus {
     /// The number of audit records that could not be written.
     #[serde(skip)]
     pub audit_lost: u64,
-    /// Whether the node cannot check credentials yet.
+    /// True until the node is able to check credentials.
     #[serde(skip)]
     pub awaits_policy: bool,
     /// The recent HTTP and Redis clients without a credential.
@@ -39,11 +39,11 @@ pub struct SecurityStatus {
 /// A certificate in use.
 #[derive(Clone, Debug, Serialize)]
 pub struct Certificate {
-    /// Its purpose.
+    /// The certificate's purpose.
     pub kind: &'static str,
-    /// A name that tells it from others of its kind.
+    /// A name that distinguishes the certificate from others of the same kind.
     pub name: String,
-    /// The end of its validity.
+    /// The certificate's expiry time, in Unix milliseconds.
     pub expires_unix_ms: u64,
 }
 
@@ -60,7 +60,7 @@ pub struct HttpCounts {
     pub credentials_refused: u64,
     /// Requests that the node itself refused for a missing permission.
     pub denials: u64,
-    /// Connections that were refused at a principal's quota.
+    /// Connections that were refused because their principal had reached its quota.
     pub quota_refusals: u64,
 }
 
@@ -70,7 +70,7 @@ pub(super) struct SecurityRow {
     status: SecurityStatus,
     policy_version: u64,
     policy_stale_ms: u64,
-    /// Empty unless the mode is optional.
+    /// The recent clients without a credential. Empty unless the security mode is optional.
     anonymous_clients: Vec<AnonymousRow>,
 }
 
@@ -85,7 +85,7 @@ impl SecurityRow {
     pub(super) fn of(gathered: &Gathered) -> SecurityRow {
         let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
         let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
-        // A gateway's own connections stand for HTTP and Redis clients, which are listed themselves.
+        // Omit the gateways' own connections, because the HTTP and Redis clients behind them are listed directly.
         clients.retain(|it| {
             gathered.security.mode == SecurityMode::Optional
                 && !it.label.name.starts_with(GATEWAY_NAME)
@@ -113,7 +113,8 @@ impl Gathered {
         engines.fold(self.nodes.policy().version, u64::min)
     }
 
-    /// The time since the node last heard the meta shard's leader, from which it learns of policy changes.
+    /// The time since the node last heard from the meta shard's leader. That leader is the node's source of policy
+    /// changes.
     pub fn policy_staleness(&self) -> Duration {
         self.engines
             .iter()

@@ -1,4 +1,4 @@
-//! The events that reach the audit log.
+//! Tests which events reach the audit log.
 
 use super::*;
 use crate::audit::{Event, Outcome};

@@ -1,4 +1,4 @@
-//! The policy and the ownership of sessions on three nodes.
+//! Tests of the access policy and of session ownership in a three-node cluster.
 
 use super::super::trio::Trio;
 use super::*;
@@ -43,7 +43,7 @@ fn change(trio: &mut Trio, edit: impl FnOnce(&mut Policy)) {
     trio.deliver();
 }
 
-/// The admin and both tenants are connected to every node.
+/// Starts three nodes, with the admin and both tenants connected to each.
 fn cluster() -> Trio {
     let mut trio = Trio::new(60_000);
     (0..3).for_each(|at| connect(&mut trio, at, ADMIN, &initial()));
@@ -86,7 +86,7 @@ fn a_new_leader_knows_the_owner_of_a_session_that_it_has_not_applied() {
     let mut trio = cluster();
     let (old, session) = (trio.leader(), [9; 16]);
     let others = trio.others(old);
-    // The followers get the entry, but do not hear that it is committed. Nor can the next leader commit it.
+    // The followers receive the entry, but neither the old leader nor the next one can commit it yet.
     trio.cut.extend(others.map(|at| (at, old)));
     send(&mut trio, old, A, SessionOpen { session, ttl_ms: 10_000 });
     trio.deliver();

@@ -1,4 +1,4 @@
-//! Listings and reports show a principal only its own names.
+//! Tests that listings and reports show a principal only its own names.
 
 use super::*;
 use wire::Detail;
@@ -78,7 +78,7 @@ fn a_watch_sleeps_through_hidden_changes_and_its_cursor_passes_them() {
 #[test]
 fn a_deadlock_names_only_the_locks_that_its_reader_may_see() {
     let mut site = Site::sharing();
-    // A waits for B on a shared lock, and B for the admin, who waits for A on one of A's locks.
+    // Build a cycle: A waits for B on `s/two`, B for the admin on `b/three`, and the admin for A on `a/one`.
     for (client, name, begun_ms) in
         [(A, &b"a/one"[..], 10), (B, b"s/two", 9), (ADMIN, b"b/three", 5)]
     {

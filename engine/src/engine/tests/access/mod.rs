@@ -15,7 +15,8 @@ use wire::Request;
 use wire::auth::{Credential, Permission, Policy, PrincipalId, Quota, Token, TokenHash, Verb};
 use wire::message::{AuthWrite, LockAcquireAs, LockAcquireFor, LockRelease, Welcome};
 
-/// A connection. Its number is also every byte of its session id, and of its principal's token hash.
+/// A test client's connection number. The client's session id and its principal's token hash consist of this byte,
+/// repeated.
 type Client = u8;
 
 const ADMIN: Client = 1;
@@ -55,7 +56,7 @@ fn encoded<'a>(request: impl Into<Request<'a>>) -> Vec<u8> {
     body
 }
 
-/// Adds the two tenants, with every verb on their own prefix.
+/// Adds tenants `a` and `b` to the policy. Each gets all permissions on names with its own prefix.
 fn add_tenants(policy: &mut Policy) {
     for (name, client) in [("a", A), ("b", B)] {
         let verbs = Verb::ALL.iter().filter(|verb| verb.takes_prefix());
@@ -78,7 +79,7 @@ fn release(name: &[u8], fence: u64) -> LockRelease<'_> {
     LockRelease { call: CALL, fence, name }
 }
 
-/// An acquire in a transaction that may be in a deadlock if `begun_ms` is not 0.
+/// Builds an acquire in a transaction. The transaction takes part in deadlock detection unless `begun_ms` is 0.
 fn acquire_in(name: &[u8], begun_ms: u64, wait_ms: u32) -> LockAcquireFor<'_> {
     let (transaction, mode, note) = (1, LockMode::Exclusive, &[][..]);
     #[rustfmt::skip]
@@ -86,7 +87,8 @@ fn acquire_in(name: &[u8], begun_ms: u64, wait_ms: u32) -> LockAcquireFor<'_> {
     acquire
 }
 
-/// A gateway's acquire, which creates the lease `owner`. `request` is an encoded [`acquire_in`].
+/// Builds a gateway's acquire request, which creates a lease with an id derived from `owner`. `request` is an encoded
+/// [`acquire_in`] request.
 fn acquire_as<'a>(owner: u8, name: &'a [u8], request: &'a [u8]) -> LockAcquireAs<'a> {
     let (key, owner, ttl_ms) = ([owner ^ 0x80; 16], [owner; 16], 60_000);
     let (is_callers_key, keep_ms, wait_ms) = (0, 0, 0);
@@ -115,7 +117,7 @@ impl Answer {
 }
 
 impl Site {
-    /// All four clients are connected, and have their sessions.
+    /// Starts a node with all four clients connected and their sessions open.
     fn new() -> Site {
         let mut site = Site::with_admin(config());
         site.change(add_tenants);
@@ -173,13 +175,13 @@ impl Site {
         answers.remove(0)
     }
 
-    /// Sends a request unchanged, without ending the iteration.
+    /// Sends a request without filling in its `Call`, and without ending the engine's event loop iteration.
     fn send_raw(&mut self, client: Client, request: Request<'_>) {
         self.node.conn = conn(client);
         self.node.send(request.facts().kind(), 0, |body| request.encode(body));
     }
 
-    /// Sends a request. If it is a call, it is the next one of `session`.
+    /// Sends a request. If it carries a `Call`, it gets `session` and the next sequence number.
     fn send_in<'a>(&mut self, client: Client, session: u8, request: impl Into<Request<'a>>) {
         let mut request = request.into();
         self.sequence += 1;
@@ -204,7 +206,7 @@ impl Site {
         self.node.engine.nodes.policy().clone()
     }
 
-    /// Changes the policy. Returns what the other connections were sent.
+    /// Changes the policy as the admin. Returns the error codes of the frames that the other connections were sent.
     fn change(&mut self, edit: impl FnOnce(&mut Policy)) -> Vec<Option<Code>> {
         let mut policy = self.policy();
         edit(&mut policy);

@@ -1,4 +1,4 @@
-//! Sessions, leases, deliveries, idempotency records and near caches belong to their principal.
+//! Tests that sessions, leases, deliveries, idempotency records and near caches belong to their principal.
 
 use super::*;
 use crate::ids::SessionId;
@@ -110,7 +110,7 @@ fn each_principal_has_its_own_idempotency_keys() {
     assert_eq!([A, B, A, B].map(|client| site.ask(client, once(9)).token()), [1, 2, 1, 2]);
     let upgraded = [ANONYMOUS, A].map(|client| site.ask(client, once(10)).token());
     assert_eq!(upgraded, [3, 3], "a retry with a new credential finds its record");
-    // A key that is a session's id must not become a call of that session.
+    // An idempotency key that equals a session's id must not be treated as a call of that session.
     site.sequence = 0;
     assert_eq!(site.ask(ADMIN, once(B)).token(), 4);
     site.sequence = 0;

@@ -1,4 +1,4 @@
-//! A principal at its quota gets `busy`, and nobody else does.
+//! Tests that a principal that has reached its quota gets `busy`, and that other principals are unaffected.
 
 use super::*;
 use wire::cache::ops::{Keyed, Op};

@@ -1,4 +1,4 @@
-//! One tenant fills each shared table, and another tenant and the administrator are still served.
+//! Tests that when one tenant fills a shared table, another tenant and the administrator are still served.
 
 use super::*;
 use crate::limits::*;
@@ -7,7 +7,7 @@ use crate::share::Fill;
 use wire::message::*;
 use wire::queues::{Missed, PolicyAction, Row};
 
-/// Each tenant may use every namespace that starts with its letter.
+/// Starts a node on which each tenant may use every namespace that starts with the tenant's name.
 fn site() -> Site {
     let mut site = Site::new();
     site.change(|policy| {
@@ -37,12 +37,16 @@ fn name(client: Client, nth: usize) -> Vec<u8> {
 }
 
 fn budget(namespace: &[u8], bytes_max: u64) -> CacheConfigure<'_> {
-    wire::namespaces::Policy { bytes_max, ttl_ms: 1, ..wire::namespaces::Policy::DEFAULT }
-        .request(CALL, namespace)
+    wire::cache::namespaces::Policy {
+        bytes_max,
+        ttl_ms: 1,
+        ..wire::cache::namespaces::Policy::DEFAULT
+    }
+    .request(CALL, namespace)
 }
 
 impl Site {
-    /// Sends a request that adds to a table.
+    /// Sends a request that uses more of `table`. `nth` makes the new name or id unique for this client.
     fn grow(&mut self, table: SharedTable, client: Client, nth: usize) {
         let (name, id, call) = (&name(client, nth)[..], id(client, nth), CALL);
         match table {
@@ -61,7 +65,7 @@ impl Site {
             }
             WaitingCalls => {
                 let (sequence, answered_below) =
-                    (Call::WAIT_WINDOW_START + 1 + nth as u64, Call::APART + 1);
+                    (Call::WAIT_WINDOW_START + 1 + nth as u64, Call::WAIT_WINDOW_START + 1);
                 let call = Call { session: [client; 16], sequence, answered_below };
                 self.send_raw(client, LockAcquireFor { call, ..acquire_in(name, 0, 1_000) }.into());
             }
@@ -123,7 +127,8 @@ impl Site {
         self.node.engine.shared.conns.access.small_table = Some((table, capacity));
     }
 
-    /// Ends the iteration, and returns the number of requests refused for exceeding a share.
+    /// Ends the event loop iteration, and returns the number of requests refused because their tenant had used up its
+    /// share of a table.
     fn refusals(&mut self) -> usize {
         self.node
             .answers()
@@ -156,7 +161,8 @@ fn a_tenant_gets_three_quarters_of_what_the_others_leave_of_each_table_of_a_shar
             }
             (site.used(table) - before) / unit
         });
-        // Each tenant has one session already.
+        // Each tenant starts with one session. Tenant A's session counts towards its share, so A can add one row fewer
+        // to the session table than to the other tables.
         assert_eq!(added, if before > 0 { [23, 6, 2] } else { [24, 6, 2] }, "{table:?}");
     }
 }
@@ -241,7 +247,7 @@ fn near_caches_are_shared() {
     let mut site = site();
     let mut has_lease = |client, nth| {
         let poll = CacheFollow { agent: id(client, nth), epoch: 1, dropped: 0, wait_ms: 0 };
-        // The first poll has the leader log the near cache.
+        // Poll twice: the first poll only makes the leader register the near cache in the log.
         let [_, updates] = [(); 2].map(|()| site.ask(client, poll));
         CacheNews::decode(&updates.body).unwrap().lease_ms > 0
     };

@@ -1,4 +1,5 @@
-//! Nodes with several engines and disks that survive a crash. Each message and each disk operation takes one step of 1 ms.
+//! A test cluster whose nodes have several engines, and disks that survive a crash. Each message and each disk
+//! operation takes one step of 1 ms.
 
 use super::*;
 use crate::effects::SnapshotPart;
@@ -18,11 +19,12 @@ struct Files {
     pages: BTreeMap<(GroupId, u64), Vec<u8>>,
 }
 
-/// An engine while its node runs.
+/// The in-memory state of an engine whose node is running.
 struct Running {
     engine: Engine,
     effects: Effects,
-    /// The frames that arrive with the next step: from a peer, or from an engine of this node.
+    /// The frames to deliver in the next step, each with the peer that sent it. `None` means another engine of this
+    /// node.
     inbox: Vec<(Option<NodeId>, Vec<u8>)>,
     /// The snapshots whose last part has not been written.
     partial: BTreeMap<GroupId, Vec<u8>>,
@@ -41,9 +43,9 @@ pub struct Cluster {
     files: BTreeMap<Place, Files>,
     /// Each node's copy of the meta shard's state.
     manifests: Vec<Vec<u8>>,
-    /// The nodes whose frames to and from other nodes are lost.
+    /// The isolated nodes. All frames between one of them and any other node are dropped.
     pub isolated: BTreeSet<usize>,
-    /// The time that a frame takes between two engines of a node, besides its step.
+    /// The extra delay of a frame between two engines of a node, in addition to the usual step.
     pub across_delay: Duration,
     /// One in this many frames between engines is lost; 0 = none.
     pub across_loss: u64,
@@ -56,7 +58,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose shards have leaders and know their ranges.
+    /// Starts a cluster, and runs it until every shard has a leader whose state records the shard's hash range.
     pub fn new(nodes: usize, engines: u32, shards: u32) -> Cluster {
         let mut cluster = Cluster {
             now: Time(1_000_000_000),
@@ -97,7 +99,7 @@ impl Cluster {
             nodes: self.manifests[node].clone(),
             seed: self.starts,
             segment_bytes: SEGMENT_BYTES as u64,
-            // Pages are small, and few of them stay in memory.
+            // Use a small memory budget for queue pages, so that most pages are only on disk.
             queue_budget: QueueBudget { pages_bytes: 64 << 10, ..QueueBudget::AMPLE },
             ..config
         }
@@ -139,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node. The writes that it had asked for in its last step are lost.
+    /// Crashes a node. The disk writes that it requested in its last step are lost.
     pub fn crash(&mut self, node: usize) {
         self.running.retain(|place, _| place.0 != node);
         self.across.retain(|(_, place, _)| place.0 != node);
@@ -154,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// Every replica of a group that runs, with its node.
+    /// A group's replicas on the running nodes, each with its node's index.
     pub fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &Shard)> {
         let all = self
             .running
@@ -163,7 +165,7 @@ impl Cluster {
         all.filter(move |(_, shard)| shard.group() == group)
     }
 
-    /// The node that leads a group in the highest term.
+    /// Returns the node that leads a group. If several nodes claim to lead, the one with the highest term is chosen.
     pub fn leading_node(&self, group: GroupId) -> Option<usize> {
         let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
         leaders.max_by_key(|(_, it)| it.raft().term()).map(|(node, _)| node)
@@ -209,7 +211,7 @@ impl Cluster {
         self.request
     }
 
-    /// Lets 1 ms pass.
+    /// Advances the simulated cluster by 1 ms.
     pub fn step(&mut self) {
         self.now = self.now + STEP;
         while self.across.front().is_some_and(|it| it.0 <= self.now) {
@@ -223,7 +225,7 @@ impl Cluster {
         places.into_iter().for_each(|place| self.pass_on(place));
     }
 
-    /// Carries out the effects that leave an engine.
+    /// Routes an engine's output to peers, to clients and to the other engines of its node.
     fn pass_on(&mut self, (node, engine): Place) {
         let effects = &mut self.running.get_mut(&(node, engine)).unwrap().effects;
         let (mut sent, answers) = (Vec::new(), &mut self.answers);
@@ -258,7 +260,7 @@ impl Cluster {
 }
 
 impl Running {
-    /// Completes the disk operations of the last step, and takes one loop iteration.
+    /// Completes the disk operations of the last step, and runs one iteration of the engine's event loop.
     fn turn(&mut self, now: Time, files: &mut Files) {
         self.store(now, files);
         let Running { engine, effects, inbox, .. } = self;

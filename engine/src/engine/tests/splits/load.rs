@@ -1,4 +1,5 @@
-//! Clients of a [`Cluster`]: writers that run throughout a split, and state that is stored before it and checked after it.
+//! A test workload for a [`Cluster`]: writers that run throughout a shard split, and data that is stored before the
+//! split and verified afterwards.
 
 use super::*;
 use alloc::format;
@@ -7,14 +8,15 @@ use wire::message::{CacheIncrement, ClusterSplit, Delivery, NodeDrain, QueuePop,
 
 /// The time after which a request is sent again.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// The number of writers, locks and queues. Their names fall into both halves of each split of the tests' first shard.
+/// The number of writers, of locks and of queues. It is large enough that a split of shard 0 leaves some names with the
+/// parent and moves others to the child.
 const NAMES: u8 = 8;
 const MESSAGES: u8 = 6;
 const MESSAGE_BYTES: usize = 3_000;
 
 /// A session that increments its own counter, one call at a time, and retries each call until it succeeds.
 struct Writer {
-    /// The counter's value, which is also the number of the last answered call.
+    /// The counter's value. It equals the number of the writer's last answered call.
     count: u64,
     open: Option<(u64, Time)>,
     done_at: Time,
@@ -114,7 +116,8 @@ impl Load {
         }
     }
 
-    /// Lets 1 ms pass. Each increment must return the next number: it is neither lost nor applied twice.
+    /// Advances time by 1 ms, and checks that each answered increment returns the next number, so that none is lost or
+    /// applied twice.
     pub fn step(&mut self) {
         self.cluster.step();
         let (now, cluster) = (self.now(), &mut self.cluster);
@@ -198,7 +201,8 @@ fn is_retryable(answer: &Answer) -> bool {
     matches!(answer.code, Some(Code::Busy | Code::Unavailable | Code::NotLeader))
 }
 
-/// Whether a group serves, and all of its voters have applied the same entries. Their states must then be equal.
+/// Returns true if the group's leader is in the `Serving` phase and all voters have applied the same entries. In that
+/// case, also asserts that their states are equal.
 fn agree(cluster: &Cluster, group: GroupId) -> bool {
     let Some(leader) = cluster.leader(group) else { return false };
     let current = cluster.replicas(group).filter(|(_, it)| it.applied() == leader.applied());

@@ -1,4 +1,4 @@
-//! Online splits under load: the pause, a crash at each step, and replicas that lag or miss the split.
+//! Online splits under load: how long writes pause, a crash at each step, and replicas that lag or miss the split.
 
 mod cluster;
 mod load;
@@ -14,7 +14,7 @@ fn is_in(cluster: &Cluster, group: GroupId, phase: Phase) -> bool {
     cluster.replicas(group).any(|(_, it)| it.state().split_stage().1 == phase)
 }
 
-/// The keys that stay with the parent after its split, in a cluster that started with `initial_shards`.
+/// Returns keys that stay in shard 0 after it splits, in a cluster that started with `initial_shards` shards.
 fn parents_keys(initial_shards: u32) -> impl Iterator<Item = alloc::string::String> {
     let keys = (0..).map(|number| name("filler", number));
     keys.filter(move |key| wire::name::shard(key.as_bytes(), 2 * initial_shards) == 0)
@@ -47,11 +47,11 @@ fn writes_pause_for_a_few_round_trips_whatever_the_size_of_the_state() {
         pause
     };
     let (small, large) = (pause(0), pause(300));
-    // A round trip takes 2 ms, and a commit 3 ms.
+    // The bound allows for 20 commits in sequence: in this cluster a round trip takes 2 ms, and a commit 3 ms.
     assert!(small.max(large) <= Duration::from_millis(60), "{small:?} and {large:?}");
 }
 
-/// A state that a split passes through.
+/// A stage of a split: its name, and a predicate that is true once the cluster has reached it.
 type Moment = (&'static str, fn(&Cluster) -> bool);
 
 const CHILD: GroupId = GroupId(2);
@@ -71,7 +71,8 @@ const MOMENTS: [Moment; 10] = [
     ("the parent serves again", |it| is_in(it, PARENT, Phase::Sweeping)),
 ];
 
-/// Crashes the nodes that `victims` chooses, given the parent's first leader, at each moment of a split.
+/// Runs one split for each stage in `MOMENTS`, and crashes nodes at that stage. `victims` chooses the nodes, given the
+/// parent's initial leader.
 fn crash_at_each_moment(victims: fn(usize) -> Vec<usize>) {
     for (what, has_come) in MOMENTS {
         let mut load = Load::new(Cluster::new(3, 1, 1));
@@ -149,7 +150,7 @@ fn a_frozen_parent_confirms_no_session_and_takes_nothing_until_its_child_is_live
     load.split(6);
     load.until("the cut is proposed", MOMENTS[3].1);
     let term = load.cluster.leader(PARENT).unwrap().raft().term();
-    // The children never get the cut.
+    // Drop all frames between a node's engines, so that the child's replicas never get the parent's `SPLIT` entry.
     load.cluster.across_loss = 1;
     load.pass(1_000);
     assert!(load.cluster.replicas(child).all(|it| it.1.is_forming()));
@@ -192,7 +193,8 @@ fn a_follower_that_skips_the_split_by_a_snapshot_is_caught_up_in_both_halves() {
 fn a_parent_that_outruns_its_child_is_slowed_down_until_the_child_is_ready() {
     let mut load = Load::new(Cluster::new(1, 2, 3));
     parents_keys(3).take(30).for_each(|key| load.put(&key, 100_000));
-    // The child gets about 6 MB/s, and the parent is offered 10 MB/s.
+    // Delay frames between engines, so that the child falls behind. It then receives about 6 MB/s, while the loop below
+    // writes up to 10 MB/s to the parent.
     load.cluster.across_delay = Duration::from_millis(20);
     load.split(6);
     let (key, began, mut most) = (parents_keys(3).next().unwrap(), load.now(), 0);

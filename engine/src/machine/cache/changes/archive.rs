@@ -1,4 +1,5 @@
-//! Older changes, kept by key range: a busy range forgets its own changes, and not those of a quiet one.
+//! The archive of older cache changes. It has a separate size limit for each range of keys, so that frequently changed
+//! (busy) keys do not push out the changes of rarely changed (quiet) keys.
 //!
 //! # How it works
 //!
@@ -18,15 +19,17 @@ use super::{LoggedChange, each};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The length of the key prefix that is compared. Keys that share it are always in the same range.
+/// The number of leading key bytes that the archive compares. Keys that agree in these bytes are always in the same key
+/// range.
 const SORTED_BYTES: usize = 32;
 const RANGES_MAX: usize = 64;
-/// The most bytes of changes in one range. A range that would exceed it forgets its older half.
+/// The size limit of one range's changes, in bytes. A range that would exceed it discards its older half.
 const RANGE_BYTES_MAX: usize = 8 << 10;
-/// The most bytes of changes in the whole archive.
+/// The size limit of all archived changes together, in bytes.
 pub(super) const BYTES_MAX: usize = RANGES_MAX * RANGE_BYTES_MAX;
 
-/// The first bytes of a key, padded, as big-endian numbers: they compare as the bytes do, and faster.
+/// The first bytes of a key, padded and read as big-endian integers. These sort in the same order as the bytes, but
+/// compare faster.
 type SortKey = (u128, u128);
 
 #[derive(Default)]
@@ -38,7 +41,7 @@ struct KeyRange {
     low: SortKey,
     /// The inclusive upper bound.
     high: SortKey,
-    /// The number of the last change that this range forgot; 0 = none.
+    /// The number of the newest change that this range has discarded; 0 = none.
     forgotten: u64,
     /// Encoded changes, in the same format as in a `Piece`.
     changes: Vec<u8>,
@@ -63,7 +66,8 @@ impl Archive {
         self.join_if_siblings(at);
     }
 
-    /// The changes of a prefix from `number` on, in order. Returns `None` if some may have been forgotten.
+    /// Returns the changes to keys with `prefix`, in order, starting at change `number`. Returns `None` if some may
+    /// have been discarded.
     pub(super) fn since(&self, number: u64, prefix: &[u8]) -> Option<Vec<LoggedChange<'_>>> {
         let ranges = &self.ranges[self.touching(sort_key(prefix, 0), sort_key(prefix, u8::MAX))];
         if ranges.iter().any(|range| range.forgotten >= number) {
@@ -96,7 +100,9 @@ impl Archive {
         assert!(self.ranges.len() <= RANGES_MAX, "ranges are bounded");
     }
 
-    /// Joins a range and the one before it, if both are busy and are one byte longer than their common prefix at most.
+    /// Merges the range at index `at` with the previous range if the two are busy siblings. A range is busy if it has
+    /// already discarded changes. Two ranges are siblings if each one's key prefix is at most one byte longer than the
+    /// prefix that they share.
     #[cold]
     fn join_if_siblings(&mut self, at: usize) {
         let Some([left, right]) = at.checked_sub(1).and_then(|first| self.ranges.get(first..=at))
@@ -109,8 +115,9 @@ impl Archive {
             return;
         }
         let prefix = &bytes_of(left.low)[..length];
-        // Within an identifier, as in `log/17` and `log/18`, the next keys will be `log/19`. Behind a separator other names may
-        // follow: `log/1` and `log/2` are not to cover `log/level`.
+        // If the common prefix ends inside an identifier (`log/17`, `log/18`), cover the whole prefix, because `log/19`
+        // is likely to follow. If it ends at a separator (`log/1`, `log/2`), cover only the two ranges, to leave out
+        // unrelated keys such as `log/level`.
         match prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
             true => self.join_prefix(prefix),
             false => self.join(left.low, right.high),

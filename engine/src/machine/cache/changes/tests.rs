@@ -3,7 +3,7 @@ use alloc::format;
 use alloc::string::String;
 use wire::random::Random;
 
-/// A change log with a complete list as its reference model: change number `n` has the key `keys[n - 1]`.
+/// A change log and its reference model, a list of every changed key. Change number `n` has the key `keys[n - 1]`.
 #[derive(Default)]
 struct Modelled {
     changes: Changes,
@@ -18,7 +18,8 @@ impl Modelled {
         number
     }
 
-    /// True if the log still has a prefix's changes from `since` on. If so, asserts that they match the model.
+    /// True if the log still has all changes to keys with `prefix` from change number `since` on. If so, asserts that
+    /// they match the model.
     fn knows(&self, since: u64, prefix: &str) -> bool {
         let Some(reported) = self.changes.since(since, prefix.as_bytes()) else { return false };
         let reported = reported.filter(|change| change.key.starts_with(prefix.as_bytes()));
@@ -83,7 +84,7 @@ fn a_quiet_prefix_outlasts_the_traffic_of_other_keys() {
 fn no_change_is_left_out_whatever_the_keys_are() {
     for seed in 0..2 {
         let (mut it, mut random) = (Modelled::default(), Random::new(seed));
-        // Some characters are rare, so that some prefixes are quiet. Some keys differ only after the bytes that the
+        // Some characters are rare, so that some prefixes seldom change. Some keys differ only after the bytes that the
         // archive compares.
         let key = |random: &mut Random| -> String {
             let mut character =

@@ -1,31 +1,33 @@
 //! Compaction: makes the memory of removed entries usable for entries of other sizes.
 //!
-//! Memory that an entry frees serves only its own size class, as long as one neighbour stays in its chunk or in the allocator's page.
-//! Where value sizes drift and a few entries of each size stay, each class would keep all the memory that it ever had.
+//! The memory of a removed entry can be reused only by the same size class, as long as any other entry remains in its
+//! chunk or allocator page. If value sizes drift and a few entries of each size survive, each class would keep its peak
+//! memory for ever.
 //!
 //! # How it works
 //!
-//! - For each class, [`Idle`] counts the bytes that were freed and not used again.
-//! - An allocation that finds nothing idle in its class grows the heap. If an eighth of the budget is idle in other classes, a
-//!   sweep over all slots begins.
-//! - The sweep allocates the survivors of those classes again, so that they lie together and their old pages become free. A chunk
-//!   with free blocks becomes a packed one, which has only the blocks in use. No entry changes its slot.
-//! - Each byte of growth pays for eight bytes of the sweep. So it ends before the heap has grown by another eighth of the budget.
+//! - For each class, [`Idle`] counts the bytes that were freed and not reused.
+//! - An allocation that finds no idle memory in its class grows the heap. If an eighth of the budget is idle in other
+//!   classes, a sweep over all slots begins.
+//! - The sweep reallocates the surviving entries of those classes, so that they are contiguous and their old pages
+//!   become free. A chunk with free blocks is *packed*: it keeps only the blocks in use. No entry changes its slot.
+//! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has grown by another
+//!   eighth of the budget.
 //!
-//! None of this is state. A steady mix of sizes causes no sweep.
+//! None of this is replicated. A steady mix of sizes causes no sweep.
 
 use super::cost::allocated;
 use super::{BLOCK_ALIGN, Blocks, CHUNK, INLINE_CAPACITIES};
 use alloc::boxed::Box;
 
-/// A sweep begins when more than `1 / IDLE_PART` of the budget is idle.
+/// A compaction sweep begins when the memory that was freed and not reused exceeds `1 / IDLE_PART` of the budget.
 const IDLE_PART: u64 = 8;
-/// The sizes of blocks, then four classes for each power of two up to that of the largest value.
+/// The number of size classes: one for each block size, then four for each power of two up to the largest value size.
 const CLASSES: usize = INLINE_CAPACITIES.len() + 4 * 21;
-/// A chunk with at least this many free blocks is packed.
+/// The minimum number of free blocks at which a sweep packs a chunk.
 const PACKED_FROM: u32 = 4;
 
-/// Memory that was freed and not used again.
+/// Counts of the bytes that were freed and not yet reused, by size class.
 pub(super) struct Idle {
     by_class: [u64; CLASSES],
     bytes: u64,
@@ -35,15 +37,15 @@ pub(super) struct Idle {
 
 #[derive(Clone, Copy)]
 struct Sweep {
-    /// A bit for each class that is moved.
+    /// A bitmap of the size classes that this sweep reallocates.
     classes: u128,
-    /// The next slot.
+    /// The next entry slot to visit.
     slot: usize,
     /// The bytes that the sweep may still copy or inspect. The last step may make this negative.
     credit: i64,
 }
 
-/// A size class, and the bytes of one allocation in it.
+/// An allocation size class, and the size in bytes of one allocation of that class.
 #[derive(Clone, Copy)]
 pub(super) struct Class {
     number: usize,
@@ -51,13 +53,13 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// The class of a block, by its index in [`INLINE_CAPACITIES`].
+    /// Returns the size class of an entry block. `size` is an index into [`INLINE_CAPACITIES`].
     #[inline]
     pub(super) fn of_block(size: usize) -> Class {
         Class { number: size, bytes: ((size + 1) * BLOCK_ALIGN) as u64 }
     }
 
-    /// The class of a separately allocated key and value.
+    /// Returns the size class of a key and value that are allocated outside their entry block.
     pub(super) fn of_spilled(length: usize) -> Class {
         let bytes = allocated(length);
         let power = bytes.ilog2() as usize;
@@ -83,7 +85,8 @@ impl Idle {
         self.bytes += class.bytes;
     }
 
-    /// Chooses the classes that hold at least half of what is idle, and counts them as compacted.
+    /// Starts a compaction sweep, and resets the idle byte counts of the size classes that it covers. Together, those
+    /// classes have at least half of all idle bytes.
     fn begin_sweep(&mut self) -> Sweep {
         let (least, mut classes) = (self.bytes / (2 * CLASSES as u64), 0);
         for (number, idle) in self.by_class.iter_mut().enumerate() {
@@ -104,7 +107,7 @@ impl Sweep {
 }
 
 impl Blocks {
-    /// Counts an allocation. One that grows the heap pays for a part of the sweep.
+    /// Records an allocation. If the allocation grows the heap, the sweep advances in proportion to the growth.
     #[inline]
     pub(super) fn on_allocated(&mut self, class: Class) {
         let idle = &mut self.idle;
@@ -129,8 +132,9 @@ impl Blocks {
         }
     }
 
-    /// Reallocates the chunk that begins at the sweep's slot, and the next entry's separate allocation. Returns the
-    /// work done, in bytes.
+    /// Advances the sweep past one entry, and returns the work done, in bytes. Reallocates the entry's key and value if
+    /// they are stored outside its block. At a chunk's first entry, also reallocates the chunk. Only the size classes
+    /// being swept are reallocated.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
         let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
         let ahead = self.chunks[number].taken >> from;
@@ -169,7 +173,8 @@ mod tests {
 
     const BUDGET: u64 = 1 << 20;
 
-    /// Fills three quarters of the budget with values of one length, each made of its slot's low byte.
+    /// Fills three quarters of the budget with values of `length` bytes. Each value repeats the low byte of its slot
+    /// index.
     fn fill(blocks: &mut Blocks, length: usize) -> Vec<u32> {
         let insert = |_| {
             let slot = blocks.insert(b"k", &vec![0; length], 1, Elapsed::MAX, Charge::FLAT);

@@ -1,6 +1,6 @@
-//! The cost of an entry: what it counts against its budget.
+//! The cost of an entry: the number of bytes that it counts against its budget.
 //!
-//! From [`Level::EVICTION`](crate::level::Level) on, the cost is the memory that the entry takes:
+//! From `Level::EVICTION_CONTROL` on, the cost is the memory that the entry takes:
 //!
 //! | part | bytes |
 //! |---|---|
@@ -9,18 +9,24 @@
 //! | its places in the table and in the order of eviction | 48 |
 //! | the timer of a TTL | 48 |
 //!
-//! An entry keeps its block when it is overwritten, so the block's size is state. An entry that was last written below that level costs
-//! its key, its value and [`ENTRY_OVERHEAD_BYTES`]: raising the level changes no cost, and so evicts nothing.
+//! An entry keeps its block when it is overwritten, so the block's size is replicated state. An entry that was last
+//! written below that level costs its key, its value and [`ENTRY_OVERHEAD_BYTES`]: raising the level changes no cost,
+//! and so evicts nothing.
 //!
-//! A namespace that never evicts refuses writes by these numbers. To change one needs a new level.
+//! These numbers decide which writes a no-eviction namespace refuses, so changing one requires a new feature level.
 
 use super::{BLOCK_ALIGN, INLINE_CAPACITIES, size_for};
 use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 
-/// Index overhead per entry: a hash bucket slot at the lowest load (21), a place in the eviction order at the usual
-/// occupancy (17), an S3-FIFO ghost (8), and a share of the chunk header.
+/// The bytes charged to each entry for the structures that index it:
+///
+/// - 21 for its hash table slot, when the table is at its lowest load.
+/// - 17 for its position in the eviction order, at the usual occupancy.
+/// - 8 for the S3-FIFO table of recently evicted keys (ghosts).
+/// - 2 for its share of the chunk header.
 const INDEX_BYTES: u64 = 48;
-/// A timer of 24 bytes, in a tree whose nodes are half full when deadlines rise.
+/// The bytes charged for a TTL timer. A timer takes 24 bytes, in a B-tree whose nodes stay half full when deadlines are
+/// inserted in increasing order.
 const TIMER_BYTES: u64 = 48;
 
 /// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged the flat overhead.
@@ -28,22 +34,23 @@ const TIMER_BYTES: u64 = 48;
 pub(in crate::machine::cache) struct Charge(u8);
 
 impl Charge {
-    /// The charge of an entry that was last written below `Level::EVICTION`.
+    /// The charge of an entry that was last written while the feature level was below `Level::EVICTION_CONTROL`.
     pub(in crate::machine::cache) const FLAT: Charge = Charge(0);
 
-    /// The charge after writing a key and value of `bytes` in total. A new entry begins as [`Charge::FLAT`].
+    /// Returns an entry's charge after a write whose key and value total `bytes`. A new entry begins as
+    /// [`Charge::FLAT`].
     #[inline]
     pub(in crate::machine::cache) fn after_write(self, bytes: usize) -> Charge {
         if self == Charge::FLAT { Charge(size_for(bytes) as u8 + 1) } else { self }
     }
 
-    /// The index of the block size in [`INLINE_CAPACITIES`].
+    /// Returns the index of the charged block size in [`INLINE_CAPACITIES`], or `None` for a flat charge.
     #[inline]
     pub(in crate::machine::cache) fn size(self) -> Option<usize> {
         usize::from(self.0).checked_sub(1)
     }
 
-    /// The cost of an entry whose key and value have `bytes` in total.
+    /// Returns the bytes that count against the cache budget for an entry whose key and value total `bytes`.
     #[inline]
     pub(in crate::machine::cache) fn cost(self, bytes: usize, has_ttl: bool) -> u64 {
         if self == Charge::FLAT {
@@ -67,7 +74,7 @@ impl Charge {
     }
 }
 
-/// The cost of a new entry without a TTL at the newest level, by the bytes of its key and its value.
+/// The cost, at the newest feature level, of a new entry without a TTL whose key and value have `bytes` in total.
 pub fn new_entry_cost(bytes: usize) -> u64 {
     Charge::FLAT.after_write(bytes).cost(bytes, false)
 }

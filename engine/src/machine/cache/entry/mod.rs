@@ -31,7 +31,7 @@ const HEAD: usize = 42;
 /// The bytes available for the key and value in each size of block.
 pub(super) const INLINE_CAPACITIES: [usize; 4] =
     [BLOCK_ALIGN - HEAD, 2 * BLOCK_ALIGN - HEAD, 3 * BLOCK_ALIGN - HEAD, 4 * BLOCK_ALIGN - HEAD];
-/// The number of blocks in a chunk, which tracks them in a `u64` bitmap.
+/// The number of blocks in a chunk: one for each bit of the chunk's `u64` bitmap.
 const CHUNK: usize = u64::BITS as usize;
 
 const _: () = assert!(size_of::<CacheEntry<[u8; INLINE_CAPACITIES[0]]>>() == BLOCK_ALIGN);
@@ -60,7 +60,7 @@ pub(super) struct CacheEntry<Room: ?Sized = [u8]> {
     inline: Room,
 }
 
-/// Reports that a value was reallocated.
+/// The result of a write that reallocated an entry's value.
 pub(super) struct Resized {
     /// The length of the previous separate allocation, if there was one.
     freed: Option<usize>,
@@ -95,8 +95,8 @@ impl CacheEntry {
         self.inline.len() / BLOCK_ALIGN
     }
 
-    /// Replaces the value after its first `kept` bytes, in place if possible. Otherwise the caller must pass the result
-    /// to [`Blocks::on_resized`].
+    /// Keeps the first `kept` bytes of the current value, and appends `value` to them. Returns `None` if that was done
+    /// in place. Returns `Some` if memory was reallocated, which the caller must report to [`Blocks::on_resized`].
     #[inline]
     pub(super) fn set_value(&mut self, kept: usize, value: &[u8]) -> Option<Resized> {
         let from = usize::from(self.key_length) + kept;
@@ -147,7 +147,7 @@ impl CacheEntry {
         }
     }
 
-    /// Prefetches the block. The result only keeps the loads from being optimized away.
+    /// Prefetches the entry's block. The return value exists only to keep the loads from being optimized away.
     #[inline]
     pub(super) fn touch_block(&self) -> u8 {
         INLINE_CAPACITIES
@@ -156,7 +156,8 @@ impl CacheEntry {
             .fold(0, |all, byte| all ^ byte)
     }
 
-    /// Prefetches both ends of the separate allocation. The result only keeps the loads from being optimized away.
+    /// Prefetches both ends of the separately allocated key and value. The return value exists only to keep the loads
+    /// from being optimized away.
     #[inline]
     pub(super) fn touch_spilled(&self) -> u8 {
         if let Some([first, .., last]) = self.spilled.as_deref() { first ^ last } else { 0 }
@@ -174,9 +175,11 @@ impl Row for CacheEntry {
 /// The storage for cache entries, indexed by slot.
 pub(super) struct Blocks {
     chunks: Vec<EntryChunk>,
-    /// By size: the chunks that have a free block. The first is filled first, so that the last ones become empty.
+    /// For each block size, the indices of the chunks that have a free block. The lowest index is filled first, so that
+    /// the highest chunks become empty.
     open: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
-    /// By size: the chunks that have only the blocks that were in use when they were compacted.
+    /// For each block size, the indices of the packed chunks, which have only the blocks that were in use at
+    /// compaction.
     packed: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
     /// The indices of freed chunks, for reuse.
     unused: Vec<usize>,
@@ -188,17 +191,17 @@ pub(super) struct Blocks {
 struct EntryChunk {
     /// A bit for each block that contains an entry.
     taken: u64,
-    /// None while no bit is set.
+    /// The chunk's memory; `None` while the chunk has no entries.
     blocks: Option<Box<dyn ChunkBlocks + Send>>,
 }
 
-/// The blocks of a chunk, whatever their size is.
+/// Access to a chunk's blocks, independent of the block size.
 trait ChunkBlocks {
     fn at(&self, at: usize) -> &CacheEntry;
     fn at_mut(&mut self, at: usize) -> &mut CacheEntry;
     /// Moves the entries whose bits are set in `taken` to new memory.
     fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn ChunkBlocks + Send>;
-    /// The memory that the blocks take.
+    /// The total size of the blocks, in bytes.
     #[cfg(test)]
     fn bytes(&self) -> usize;
 }
@@ -221,7 +224,7 @@ impl<const ROOM: usize> ChunkBlocks for [CacheEntry<[u8; ROOM]>; CHUNK] {
 
 /// A compacted chunk: only the blocks that were in use, in their original order.
 struct PackedBlocks<const ROOM: usize> {
-    /// A bit for each block that is here.
+    /// A bitmap of the chunk positions that have a block in `blocks`.
     present: u64,
     blocks: Box<[CacheEntry<[u8; ROOM]>]>,
 }
@@ -251,7 +254,8 @@ impl<const ROOM: usize> ChunkBlocks for PackedBlocks<ROOM> {
     }
 }
 
-/// Allocates a chunk's blocks, with an entry for each set bit of `taken`.
+/// Allocates a chunk's blocks, with an entry for each set bit of `taken`. If `packs` is true, no memory is allocated
+/// for the free blocks.
 fn blocks_of<const ROOM: usize>(
     taken: u64,
     packs: bool,
@@ -346,7 +350,7 @@ impl Blocks {
         }
     }
 
-    /// Allocates a chunk again: with all its blocks, or packed.
+    /// Reallocates a chunk: with only the blocks in use if `packs` is true, and otherwise with all its blocks.
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
         let EntryChunk { taken, blocks } = &mut self.chunks[number];
         let blocks = blocks.as_mut().expect("a chunk in use has blocks");
@@ -403,8 +407,8 @@ impl Blocks {
         self.len -= 1;
     }
 
-    /// Frees a slice of the entries, highest slots first. The storage is unusable afterwards. Returns true once none is
-    /// left.
+    /// Frees as many entries as the work budget `slice` allows, highest slots first. The storage is unusable
+    /// afterwards. Returns true once no entry is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some(chunk) = self.chunks.last() {
             if chunk.taken == 0 {

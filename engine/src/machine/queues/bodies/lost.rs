@@ -13,12 +13,13 @@ use core::fmt;
 use wire::bytes::{Put, Reader};
 use wire::queues::SubQueue;
 
-/// Queues and messages that one slice of a scan inspects.
+/// The maximum number of queues and messages that one slice of a scan inspects.
 const SCANNED_MAX: usize = 8_192;
-/// Messages that one entry removes.
+/// The maximum number of messages that one log entry removes.
 const REMOVED_MAX: usize = 128;
 
-/// Messages of one queue that are removed with their page: the payload of a [`PAGE_LOST`](crate::entry::kind::PAGE_LOST) entry.
+/// The payload of a [`PAGE_LOST`](crate::entry::kind::PAGE_LOST) entry. It lists messages of one queue that must be
+/// removed because the page with their bodies is lost.
 ///
 /// ```text
 /// page u64 | side u8 | length of the queue's name u32 | the name | id u64...
@@ -53,28 +54,29 @@ impl PageLoss {
         Some(PageLoss { page, side, queue, ids })
     }
 
-    /// The messages, for a report.
+    /// Summarizes the lost messages for a report.
     pub fn messages(&self) -> LostMessages {
         LostMessages::of(&self.queue, self.side, self.ids.iter().copied())
             .expect("a loss has a message")
     }
 }
 
-/// A summary of the messages of one queue whose bodies are lost.
+/// A summary of one queue's messages that have lost their bodies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostMessages {
     /// The name of the queue or partition.
     pub queue: Vec<u8>,
-    /// Live messages, dead letters or retained messages.
+    /// The sub-queue that the messages were in: live, dead-letter or retained.
     pub side: SubQueue,
     /// The number of lost messages.
     pub count: u64,
-    /// The lowest and the highest of their ids.
+    /// The lowest and highest ids of the lost messages.
     pub ids: (u64, u64),
 }
 
 impl LostMessages {
-    /// Summarizes ascending `ids`. Returns `None` if there are none.
+    /// Builds the summary from the lost messages' `ids`, which must be in ascending order. Returns `None` if `ids` is
+    /// empty.
     fn of(
         queue: &[u8],
         side: SubQueue,
@@ -98,12 +100,14 @@ impl fmt::Display for LostMessages {
     }
 }
 
-/// The position of a scan for a page's messages: a queue's slot and an id. After the last queue the scan begins again.
+/// The position of a scan for the messages stored in a page: a queue's slot and a message id. After the last queue, the
+/// scan wraps around.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct LossCursor(u32, u64);
 
 impl Queues {
-    /// Continues the scan for the messages of a page, by one slice.
+    /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor. Returns messages of one
+    /// queue whose bodies are in `page`, or `None` if this call found none.
     pub(in crate::machine) fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         let mut left = SCANNED_MAX;
         while left > 0 && at.0 < self.queues.slots() {
@@ -128,7 +132,8 @@ impl Queues {
         None
     }
 
-    /// Applies a [`PageLoss`]. A message that has ended or moved since the leader listed it is skipped.
+    /// Applies a [`PageLoss`] entry by removing the messages that it lists. Skips any message that was removed or moved
+    /// after the leader listed it.
     pub(in crate::machine) fn lose(
         &mut self,
         registry: &mut SessionRegistry,
@@ -147,7 +152,8 @@ impl Queues {
         self.advance(registry, queue, context);
     }
 
-    /// The messages of sealed pages for whose bodies `has` is false, by queue.
+    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has` reports whether a
+    /// body is available.
     pub(in crate::machine) fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
@@ -157,13 +163,14 @@ impl Queues {
         of_queues.collect()
     }
 
-    /// Adds messages that a restore left out to the count of lost ones.
+    /// Increases the count of lost messages by `messages`, the number that a restore had to omit.
     pub(in crate::machine) fn count_lost(&mut self, messages: u64) {
         self.bodies.lost += messages;
     }
 
-    /// The body of the newest message that both states have, under the same id and with the same time of arrival. Both logs had the
-    /// entry that put the message there, so they had all entries before it: the two states agree on every body up to this one.
+    /// The body position of the newest message that `self` and `other` both have, with the same id and arrival time.
+    /// Both logs contained the entry that added this message, and so all earlier entries. The two states therefore
+    /// agree on every body up to this position.
     pub(in crate::machine) fn last_shared_body(&self, other: &Queues) -> Option<BodyAt> {
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
             let theirs = &other.queues[other.find(&row.name, row.side)?].backlog;

@@ -56,10 +56,11 @@ use wire::queues::{Body, Row, SubQueue};
 
 /// The offset of the queue reference in an encoded row.
 const QUEUE_AT: usize = 8;
-/// The number of messages that count as one row of a slice's budget. They are adjacent in memory, so they are cheap.
+/// The number of written messages that are charged as one row to the work budget (`Slice`) of a snapshot step. Messages
+/// are adjacent in memory, so they are cheaper to write than other rows.
 const MESSAGES_PER_ROW: usize = 12;
 
-/// The queues' tables in a snapshot, in their order.
+/// The snapshot tables that store queue state, in the order in which they are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::machine) enum QueueTable {
     Common,
@@ -77,8 +78,8 @@ pub(super) struct QueuesWalk {
     level: Level,
     common: Option<Vec<u8>>,
     places: Places,
-    /// The highest message id in the snapshot. `at` is the next (queue slot, id) to write, and `saved` has the original
-    /// encoding of the unwritten messages that have changed.
+    /// `upto` is the highest message id in the snapshot, and `at` is the next (queue slot, id) to write. `saved` keeps
+    /// the original encoding of each message that changed before it was written.
     upto: u64,
     at: (u32, u64),
     saved: BTreeMap<(u32, u64), Vec<u8>>,
@@ -86,7 +87,7 @@ pub(super) struct QueuesWalk {
     read: Vec<u32>,
 }
 
-/// Maps each queue's slot to its position in the running snapshot.
+/// Maps each queue's slot to the queue's position in the snapshot being written.
 #[derive(Default)]
 pub(super) struct Places {
     by_slot: Vec<u32>,
@@ -108,7 +109,8 @@ impl Places {
         put_u32_at(row, QUEUE_AT, self.by_slot[u32_at(row, QUEUE_AT) as usize]);
     }
 
-    /// Continues to write a table whose rows refer to a queue.
+    /// Writes the next slice of a table to the snapshot. In each row, the queue's slot is replaced by the queue's
+    /// position in the snapshot.
     fn walk<R: table::Row>(
         &self,
         table: &mut Table<R>,
@@ -124,7 +126,7 @@ impl Places {
     }
 }
 
-/// Saves a row for the running snapshot. Must be called before the row changes.
+/// Preserves a row's current state for the snapshot in progress. Must be called before the row changes.
 #[inline]
 fn save_row<R: table::Row>(table: &mut Table<R>, slot: u32, put: impl FnOnce(&mut Vec<u8>, &R)) {
     if table.owes(slot) {
@@ -247,7 +249,7 @@ impl Queues {
         SliceProgress::Done
     }
 
-    /// Saves a message for the running snapshot. Must be called before the message changes.
+    /// Preserves a message's current state for the snapshot in progress. Must be called before the message changes.
     #[inline]
     pub(super) fn save_message(&mut self, registry: &SessionRegistry, message: &QueueMessage) {
         let at = (message.queue, message.handle.id);
@@ -627,7 +629,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Frees as much of a table as `slice` allows. Returns true when the rest is cheap to drop.
+    /// Frees as many rows of a table as the work budget `slice` allows. Returns true once the table is cheap to drop.
     pub(in crate::machine) fn free_slice(&mut self, table: QueueTable, slice: &mut Slice) -> bool {
         match table {
             QueueTable::Common => {

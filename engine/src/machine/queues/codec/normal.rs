@@ -1,7 +1,10 @@
-//! The queues' snapshot rows in a form that is equal on all replicas, for the state's hash.
+//! Converts the queues' snapshot rows to a normal form that is equal on all replicas, so that they can be hashed.
 //!
-//! A row names its queue by that queue's position in the snapshot, and a run ends wherever a slice does. In the normal form, a row
-//! names its queue by a hash, and each message has its own row.
+//! The rows as written differ between replicas in two ways:
+//!
+//! - A row refers to its queue by the queue's position in the snapshot. The normal form uses a hash of the queue's row.
+//! - Several messages can share a row (a run, see `runs.rs`), and replicas may end their runs at different messages. In
+//!   the normal form, each message has its own row.
 
 use super::runs::RunReader;
 use super::{QUEUE_AT, QueueTable};
@@ -13,16 +16,18 @@ use xxhash_rust::xxh64::xxh64;
 /// The offset of the first byte after a row's queue reference.
 const AFTER_QUEUE: usize = QUEUE_AT + 4;
 
-/// Converts the rows of one snapshot, which come in the order in which they were written.
+/// Converts one snapshot's queue rows to a form that is equal on all replicas. Rows must be passed in the order in
+/// which they were written.
 #[derive(Default)]
 pub(in crate::machine) struct QueueRows {
-    /// The hash of each queue's row, by its position.
+    /// The hash of each queue's snapshot row, in the order of the rows.
     queues: Vec<u64>,
     scratch: Vec<u8>,
 }
 
 impl QueueRows {
-    /// Passes the normal form of a row to `each`, or that of each message if the row is a run.
+    /// Passes a snapshot row to `each` in normalized form. If the row encodes a run of messages, passes each message
+    /// separately.
     pub(in crate::machine) fn normalize(
         &mut self,
         table: QueueTable,

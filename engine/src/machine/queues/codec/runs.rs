@@ -1,4 +1,5 @@
-//! Delta encoding of waiting messages in a snapshot. Each takes a few bytes: its difference from what the previous message predicts.
+//! Runs: snapshot rows that each store several waiting messages of one queue. A message's fields are predicted from the
+//! previous message and only the differences are written, so most messages take a few bytes.
 //!
 //! ```text
 //! run:      0 u64, which is no id | queue u32 | message...
@@ -18,7 +19,7 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
-/// The maximum number of messages in one run.
+/// The maximum number of messages in one run, a sequence of messages that a snapshot encodes together.
 const RUN_MESSAGES_MAX: usize = 32;
 const GROUP_DIFFERS: u8 = 1 << 4;
 /// The baseline against which the first message of a run is encoded.
@@ -26,14 +27,16 @@ const BEFORE_FIRST: MessageHandle =
     MessageHandle { id: 0, body: BodyAt(0), pushed: Elapsed::ZERO, group: NIL, packed: 0 };
 
 impl MessageHandle {
-    /// Predicts the fields of the message `offset` places after this one, assuming similar messages from the same send.
+    /// Returns this message's id, body position, push time, and packed size and priority, with `offset` added to the
+    /// first two. An offset of 1 predicts the fields of the next message of the same send.
     fn numbers(&self, offset: u64) -> [u64; 4] {
         [self.id + offset, self.body.0.wrapping_add(offset), self.pushed.0, self.packed.into()]
     }
 }
 
 impl Queues {
-    /// Writes a run of `first` and as many of `others` as fit. Returns the number of messages and the last id.
+    /// Encodes `first`, and as many of `others` as fit, as one run of messages. Returns the number of messages written
+    /// and the last one's id.
     pub(in crate::machine::queues) fn put_run(
         &self,
         out: &mut Vec<u8>,
@@ -56,7 +59,7 @@ impl Queues {
                     put_varint(out, is ^ guess);
                 }
             }
-            // A change to no group is written too, as an empty name.
+            // An ungrouped message that follows a grouped one is written with an empty group name.
             if handle.group != before.group {
                 out[bits_at] |= GROUP_DIFFERS;
                 put_bytes(out, self.group_name(&message));
@@ -91,7 +94,7 @@ impl Queues {
     }
 }
 
-/// Decodes the messages of a run, each relative to the one before.
+/// Decodes a sequence of messages in which each is encoded relative to the previous one.
 pub(super) struct RunReader(MessageHandle);
 
 impl RunReader {
@@ -99,7 +102,8 @@ impl RunReader {
         RunReader(BEFORE_FIRST)
     }
 
-    /// The next message's handle without its group, and the group's name if that differs from the previous message's.
+    /// Decodes the next message. Returns its handle with the group unset, and its group's name if the group differs
+    /// from the previous message's.
     pub(super) fn next<'a>(
         &mut self,
         from: &mut RowReader<'a>,

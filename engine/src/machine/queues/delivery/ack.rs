@@ -118,9 +118,12 @@ impl Queues {
         Ok(())
     }
 
-    /// Finds the message that is in flight with this `id` and `delivery` number. If its visibility timeout or session
-    /// has expired and the timer is late, the delivery fails here and the call is refused. If the calling session `by`
-    /// is given, another principal's delivery is refused too.
+    /// Finds the message that is in flight with this `id` and `delivery` number.
+    ///
+    /// The visibility timeout or the consumer's session may have expired before its timer has fired. In that case this
+    /// function fails the delivery, as the timer would have, and returns `StaleDelivery`.
+    ///
+    /// If `by`, the caller's session, is given, a delivery to another principal is refused with `NotConsumer`.
     #[inline(always)]
     pub(in crate::machine::queues) fn delivered(
         &mut self,
@@ -140,7 +143,7 @@ impl Queues {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // A retained message gets the same error whether or not it has its own row.
+            // Return `MessageUnknown` for a retained message, to match retained messages that have no `MessageRow`.
             let is_retained = self.queues[message.queue].side == SubQueue::Kept
                 && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
@@ -164,7 +167,8 @@ impl Queues {
         Err(Code::StaleDelivery)
     }
 
-    /// Fails a delivery whose consumer's session has ended. Returns the queue, which the caller must advance.
+    /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller must then serve that
+    /// queue's waiters.
     pub(in crate::machine) fn orphan(&mut self, registry: &mut SessionRegistry, id: u64) -> u32 {
         let message = self.message_at(self.message_rows.find(&id).expect("it is in flight"));
         self.fail(registry, message, Event::Orphaned, 0);
@@ -248,7 +252,8 @@ impl Queues {
             extras.failures = extras.failures.saturating_add(1);
             extras.is_suspect |= is_lost;
             let (failures, policy) = (extras.failures, self.queues[queue].policy());
-            // A message that was lost together with others may not be the cause, so it gets another try.
+            // Dead-letter the message once it reaches the delivery limit. The exception is a message that timed out or
+            // lost its consumer along with others: it may not have been the cause, so it gets another try.
             let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
@@ -276,7 +281,8 @@ impl Queues {
         self.link(registry, message);
     }
 
-    /// The state of a message that is delayed until `deadline`. It blocks its group unless the policy is to skip it.
+    /// Returns the state for a message that is delayed until `deadline`. The message blocks its group unless the policy
+    /// says to skip it.
     pub(in crate::machine::queues) fn delayed(
         &self,
         queue: u32,
@@ -295,7 +301,8 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        // Expired messages halt nothing, so only this limit bounds them.
+        // Discard instead of dead-lettering if the queue is plain, or is a managed partition with `dead_max` expired
+        // dead letters. Expired messages never halt a queue, so nothing else bounds their number.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
@@ -336,7 +343,8 @@ impl Queues {
         let group = self.group_name(message).into();
         let is_grouped = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
-        // A group must not move to a new partition while it has dead letters here.
+        // Record that this dead letter pins its group, which must not move to a new partition while it has dead letters
+        // here.
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
         let mut extras = self.take(message).expect("a dead letter has a history");
         (extras.group, extras.expires, extras.is_suspect) = (group, None, false);
@@ -351,8 +359,11 @@ impl Queues {
     }
 }
 
-/// Whether two sessions belong to different principals. The leader cannot check this for a receipt that a client has guessed,
-/// because the entry that issues it may not be applied yet.
+/// True if the sessions `by` and `consumer` belong to different principals, neither of them anonymous. Always false
+/// below `Level::PROVISIONAL_GRANTS`.
+///
+/// The leader's check before proposing is not enough. A client can guess the receipt of a delivery whose entry is not
+/// applied yet, and the leader does not know that delivery's consumer.
 #[inline(never)]
 fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
     let (by, consumer) = (registry.principal(by), registry.principal(consumer));

@@ -1,4 +1,4 @@
-//! Delivery: choosing the next message and its consumer. `ack.rs` ends a delivery.
+//! Message delivery: chooses the next message and its consumer. The code that ends a delivery is in `ack.rs`.
 
 mod ack;
 pub(in crate::machine) mod receipts;
@@ -63,7 +63,7 @@ impl Queues {
             return Verdict::NotYet;
         }
         let found = self.find_cached(name, options.side).ok();
-        // A new call must not overtake waiters: any ready messages go to them first.
+        // Deliver immediately only if no earlier call is waiting, because a new call must not overtake waiters.
         let serves = |row: &Queue| {
             row.waitlist.is_empty()
                 && self.serves(row, options)
@@ -137,7 +137,7 @@ impl Queues {
         self.update_unserved(registry, queue);
     }
 
-    /// The first waiter, if the queue has a message for it.
+    /// Returns the queue's first waiter if a message can be delivered to that waiter.
     #[inline]
     pub(super) fn servable<'l>(
         &self,
@@ -156,7 +156,8 @@ impl Queues {
             && (!options.is_overflow || row.counts.ready >= row.policy().overflow_min.into())
     }
 
-    /// Updates the queue's deferred job, which exists while its first waiter could be served but has not been.
+    /// Schedules a deferred job to serve the queue if a message is available for its first waiter. Otherwise cancels
+    /// that job.
     #[inline]
     pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: u32) {
         let row = &self.queues[queue];
@@ -197,7 +198,8 @@ impl Queues {
         heads.min_by_key(|head| head.handle.pushed + step * head.handle.priority().into())
     }
 
-    /// The next message in round-robin order, at the first priority from `priority` on that has a deliverable message.
+    /// Returns the next deliverable message in round-robin order. Searches `priority` first, then the less urgent
+    /// priorities.
     fn head_from(&self, queue: u32, priority: u8) -> Option<QueueMessage> {
         let row = &self.queues[queue];
         let ungrouped = row.ungrouped.from(u64::from(priority) << ID_BITS).next();
@@ -213,8 +215,11 @@ impl Queues {
         }
     }
 
-    /// Counts up to `most` deliverable messages of each priority, in no order. A group that can deliver counts as its in-flight
-    /// limit, so the count is an estimate, but a priority is listed only if it has a deliverable message.
+    /// Counts the deliverable messages at each priority, up to `most` per priority. The priorities are in no particular
+    /// order.
+    ///
+    /// The counts are estimates, because each group that can deliver is assumed to supply as many messages as its
+    /// in-flight limit. The set of priorities is exact: one is listed only if it has a deliverable message.
     pub(super) fn deliverable(
         &self,
         queue: u32,
@@ -245,7 +250,8 @@ impl Queues {
             .is_some_and(|slot| self.message_rows[slot].expires() <= registry.expiry_clock())
     }
 
-    /// Expires the next message if its time to live has ended and its timer is late. Returns true if it did.
+    /// Expires the next message if its time to live has ended but its timer has not fired yet. Returns true if the
+    /// message expired.
     fn expire_next(
         &mut self,
         registry: &mut SessionRegistry,
@@ -279,7 +285,8 @@ impl Queues {
         true
     }
 
-    /// Delivers the next message, or several for a receive. The queue must have a deliverable message.
+    /// Delivers the next message for a pop request, or several for a receive request. The queue must have a deliverable
+    /// message.
     #[inline]
     fn deliver(
         &mut self,
@@ -344,7 +351,7 @@ impl Queues {
         Outcome::Deliveries(rows)
     }
 
-    /// The id of the next message for a reply that starts with `first`.
+    /// Chooses the next message to add to a reply whose first message is `first`, and returns its id.
     #[inline(always)]
     fn next_in_reply(&self, first: &QueueMessage, fill: Fill) -> Option<u64> {
         let next = match (fill, first.handle.group) {
@@ -357,7 +364,8 @@ impl Queues {
         next.map(|it| it.handle.id)
     }
 
-    /// True if there is memory to deliver a message. A delivery needs a row, which remains if the delivery fails.
+    /// True if there is memory to deliver a message. A delivery needs a `MessageRow`. The row is kept if the delivery
+    /// fails, so a redelivery needs no more memory.
     #[inline]
     fn has_room_for(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
         self.affords_delivery(message.queue)
@@ -365,14 +373,14 @@ impl Queues {
             || registry.level() < Level::BACKLOG_BUDGETS
     }
 
-    /// Whether this delivery of a message is in flight.
+    /// True if the delivery that the receipt identifies is still in flight.
     pub(super) fn is_in_flight(&self, Receipt { id, number }: Receipt) -> bool {
         let message_row = self.message_rows.find(&id).map(|slot| &self.message_rows[slot]);
         message_row.is_some_and(|it| it.delivery == number && it.state.stage() == Stage::InFlight)
     }
 
-    /// True if an earlier delivery timed out or lost its consumer. The message may be the cause, so it is delivered
-    /// alone.
+    /// True if an earlier delivery of the message timed out or lost its consumer. The message may have caused that
+    /// failure, so it is not batched with other messages.
     fn is_suspect(&self, message: &QueueMessage) -> bool {
         self.extras(message).is_some_and(|it| it.is_suspect)
     }

@@ -1,12 +1,13 @@
-//! Receipts: the per-message results of a call on several messages, in the form in which its session remembers them.
+//! Receipts: the per-message results of a call that acts on several messages, in the compact form that the caller's
+//! session stores.
 
 use crate::machine::queues::Queues;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::queues::Receipt;
 
-/// An immutable list of receipts. The usual case, consecutive ids with equal numbers, needs no allocation. Cloning
-/// never allocates.
+/// An immutable list of receipts. Usually the ids are consecutive and all `number` fields are equal, and such a list is
+/// stored without allocating. Cloning never allocates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Receipts(Packed);
 
@@ -43,7 +44,7 @@ impl Receipts {
             Packed::Listed(all) => all.len(),
         };
         (0..count).map(|nth| match self.0 {
-            // The ids can come from a client, so they may overflow.
+            // Use wrapping addition, because the ids can come from a client and may overflow.
             Packed::InRow { first, number, .. } => {
                 Receipt { id: first.wrapping_add(nth as u64), number }
             }
@@ -53,7 +54,8 @@ impl Receipts {
 }
 
 impl Queues {
-    /// Collects the receipts that `gather` appends to a reused buffer.
+    /// Calls `gather` with an empty scratch buffer, and returns the receipts that it appended. The buffer is reused
+    /// between calls.
     #[inline]
     pub(in crate::machine::queues) fn gather(
         &mut self,

@@ -24,7 +24,7 @@ const RELEASE: u8 = 0x84;
 const VOTE: u8 = 0x85;
 const INQUIRE: u8 = 0x86;
 
-/// A message about one partition of a topic, other than partition 0.
+/// A control message between a topic's coordinator (partition 0) and one of the topic's other partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Control<'a> {
     pub(in crate::machine::queues) topic: &'a [u8],
@@ -34,13 +34,15 @@ pub(in crate::machine) struct Control<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine::queues) enum Verb {
-    /// Hold the partition's name, unless another queue has it.
+    /// Asks the receiver to reserve the new partition's name, unless another queue uses it.
     Reserve { attempt: u64 },
-    /// Hold the partition, unless it has messages or schedules.
+    /// Asks the partition to stop accepting messages before its deletion. It refuses if it has messages or schedules.
     Seal { attempt: u64 },
-    /// The partition belongs to the topic, with this policy. Ends a hold.
+    /// Announces that the partition belongs to the topic, with this policy. If `Reserve` or `Seal` had blocked new
+    /// messages, the partition accepts messages again.
     Adopt { incarnation: u64, version: u64, policy: Policy },
-    /// The topic has no such partition. Ends a hold.
+    /// Announces that the topic has no such partition. If `Reserve` or `Seal` had blocked new messages to the queue
+    /// with that name, the queue accepts messages again.
     Release,
     /// The answer to `Reserve` or `Seal`.
     Vote { attempt: u64, refusal: Option<Code> },
@@ -48,7 +50,8 @@ pub(in crate::machine::queues) enum Verb {
     Inquire { incarnation: u64, is_empty: bool, policy: Policy },
 }
 
-/// True if a cross-shard message is a topic control message. A shard accepts none below level 14.
+/// True if a cross-shard message is a topic control message. A shard whose feature level is below 14 does not accept
+/// such messages.
 pub fn is_topic_control_message(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|kind| (RESERVE..=INQUIRE).contains(kind))
 }
@@ -119,7 +122,7 @@ impl<'a> Control<'a> {
         let from = &mut Reader::new(bytes);
         let (kind, topic, place) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
         let policy = |from: &mut Reader<'_>| {
-            Policy::read(from).ok().filter(|it| it.is_fit() && place < it.partitions)
+            Policy::read(from).ok().filter(|it| it.is_valid() && place < it.partitions)
         };
         let verb = match kind {
             RESERVE => Verb::Reserve { attempt: from.u64().ok()? },
@@ -146,7 +149,8 @@ impl<'a> Control<'a> {
     }
 }
 
-/// The most partitions that a topic can have: the name of each, with its number, must be valid.
+/// The maximum number of partitions for a topic with this name. Each partition's name, which includes its index, must
+/// still be valid.
 pub(in crate::machine::queues) fn partitions_named(topic: &[u8]) -> u32 {
     let fits = |count: &u32| name::is_valid(&partition::name(topic, count - 1));
     [PARTITIONS_MAX, 100, 10].into_iter().find(fits).unwrap_or(1)

@@ -31,15 +31,15 @@ use wire::Code;
 use wire::message::QueueConfigure;
 use wire::queues::{Policy, SubQueue};
 
-/// A creation, growth or deletion in progress.
+/// A topic's creation, growth or deletion that is in progress.
 pub(in crate::machine::queues) struct Change {
     /// Distinguishes this change's votes from those of an earlier change.
     pub(in crate::machine::queues) attempt: u64,
     pub(in crate::machine::queues) deletes: bool,
-    /// The partitions that vote.
+    /// The indices of the partitions that vote on the change.
     pub(in crate::machine::queues) places: Range<u32>,
     pub(in crate::machine::queues) phase: Phase,
-    /// The time at which the coordinator sends the vote requests or, once they are sent, the result.
+    /// The time of the coordinator's next step: sending the vote requests or, if they were sent, announcing the result.
     pub(in crate::machine::queues) due: Elapsed,
 }
 
@@ -49,14 +49,14 @@ pub(in crate::machine::queues) enum Phase {
     Voting {
         missing: u32,
     },
-    /// A partition has refused. The client's next retry gets this code.
+    /// A partition has refused the topic change. The client's next retry gets this error code.
     Refused(Code),
-    /// Committed or aborted; the result is still to be announced.
+    /// The topic change was committed or aborted, but the result has not been announced yet.
     Ended,
 }
 
 impl Queues {
-    /// Partition 0 of a topic, with its slot.
+    /// Returns the slot and state of a topic's coordinator, which is partition 0.
     fn coordinator(&self, topic: &[u8]) -> Option<(u32, &Partition)> {
         let queue = self.queues.find(topic)?;
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
@@ -66,7 +66,8 @@ impl Queues {
     /// recreated for an orphaned partition.
     ///
     /// # Errors
-    /// [`Code::Busy`] while new partitions are being reserved, and whatever one of them refuses with.
+    /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the reservation, its error
+    /// code is returned.
     pub(in crate::machine::queues) fn configure_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -101,7 +102,8 @@ impl Queues {
     /// Deletes a topic whose partitions are all empty.
     ///
     /// # Errors
-    /// [`Code::Busy`] while its partitions are being sealed, and [`Code::TopicInUse`].
+    /// [`Code::Busy`] while the partitions are being sealed, and [`Code::TopicInUse`] if a partition still has a
+    /// message or a schedule.
     pub(in crate::machine::queues) fn delete_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -125,7 +127,9 @@ impl Queues {
         self.delete(registry, queue, context)
     }
 
-    /// Starts or polls a change. After `Ok` the caller must commit it in the same entry.
+    /// Asks the partitions in `places` to vote on a topic change, or checks the vote in progress. Returns `Ok` once all
+    /// have agreed; the caller must then commit the change in the same log entry. If a partition has refused, returns
+    /// its error code. Until the vote is decided, returns `Busy`.
     fn poll_change(
         &mut self,
         registry: &mut SessionRegistry,
@@ -156,7 +160,9 @@ impl Queues {
         (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
     }
 
-    /// Whether a change will announce the topic's policy. During a deletion nothing else may: that would end the holds.
+    /// True if the topic has a change that has ended, or a deletion in progress. That change will announce the policy
+    /// to the partitions, so the caller must not. During a deletion, an extra announcement would make the sealed
+    /// partitions accept messages again.
     fn will_announce(&self, topic: &[u8]) -> bool {
         self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
     }
@@ -173,13 +179,20 @@ impl Queues {
         {
             change.phase = refusal.map_or(Phase::Voting { missing: missing - 1 }, Phase::Refused);
             assert!(missing as usize <= change.places.len(), "each partition votes once");
-            // A change on a slow cluster is not aborted while it makes progress.
+            // Each vote extends the timeout, so that a change on a slow cluster is not aborted while it makes progress.
             change.due = now + millis(TOPIC_CHANGE_MS_MAX);
         }
     }
 
-    /// Answers a partition's inquiry. If an orphaned partition has messages, its topic is recreated or grown to include
-    /// it. The partition repeats its inquiry as a client retries its call, so that change commits like any other.
+    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is the partition's incarnation and
+    /// policy, or `None` if the partition is empty.
+    ///
+    /// If the topic no longer includes a partition that is not empty, the topic is recreated or grown to include it. A
+    /// topic change commits only when its request is repeated. Here the partition's next inquiry takes the place of a
+    /// client's retry.
+    ///
+    /// Returns `Release` if the partition stays outside the topic and no change is pending. Otherwise there is no
+    /// reply.
     pub(in crate::machine::queues) fn on_inquiry(
         &mut self,
         registry: &mut SessionRegistry,
@@ -190,7 +203,8 @@ impl Queues {
     ) -> Option<Verb> {
         let current = self.coordinator(topic).map(|(_, it)| it.policy);
         if current.is_some_and(|policy| place < policy.partitions) {
-            // No reply is needed: every cause of an inquiry also makes the coordinator announce its policy.
+            // The partition still belongs to the topic. It needs no reply, because whatever made it ask (a restore, or
+            // reaching feature level 14) also makes the coordinator announce its policy.
             return None;
         }
         let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
@@ -209,7 +223,8 @@ impl Queues {
         (!self.changes.contains_key(topic)).then_some(Verb::Release)
     }
 
-    /// When a [`TOPICS`](crate::entry::kind::TOPICS) entry next has work; [`Elapsed::MAX`] = never.
+    /// Returns the time at which the next [`TOPICS`](crate::entry::kind::TOPICS) log entry is needed, or
+    /// [`Elapsed::MAX`] if no topic work is pending.
     #[inline]
     pub(in crate::machine) fn topics_due(&self) -> Elapsed {
         if self.due_partitions.is_empty() && self.changes.is_empty() {
@@ -219,8 +234,8 @@ impl Queues {
         self.changes.values().map(|it| it.due).fold(first, Elapsed::min)
     }
 
-    /// Does one piece of work that is due, which sends at most one message to each partition of a topic. False: none is due.
-    /// Changes go first, since clients wait for them.
+    /// Does one piece of due topic work, which sends at most one control message to each partition of a topic. Returns
+    /// false if no work is due. Pending topic changes go first, because clients wait for them.
     pub(in crate::machine) fn drive_next(
         &mut self,
         registry: &mut SessionRegistry,
@@ -256,7 +271,7 @@ impl Queues {
             return places.for_each(|place| send(Control { topic, place, verb }));
         }
         self.changes.remove(topic);
-        // A change that timed out is announced too, which ends its holds.
+        // Announce the result even if the change timed out, so that the partitions that voted accept messages again.
         self.announce(topic, places.end, send);
     }
 
@@ -270,8 +285,8 @@ impl Queues {
         let (topic, it) = (self.queues[queue].name.clone(), self.partition(queue));
         assert!(it.place == 0, "only partition 0 announces");
         if !it.is_managed {
-            // Until now clients distributed the policy, and may have stopped halfway. A new version overrides the
-            // partitions' copies.
+            // Below feature level 14, clients copied the policy to the partitions, and may have stopped halfway.
+            // Reissue the policy under a new version, so that it replaces whichever copy each partition has.
             let partitions = it.policy.partitions.min(partitions_named(&topic));
             let policy =
                 Policy { partitions, settled: it.policy.settled.min(partitions), ..it.policy };
@@ -285,7 +300,8 @@ impl Queues {
         }
     }
 
-    /// Sends the policy to each of the topic's partitions, and releases the other names below `end`.
+    /// Sends the policy to each of the topic's other partitions. A partition index below `end` that is not part of the
+    /// topic gets `Release` instead.
     fn announce(&self, topic: &[u8], end: u32, send: &mut impl FnMut(Control<'_>)) {
         let current = self.coordinator(topic).map(|(_, it)| it);
         let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
@@ -300,9 +316,11 @@ impl Queues {
         }
     }
 
-    /// Reconciles topics after a restore from a backup, whose shards were read at different times and whose cross-shard
-    /// messages are lost. Changes are aborted, every coordinator announces its policy under a new version, and every
-    /// other partition inquires.
+    /// Reconciles topics after a restore from a backup. A topic's partitions may disagree, because the shards were
+    /// backed up at different times and their cross-shard messages are dropped.
+    ///
+    /// Pending topic changes are aborted. Every coordinator will announce its policy under a new version, and every
+    /// other partition will ask whether it still belongs to its topic.
     pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
         for queue in 0..self.queues.slots() {

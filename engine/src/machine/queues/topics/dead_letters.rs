@@ -1,4 +1,5 @@
-//! A partition's summary of its dead letters, beyond their count. It is derived from them, and is in no snapshot.
+//! Counts of a partition's dead letters: how many expired, and how many belong to each message group. The counts are
+//! derived from the dead letters, and are not stored in snapshots.
 
 use crate::limits::DEAD_GROUPS_SCANNED_MAX;
 use crate::machine::queues::Queues;
@@ -11,13 +12,13 @@ use wire::queues::{Event, Failure, Row, SubQueue, partition};
 pub(in crate::machine::queues) struct DeadLetters {
     /// The number of messages that were dead-lettered because their time to live ended.
     pub(in crate::machine::queues) expired: u64,
-    /// The number of dead letters of each group. They keep the group in this partition, so that a redrive finds it
-    /// here.
+    /// The number of dead letters in each message group. A group with dead letters stays in this partition, so that a
+    /// redrive finds the group here.
     pub(in crate::machine::queues) groups: BTreeMap<Box<[u8]>, u64>,
 }
 
 impl DeadLetters {
-    /// Counts a dead letter that is added (1) or removed (-1).
+    /// Updates the counts for a dead letter. `by` is 1 when it is added, and -1 when it is removed.
     pub(in crate::machine::queues) fn count(&mut self, extras: &MessageExtras, by: i64) {
         let reason = Failure::each(&extras.history).flatten().last();
         if reason.is_some_and(|it| it.event == Event::Expired) {
@@ -36,7 +37,8 @@ impl DeadLetters {
         }
     }
 
-    /// True if one of the groups may map to a partition other than `place`, out of `partitions`.
+    /// True if a group with dead letters here maps to a partition other than `place`, in a topic of `partitions`
+    /// partitions. Also true if there are too many groups to check.
     pub(in crate::machine::queues) fn has_unmigrated_keys(
         &self,
         place: u32,
@@ -48,7 +50,8 @@ impl DeadLetters {
 }
 
 impl Queues {
-    /// Updates the summary for a message that enters (1) or leaves (-1) `queue`, if that is a dead-letter queue.
+    /// Updates the dead-letter counts when a message enters (1) or leaves (-1) `queue`. Does nothing unless `queue` is
+    /// a dead-letter queue.
     pub(in crate::machine::queues) fn count_dead(
         &mut self,
         queue: u32,

@@ -25,18 +25,23 @@ use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 /// The additional state of a queue that is a partition of a topic.
 pub(super) struct Partition {
     pub(super) number: u64,
-    /// The first version of its topic: a topic that is created again has a higher one. 0 = created below level 14.
+    /// The topic's first policy version. A topic that is deleted and created again gets a higher one. 0 = created below
+    /// feature level 14.
     pub(super) incarnation: u64,
     pub(super) version: u64,
-    /// Its policy was set at level 14 or later. From then on expired messages do not halt it, and dead letters keep their groups here.
+    /// True if the policy was set at feature level 14 or later. Expired messages then do not halt delivery, and a
+    /// message group cannot move to another partition while it has dead letters in this one.
     pub(super) is_managed: bool,
-    /// When partition 0 announces its policy, or another partition inquires; [`Elapsed::MAX`] = never.
+    /// The time of the next control message: partition 0 announces its policy, and any other partition asks whether it
+    /// still belongs to the topic. [`Elapsed::MAX`] = never.
     pub(super) due: Elapsed,
     /// The partition's index in its topic.
     pub(super) place: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
-    /// Upper bounds for unmigrated keys: the highest id of their messages, and the expiry of their deduplication ids.
+    /// Bounds on the unmigrated keys, which are still here although the policy assigns them to another partition. The
+    /// first value is the highest message id that may have such a key. The second is the time by which all
+    /// deduplication ids of such keys have expired.
     pub(super) unmigrated_keys: (u64, Elapsed),
     /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
@@ -55,7 +60,8 @@ pub(super) struct PolicyId {
 }
 
 impl Partition {
-    /// A partition that is not managed yet. It is due at once, when the shard reaches level 14.
+    /// Creates a partition that no coordinator manages yet. Its first control message is due as soon as the shard
+    /// reaches feature level 14.
     pub(super) fn new(number: u64, id: PolicyId, policy: Policy) -> Partition {
         Partition {
             number,
@@ -74,12 +80,14 @@ impl Partition {
         }
     }
 
-    /// Whether a version belongs to an earlier topic of this name.
+    /// True if a policy version belongs to an earlier, deleted topic with the same name.
     pub(super) fn is_newer_than(&self, version: u64) -> bool {
         (1..self.incarnation).contains(&version)
     }
 
-    /// Whether a policy belongs to another topic of this name. A partition that a client created knows only its version.
+    /// True if the policy `id` belongs to a different incarnation of the topic than this partition does. A partition
+    /// that a client created below feature level 14 has no incarnation. It counts as replaced if its policy version is
+    /// older than `id`'s incarnation.
     pub(super) fn is_replaced_by(&self, id: PolicyId) -> bool {
         match self.is_managed {
             true => self.incarnation != id.incarnation,
@@ -109,7 +117,7 @@ impl Breaker {
 }
 
 impl Queues {
-    /// The version of a queue's policy; 0 = it has none.
+    /// Returns the version of a queue's policy, or 0 if the queue has no policy.
     pub(super) fn version(&self, queue: Option<u32>) -> u64 {
         queue.and_then(|queue| self.queues[queue].partition.as_ref()).map_or(0, |it| it.version)
     }
@@ -138,7 +146,8 @@ impl Queues {
         }
     }
 
-    /// The policy that an `Open` or a `Set` gives to partition 0, whose slot is `found`.
+    /// Returns the policy that an `Open` or `Set` request would give to a topic's partition 0. `found` is that
+    /// partition's slot, if it exists.
     pub(super) fn requested_policy(
         &self,
         it: &QueueConfigure<'_>,
@@ -152,12 +161,14 @@ impl Queues {
             _ if it.version != known => return Err(Code::TopicChanged),
             _ => decode_policy(it.policy)?,
         };
-        // The name may belong to a partition of another topic, and a topic never shrinks.
+        // Refuse the policy if the queue is a partition of another topic, or if the policy would reduce the number of
+        // partitions.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
-        // Keys cannot have migrated yet to partitions that this policy only now adds.
+        // Cap `settled` at the current partition count, because no key can have migrated yet to the partitions that
+        // this policy adds.
         if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
@@ -165,7 +176,7 @@ impl Queues {
         Ok(policy)
     }
 
-    /// Whether a queue has messages, groups, schedules, or memos that are not void.
+    /// True if a queue has messages, groups, schedules or `Memo` records. Records left by a deleted topic do not count.
     pub(super) fn has_rows(&self, queue: u32) -> bool {
         let row = &self.queues[queue];
         !row.backlog.is_empty() || row.groups > 0 || row.memos > 0 || self.has_schedules(queue)
@@ -312,7 +323,7 @@ impl Queues {
         breaker.is_open
     }
 
-    /// A partition's oldest retained message: its sub-queue's slot, its id, and the end of its retention.
+    /// Returns the sub-queue slot, the id and the retention deadline of a partition's oldest retained message.
     fn oldest_retained(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
         let retained = row.side(SubQueue::Kept)?;
         let first = self.queues[retained].backlog.first()?;
@@ -363,20 +374,22 @@ impl Queues {
         queue
     }
 
-    /// True if the policy assigns a key to another partition.
+    /// True if the topic's policy assigns `key` to a partition other than `queue`.
     pub(super) fn is_unmigrated_key(&self, queue: u32, key: &[u8]) -> bool {
         let it = self.queues[queue].partition.as_ref();
         it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
     }
 
-    /// Records that a message with this key was accepted, in case the key is unmigrated.
+    /// Called when a message with `key` is accepted. If the policy assigns the key to another partition, extends
+    /// `Partition::unmigrated_keys` to cover the message.
     pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: u32, key: &[u8]) {
         if self.is_unmigrated_key(queue, key) {
             self.note_unmigrated_key(registry, queue);
         }
     }
 
-    /// Records that any current message or deduplication id of a partition may have an unmigrated key.
+    /// Records that the partition's current messages and deduplication ids may have keys that the policy assigns to
+    /// another partition.
     fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: u32) {
         let it = self.partition_mut(queue);
         it.unmigrated_keys = (registry.issued(), registry.clock() + millis(it.dedup_ms_max));
@@ -389,7 +402,7 @@ pub(super) fn decode_policy(bytes: &[u8]) -> Result<Policy, Code> {
 }
 
 impl Queue {
-    /// True if the partition may still have an unmigrated key.
+    /// True if the partition may still have a key that the policy assigns to another partition.
     pub(super) fn has_unmigrated_keys(&self, now: Elapsed) -> bool {
         let Some(it) = &self.partition else { return false };
         let ((upto, until), Policy { partitions, settled, .. }) = (it.unmigrated_keys, it.policy);

@@ -59,8 +59,8 @@ impl Queues {
         reply.map(|verb| Control { topic, place, verb })
     }
 
-    /// The slot of the queue `name`, if it is the partition with index `place` rather than a plain queue or another
-    /// topic.
+    /// Returns the slot of the queue `name` if that queue is a topic partition with index `place`. Returns `None` for
+    /// any other queue.
     fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
         assert!(place > 0, "partition 0 is the coordinator");
         let is_it = |queue: &u32| {
@@ -92,13 +92,13 @@ impl Queues {
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
-        // A partition that has agreed to its deletion must stay empty.
+        // Block new messages, because a partition that has agreed to its deletion must stay empty.
         self.set_held(queue, true);
         Ok(())
     }
 
-    /// Applies the coordinator's policy. A partition that is missing after a restore is created without a vote, because
-    /// clients already use its name.
+    /// Applies the coordinator's policy to a partition. If the partition is missing after a restore, this shard creates
+    /// it without first voting on the change, because clients already use its name.
     fn adopt(
         &mut self,
         registry: &mut SessionRegistry,
@@ -113,8 +113,8 @@ impl Queues {
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
-        // While this shard was below level 14, a client may have set a newer policy. The control message for that one
-        // will follow.
+        // While this shard was below feature level 14, a client may have set a newer policy. Keep it: the coordinator's
+        // message for the newer policy will follow.
         if before.is_none_or(|it| it.version <= id.version) {
             if before.is_none_or(|it| it.is_replaced_by(id)) {
                 self.void_memos(registry, queue);
@@ -138,7 +138,7 @@ impl Queues {
         if self.participant(name, place).is_none() {
             self.prune_queue(queue);
         } else if self.delete(registry, queue, context).is_err() {
-            // An orphan keeps its messages, and tries again later.
+            // An orphaned partition that still has messages keeps them, and asks the coordinator again later.
             self.set_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
         }
     }
@@ -154,7 +154,8 @@ impl Queues {
         let verb = Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy };
         let name = &self.queues[queue].name;
         let topic = partition::topic(name, it.place);
-        // Below level 14 a client could make any name a partition. Such a partition has no coordinator.
+        // Below feature level 14, a client could make a queue with any name a partition. If the name contains no topic
+        // name, there is no coordinator to ask, so stop inquiring.
         let has_topic = (1..name.len()).contains(&topic.len());
         if has_topic {
             send(Control { topic, place: it.place, verb });
@@ -162,8 +163,12 @@ impl Queues {
         self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
     }
 
-    /// Answers a client's request to adopt a policy. Returns the partition's version once it has reached the requested
-    /// one, or 0 if there is no partition.
+    /// Answers a client's request to adopt a policy, without changing anything: only the coordinator sets policies.
+    /// Returns the partition's policy version if it is at least the requested one, or 0 if the queue is neither a
+    /// partition nor reserved as one.
+    ///
+    /// Fails with `Busy` while the coordinator's policy has yet to arrive, and with `PolicyUnfit` if the queue is
+    /// partition 0 or has a different index.
     pub(in crate::machine::queues) fn await_policy(
         &self,
         it: &QueueConfigure<'_>,
@@ -181,7 +186,8 @@ impl Queues {
         }
     }
 
-    /// A client asks to delete a partition, before and after it deletes partition 0. Succeeds if the partition is empty, or gone.
+    /// Answers a client's request to delete a partition. Succeeds if the partition is empty or gone. A client sends
+    /// this request twice: before and after it deletes partition 0.
     pub(in crate::machine::queues) fn await_deletion(
         &self,
         it: &QueueConfigure<'_>,

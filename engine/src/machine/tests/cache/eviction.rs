@@ -1,4 +1,5 @@
-//! Tests of budgets from level 14 on: the leader's choice of victims, and namespaces that never evict.
+//! Tests of cache budgets at feature level 14 and above: the leader's choice of entries to evict, and namespaces that
+//! never evict.
 
 use crate::entry::kind;
 use crate::level::Level;
@@ -8,17 +9,17 @@ use crate::machine::{
     Applied, EvictionRound, Machine, MachineConfig, Outcome, View, new_entry_cost,
 };
 use std::collections::BTreeSet;
+use wire::cache::namespaces::{Policy, read_rows};
 use wire::message::{
     CacheAppend, CacheIncrement, CacheNeverEvicting, CachePolicies, CacheTouch, Eviction, OnFull,
 };
-use wire::namespaces::{Policy, read_rows};
 use wire::{Call, Code};
 
 const CALL: Call = Call::NONE;
-/// The cost of a key with a value of a few bytes.
+/// The bytes of cache budget that an entry with a short key and value uses.
 const SMALL: u64 = 112;
 
-/// A state machine at `level` with room for `keys` small keys.
+/// Creates a state machine at feature level `level` whose cache has room for `keys` small keys.
 pub fn kit_for(keys: u64, level: Level) -> Kit {
     let config = MachineConfig { cache_bytes_max: keys * SMALL, ..CONFIG };
     let mut kit = Kit::at(level, config);
@@ -49,7 +50,8 @@ fn left(kit: &Kit, keys: &[String]) -> usize {
     keys.iter().filter(|key| kit.machine.entry_deadline(key.as_bytes()).is_some()).count()
 }
 
-/// One round of the leader's work.
+/// Runs one round of the leader's background work on the cache: evicting entries, and moving older keys under their
+/// namespace's new budget (adoption). `copied` has the keys that near caches hold.
 fn round(kit: &mut Kit, copied: &BTreeSet<Vec<u8>>, awaits_readers: bool) -> EvictionRound {
     let mut choice =
         EvictionRound { awaits_readers, victims: vec![0; 8], ..EvictionRound::default() };
@@ -61,7 +63,7 @@ fn round(kit: &mut Kit, copied: &BTreeSet<Vec<u8>>, awaits_readers: bool) -> Evi
     choice
 }
 
-/// The leader works until nothing is left to do.
+/// Runs the leader's eviction rounds until the cache needs no more eviction.
 pub fn lead(kit: &mut Kit) {
     for _ in 0..100 {
         if !kit.machine.needs_eviction() {
@@ -280,7 +282,7 @@ fn a_budget_covers_older_keys_across_rounds_restarts_and_writes() {
     round(&mut kit, &BTreeSet::new(), false);
     restart(&mut kit);
     kit.machine.begin_leading();
-    // A round whose entry is lost.
+    // Simulate an adoption round whose log entry is lost.
     kit.machine.choose_adopted(&mut Vec::new());
     write_all(&mut kit, &own[..1]);
     lead(&mut kit);

@@ -85,7 +85,8 @@ fn below_level_14_the_entries_written_longest_ago_make_room() {
     assert_eq!(kit.put(1, "e", &vec![0; largest + 1]), refused(Code::OverBudget));
 }
 
-/// The payload of an entry that evicts what the leader chooses.
+/// Lets the leader choose entries to evict, and returns the payload of the `EVICT` entry. `copied` is a key that a near
+/// cache holds.
 fn choose(kit: &mut Kit, copied: &str) -> Vec<u8> {
     assert!(kit.machine.needs_eviction());
     let mut choice = EvictionRound { victims: alloc::vec![0; 8], ..EvictionRound::default() };
@@ -171,7 +172,7 @@ fn a_number_is_counted_up_and_keeps_its_time_to_live() {
     assert_eq!(increment(&mut kit, "k", -7, 100), done((-2_i64).cast_unsigned()));
     assert_eq!(kit.get(b"k").map(|(_, value)| value), Some(b"-2".to_vec()));
     kit.tick(60);
-    assert_eq!(increment(&mut kit, "k", 1, 0), done(1), "it began anew");
+    assert_eq!(increment(&mut kit, "k", 1, 0), done(1), "it began again");
 }
 
 #[test]
@@ -196,7 +197,7 @@ fn a_watch_from_before_the_change_log_is_refused() {
 }
 
 #[test]
-fn a_list_of_entries_has_each_once_and_is_read_in_pages() {
+fn a_listing_has_each_entry_once_and_is_read_in_pages() {
     let mut kit = Kit::open_to(1);
     kit.verify = Verify::Never;
     for n in 0..CACHE_SCANNED_MAX + 10 {

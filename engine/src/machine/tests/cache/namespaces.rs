@@ -5,23 +5,24 @@ use crate::level::Level;
 use crate::machine::tests::batch::{apply_batch, kit, put};
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Machine, Outcome};
+use wire::cache::namespaces::Policy;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CacheAppend, CacheTouch, Eviction};
-use wire::namespaces::Policy;
 use wire::{Call, Code};
 
 fn budget(kit: &mut Kit, name: &str, bytes_max: u64) -> Applied {
     kit.ask(Policy { bytes_max, ..Policy::DEFAULT }.request(Call::NONE, name.as_bytes()))
 }
 
-/// A machine with a budget of about 8 MiB.
+/// A state machine with a cache budget of about 8 MiB.
 fn large(level: Level) -> Kit {
     kit_for(74_898, level)
 }
 
 #[test]
 fn a_namespace_with_a_budget_makes_room_among_its_own_entries_also_after_a_restore() {
-    // Below level 14 a budget covers only the keys that are written after it.
+    // Below feature level 14, a namespace's budget covers only keys written after the budget was set. So "n/before"
+    // survives only at the older level.
     for (level, is_older_there) in [(Level::BACKLOG_BUDGETS, true), (Level::NEWEST, false)] {
         let mut kit = large(level);
         token(kit.put(1, "other", b"v"));

@@ -1,4 +1,5 @@
-//! Tests of lists of operations, and of reads with TTLs.
+//! Tests of `CacheApply`, which applies a list of cache operations, and of `CacheFetch`, which reads entries with their
+//! TTLs.
 
 use super::eviction::lead;
 use crate::entry::kind;
@@ -18,7 +19,7 @@ const CONFLICT: ops::Outcome = Err(Failure::Conflict);
 
 type Group<'a> = &'a [(&'a str, Op<&'a [u8]>)];
 
-/// Shard 0 of a cluster that was bootstrapped with `shards` shards.
+/// Creates a test kit for shard 0 of a cluster that was bootstrapped with `shards` shards.
 fn shard_of(shards: u32, cache_bytes_max: u64) -> Kit {
     let mut kit = Kit::at(Level::NEWEST, MachineConfig { cache_bytes_max, ..CONFIG });
     kit.apply(kind::SHARD_RANGE, &range_payload(0, shards));
@@ -57,7 +58,7 @@ fn apply(kit: &mut Kit, groups: &[Group<'_>]) -> Vec<ops::Outcome> {
     results(send(kit, groups))
 }
 
-/// The version, the remaining TTL and the value of each entry in the reply.
+/// Fetches `keys`, and returns the version, the remaining TTL and the value of each entry.
 pub fn fetch(kit: &Kit, keys: &[&str]) -> Result<Vec<(u64, u64, Vec<u8>)>, Code> {
     let (key, mut more) = (keys[0].as_bytes(), Vec::new());
     keys[1..].iter().for_each(|key| put_key(&mut more, key.as_bytes()));

@@ -4,16 +4,17 @@ use super::eviction::lead;
 use crate::machine::tests::batch::{apply_batch, kit, put};
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Machine, View};
+use wire::cache::namespaces::Policy;
 use wire::limits::OWNED_LEASE_MS;
 use wire::message::{
     CacheOwn, CacheUpdate, CacheWriteBack, Expect, NearCacheMode, WriteBackAction,
 };
-use wire::namespaces::Policy;
 use wire::{Call, Code};
 
 const KEY: &str = "n/{t}";
 
-/// A state machine with one owned entry, and that entry's version. The namespace has no room for a second entry.
+/// Builds a state machine with one entry that a near cache owns, and returns it with that entry's version. The
+/// namespace has no room for a second entry.
 fn owned() -> (Kit, u64) {
     let mut kit = kit();
     let (call, near_cache, key) = (Call::NONE, [9; 16], KEY.as_bytes());

@@ -1,11 +1,11 @@
-//! Random histories in which transactions wait for each other most of the time.
+//! Tests with random lock histories in which transactions spend most of their time waiting for each other.
 
 use crate::level::Level;
 use crate::machine::tests::oracle::Op;
 use crate::machine::tests::random::{Step, Trio};
 use wire::random::Random;
 
-/// A random operation that is far more often an acquire than a release.
+/// Generates a random operation, which is far more often an acquire than a release.
 fn contended_op(rng: &mut Random) -> Op {
     let (name, by) = (rng.u32(0..3) as u8, rng.u32(1..3) as u8);
     let (exclusive, wait) = (rng.u32(0..3) > 0, 100_000);
@@ -26,7 +26,8 @@ fn every_cycle_is_broken_at_once_by_its_youngest() {
         }
         for _ in 0..60 {
             let (session, op) = (rng.u32(1..5) as u8, contended_op(&mut rng));
-            // The reference model must give the same outcomes, so only members of a cycle are refused.
+            // `step` compares each outcome with the reference model's, which checks that only members of a cycle are
+            // refused.
             trio.step(Step::Call { session, again: 0, forget: u64::MAX, op });
             assert!(!trio.oracle.has_cycle(), "seed {seed}: a cycle remains");
         }

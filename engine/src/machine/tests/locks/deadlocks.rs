@@ -1,4 +1,4 @@
-//! Tests of the entry that breaks a cross-shard deadlock.
+//! Tests of the log entry that breaks a cross-shard deadlock.
 
 use crate::entry::kind;
 use crate::machine::tests::kit::*;
@@ -52,7 +52,7 @@ fn break_cycle(kit: &mut Kit, sequence: u64, holder: u8) -> Vec<(u8, u64, Outcom
     kit.wakes()
 }
 
-/// Session 1 holds the lock. Session 2 waits for it in call 5, and session 3 waits behind session 2.
+/// Sets up a lock that session 1 holds. Session 2 waits for it in call 5, and session 3 waits behind session 2.
 fn waiting() -> Kit {
     let mut kit = Kit::open_to(3);
     token(acquire(&mut kit, 1, 1, "lock"));

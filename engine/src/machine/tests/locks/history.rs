@@ -10,7 +10,7 @@ use wire::detail::owner;
 use wire::locks::history::{Deadlock, EndReason, Rows};
 use wire::message::{HistoryReport, LockAcquireIn, LockConvert, LockJournal, LockPast, LockTake};
 
-/// Queries the history, and calls `read` with how far back it reaches and with its rows.
+/// Queries the lock history, and calls `read` with the reply's `reaches_ms` and rows.
 fn told<T>(kit: &Kit, told: HistoryReport, lock: &str, read: impl FnOnce(u64, Rows<'_>) -> T) -> T {
     let (kind, body) =
         body(LockJournal::KIND, |b| LockJournal { told, lock: lock.as_bytes() }.encode(b));
@@ -23,7 +23,7 @@ fn told<T>(kit: &Kit, told: HistoryReport, lock: &str, read: impl FnOnce(u64, Ro
     read(past.reaches_ms, Rows::read(past.told, past.rows).unwrap())
 }
 
-/// The owner, ending and duration of each past grant or wait, newest first.
+/// Returns the owner, end reason and duration of each past grant or wait, newest first.
 fn stays(kit: &Kit, lock: &str) -> Vec<(u64, EndReason, u64)> {
     told(kit, HistoryReport::Lock, lock, |_, rows| {
         let Rows::Stays(stays) = rows else { panic!("{rows:?}") };

@@ -148,8 +148,8 @@ fn a_waiter_whose_session_is_over_is_not_granted() {
     let mut kit = Kit::open_to(1);
     kit.open_for(2, 1_000);
     kit.open_for(3, 60_000);
-    // The lease and session 2 expire in the same entry. The lease's timer fires first, when the session is already
-    // overdue.
+    // Session 1's lock lease and session 2 expire in the same entry. The lease's timer fires first, so the lock is
+    // freed while session 2 is overdue but still queued. The lock must go to session 3.
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 1_000));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
     assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
@@ -227,7 +227,7 @@ fn a_lock_is_handed_over_to_one_of_the_first_who_wait_and_to_none_behind_them() 
     assert!(matches!(kit.wakes()[..], [(n, 1, Outcome::Done { .. })] if n == first));
 }
 
-/// An acquire of the lock `l` with a minimum hold time.
+/// Builds an acquire request for the lock `l`, with a minimum hold time.
 fn held_at_least(call: Call, hold_min_ms: u32) -> LockAcquireFor<'static> {
     let (transaction, begun_ms, wait_ms, lease_ms, ahead_max) = (1, 0, 0, 0, u32::MAX);
     let (permits, weight, mode, name, note) = (0, 0, EXCLUSIVE, &b"l"[..], &b""[..]);

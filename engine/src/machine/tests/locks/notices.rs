@@ -5,7 +5,7 @@ use crate::machine::{Applied, ReadAsk, ReadAt, View};
 use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
 use wire::{Code, Detail};
 
-/// The notification that session `n` gets about a lock which it holds under `fence`.
+/// Returns the `LockNotice` that session `n` gets when it watches a lock that it holds with the fencing token `fence`.
 fn notice_for(
     kit: &Kit,
     n: u8,
@@ -51,7 +51,7 @@ fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
         Ok(0),
         "it wants to know of three"
     );
-    // A session cannot watch with another session's fence.
+    // A session cannot watch a lock with another session's fencing token.
     assert_eq!(waiters(&kit, 2, held), Err(Code::NotHolder));
     assert_eq!(waiters(&kit, 9, held), Err(Code::SessionUnknown));
     kit.release(1, "l", held.1);

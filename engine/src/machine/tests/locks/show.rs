@@ -13,7 +13,8 @@ use wire::random::Random;
 
 const TENURE: u64 = 5;
 
-/// The body of a read's reply, or `None` if a tick is needed first.
+/// Performs a read, and returns the reply's body. Returns `None` if a tick must be applied before the read can be
+/// answered.
 fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<Vec<u8>> {
     let at = ReadAt { clock: kit.now, tenure };
     match kit.machine.read(None, ReadAsk { kind, body: &body }, at) {
@@ -23,7 +24,7 @@ fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<V
     }
 }
 
-/// A lock's holders and waiters, each as a session and a number.
+/// A lock's holders as (owner, fence), and its waiters as (owner, ticket).
 type Shown = (Vec<(u64, u64)>, Vec<(u64, u64)>);
 
 fn show(kit: &Kit, name: &str) -> Option<Shown> {
@@ -40,7 +41,7 @@ fn show(kit: &Kit, name: &str) -> Option<Shown> {
     Some((held, queued))
 }
 
-/// All pages of a list: names and owners, and how many pages there were.
+/// Reads all pages of a lock list, and calls `between` between pages. Returns the listed names and owners.
 fn list(
     kit: &mut Kit,
     all: LockList<'_>,
@@ -90,7 +91,7 @@ fn a_lock_shows_who_holds_it_and_who_waits_the_next_one_first() {
     assert_eq!((held, queued.len()), (vec![(shown_session(3), three)], 1));
 }
 
-/// A non-waiting acquire in its own transaction.
+/// A template for an acquire request that does not wait and belongs to transaction 1.
 const FOR: LockAcquireFor<'_> = LockAcquireFor {
     call: wire::Call::NONE,
     transaction: 1,

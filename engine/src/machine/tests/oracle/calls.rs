@@ -6,7 +6,8 @@ use crate::machine::{Applied, Outcome};
 use wire::{Code, Detail};
 
 impl Oracle {
-    /// Applies a call. The back-references in `op` must already be resolved to a fence, a delivery or a version.
+    /// Applies a call of session `n`. The caller must already have replaced `op`'s `back` field with the fence,
+    /// delivery index or version that it refers to.
     pub fn call(&mut self, n: u8, sequence: u64, answered_below: u64, op: Op) -> Applied {
         let Some(session) = self.sessions.get_mut(&n) else {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
@@ -132,7 +133,7 @@ impl Oracle {
         Wait { ticket, session, by, sequence, deadline, exclusive, upgrades: false, span }
     }
 
-    /// Acknowledges a delivery, or gives it back after a delay.
+    /// Acks a delivery, or nacks it if `delay` is given.
     fn ack_or_nack(&mut self, name: u8, delivery: usize, delay: Option<u64>) -> Outcome {
         let (id, delivery) = self.deliveries.get(delivery).copied().unwrap_or((0, 0));
         let at = self.messages.iter().position(|l| l.id == id && l.name == name);

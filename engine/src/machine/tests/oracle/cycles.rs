@@ -1,4 +1,4 @@
-//! The reference model's lock conversions and deadlock detection, which tries every path, shortest first.
+//! The reference model's lock conversions and deadlock detection. Detection tries every wait-for path, shortest first.
 
 use super::{Hold, Oracle, OwnerId, Wait, begun, take};
 use crate::machine::Outcome;
@@ -20,13 +20,13 @@ impl Hold {
 }
 
 impl Oracle {
-    /// The fence that an owner has on a lock.
+    /// Returns the fencing token of an owner's grant of a lock, if the owner holds the lock.
     pub fn fence(&self, name: u8, who: OwnerId) -> Option<u64> {
         let hold = self.holds.get(&name)?.iter().find(|hold| hold.who() == who)?;
         Some(hold.fence)
     }
 
-    /// The grant that session `n` has under `fence`.
+    /// Returns session `n`'s grant with the fencing token `fence`.
     pub(super) fn hold_under(&mut self, name: u8, n: u8, fence: u64) -> Result<&mut Hold, Code> {
         let mut own = self.holds.entry(name).or_default().iter_mut().filter(|h| h.session == n);
         let Some(first) = own.next() else { return Err(Code::NotHolder) };
@@ -92,7 +92,7 @@ impl Oracle {
         Outcome::Done { token: fence }
     }
 
-    /// Notes an owner that began to wait or got a grant, and so may have closed a deadlock cycle.
+    /// Marks an owner for a deadlock check. Its new wait or grant may have completed a cycle.
     pub(super) fn suspect(&mut self, who: OwnerId) {
         let holds = self.holds.values().flatten().any(|hold| hold.who() == who);
         let waits = self.lock_waits.values().flatten().any(|wait| wait.who() == who);
@@ -101,7 +101,7 @@ impl Oracle {
         }
     }
 
-    /// Refuses the youngest transaction of each cycle that the last entry closed.
+    /// Aborts the wait of the youngest transaction in each deadlock cycle that the last log entry created.
     pub fn break_cycles(&mut self) {
         while let Some(who) = self.suspects.pop() {
             while let Some(mut cycle) = self.cycle(who) {
@@ -123,8 +123,8 @@ impl Oracle {
         }
     }
 
-    /// True if the wait-for graph has a cycle. Waits for a transaction that is not waiting itself are removed
-    /// repeatedly; any that remain imply a cycle.
+    /// True if the wait-for graph has a cycle. It repeatedly removes the edges to transactions that are not waiting;
+    /// any remaining edge implies a cycle.
     pub fn has_cycle(&self) -> bool {
         let mut waits: Vec<(OwnerId, OwnerId)> = Vec::new();
         for (name, all) in &self.lock_waits {
@@ -145,13 +145,14 @@ impl Oracle {
         }
     }
 
-    /// The shortest cycle through an owner, found by exhaustive search.
+    /// Returns the shortest deadlock cycle that includes the owner `who`, found by exhaustive search.
     fn cycle(&self, who: OwnerId) -> Option<Vec<(u8, Wait)>> {
         let lengths = if self.has_cycle() { 1..9 } else { 0..0 };
         lengths.into_iter().find_map(|length| self.path(who, who, length))
     }
 
-    /// A path of `length` waits from one owner to another, each with its lock's name.
+    /// Finds a chain of `length` waits that leads from owner `from` to owner `to`. Returns each wait with its lock's
+    /// name.
     fn path(&self, from: OwnerId, to: OwnerId, length: usize) -> Option<Vec<(u8, Wait)>> {
         let all = self.lock_waits.iter().flat_map(|(name, waits)| waits.iter().map(|w| (*name, w)));
         let mut own: Vec<_> = all.filter(|(_, wait)| wait.who() == from).collect();

@@ -1,4 +1,5 @@
-//! Tests of restoring a backup into a new cluster: no data is lost, nothing stays held, and no number is issued twice.
+//! Tests of restoring a backup into a new cluster. No data is lost, all locks and in-flight messages are released, and
+//! no fence, version or message id is issued twice.
 
 use crate::entry::kind;
 use crate::level::Level;
@@ -36,7 +37,7 @@ fn busy() -> Kit {
     for n in 0..6 {
         kit.push(1, "jobs", 10 - n, &[n; 20]);
     }
-    // One in flight for the first time, one for the second, one delayed.
+    // Put one message in flight for the first time and one for the second time, and delay a third.
     delivered(kit.pop(1, "jobs", 0, 60_000));
     let second = delivered(kit.pop(2, "jobs", 0, 60_000));
     kit.nack(2, "jobs", second, 0);
@@ -91,7 +92,8 @@ fn every_message_is_there_once_at_its_place_with_its_deliveries() {
         let view = other.machine.delivery((id, delivery)).expect("it is in flight");
         popped.push((view.label.priority, view.label.delivery, view.body.unwrap().payload[0]));
     }
-    // By priority; session 1, which had the first, ended before the snapshot.
+    // Each tuple is (priority, delivery count, payload byte), in priority order. The first two messages were also
+    // delivered before the backup, once and twice. Priority 7 is missing because that message is still delayed.
     assert_eq!(popped, [(5, 2, 5), (6, 3, 4), (8, 1, 2), (9, 1, 1), (10, 1, 0)]);
     let (_, deliveries) = delivered(other.pop(9, "single", 0, 60_000));
     assert_eq!(deliveries, 2, "nobody who waited got it on his way out");
@@ -123,7 +125,8 @@ fn numbers_go_on_above_all_that_can_have_been_issued_meanwhile() {
     let behind = Times { now_us: 5, ..TIMES };
     let first = issued(&mut kit.restored_from_backup(behind));
     assert!(first > TIMES.taken_us + TOKENS_SKIPPED, "a clock that went back counts for nothing");
-    // If the counter is ahead of the clock, assume that one number was issued per microsecond since the backup.
+    // Restore a state whose token counter is ahead of the clock. The restore assumes that one token was issued per
+    // microsecond since the backup, so it skips 10 more here.
     let mut ahead = kit.restored_from_backup(TIMES);
     let bytes = ahead.snapshot();
     let before = issued(&mut ahead);
@@ -195,7 +198,7 @@ fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_s
     let (mut at, mut entries) = (LossCursor::default(), 0);
     while kit.machine.bodies().usage(1).is_some() {
         let Some(loss) = kit.machine.find_lost(1, &mut at) else { continue };
-        // A new leader may propose the same entry again.
+        // Apply each entry twice, because a new leader may propose it again.
         (0..2).for_each(|_| _ = kit.apply(kind::PAGE_LOST, &loss.encode()));
         entries += 1;
     }

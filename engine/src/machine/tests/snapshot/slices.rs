@@ -1,4 +1,4 @@
-//! Tests of snapshots that are written in slices and loaded in pieces, with more rows than the random histories have.
+//! Tests of incremental snapshot writing and loading, on larger states than the randomized tests produce.
 
 use crate::machine::tests::kit::*;
 use crate::machine::{
@@ -201,8 +201,8 @@ fn a_machine_is_restored_in_slices_from_pieces_of_any_size() {
     assert!(Machine::restore(config, &bytes).is_ok());
 }
 
-/// Twelve sessions, five of them ended, and a hundred cache entries. Each live session holds ten locks, shares another,
-/// and has popped five messages.
+/// Builds a state with twelve sessions, five of them ended, and a hundred cache entries. Each live session holds ten
+/// locks, shares another, and has popped five messages.
 fn crowd() -> Kit {
     let mut kit = Kit::open_to(12);
     for n in 1..=7 {
@@ -261,7 +261,11 @@ fn a_slice_of_a_restore_reads_no_more_rows_grants_and_ended_ids_than_it_may() {
     while restore.slice(Slice { rows: 2, ..Slice::WHOLE }) == Ok(Restored::More) {
         slices += 1;
     }
-    // Sessions and ended ids; locks and grants; the queue and its messages; cache entries, and ordering them.
+    // The four parenthesized sums count, in order:
+    // - live sessions and the ids of ended ones;
+    // - locks and their grants;
+    // - the queue and its messages;
+    // - cache entries, once to read them and once to order them.
     let rows = (7 + 5) + (71 + 77) + (1 + 35) + (100 + 100);
     assert!(slices >= rows / 2, "{slices} slices for {rows} rows, two at a time");
     let machine = restore.finish().expect("all of it came");
@@ -278,7 +282,10 @@ fn a_slice_of_freeing_frees_no_more_rows_than_it_may_nor_what_a_row_owns() {
     let slice = Slice { rows: 2, ..Slice::WHOLE };
     let slices =
         1 + (0..1_000_000).take_while(|_| machine.free_slice(slice) == SliceProgress::More).count();
-    // Timers of sessions, grants and messages; rows, and what sessions own.
+    // The three parenthesized sums count, in order:
+    // - the timers of sessions, grants and in-flight messages;
+    // - the rows of cache entries, messages, sessions, locks, the queue and grants;
+    // - the grants and in-flight messages that sessions own.
     let rows = (7 + 77 + 35) + (100 + 35 + 7 + 71 + 1 + 77) + (77 + 35);
     assert!(slices >= rows / 2, "{slices} slices for {rows} rows, two at a time");
 }

@@ -1,11 +1,11 @@
-//! Budgets and limits, under splits and new settings.
+//! Tests of how cache budgets and a shard's limits change when the shard splits or gets new settings.
 
 use super::*;
 use crate::machine::ShardSettings;
 use crate::machine::tests::cache::eviction::lead;
 use wire::Code;
+use wire::cache::namespaces::{Policy, read_rows};
 use wire::message::{CacheNamespaces, CachePolicies, OnFull};
-use wire::namespaces::{Policy, read_rows};
 
 const MIB: u64 = 1 << 20;
 
@@ -22,7 +22,8 @@ fn never_evict(kit: &mut Kit, bytes_max: u64) -> Applied {
     kit.ask(Policy { bytes_max, ..Policy::DEFAULT }.request_with(OnFull::Refuse, Call::NONE, b"n"))
 }
 
-/// Writes keys of 10 kB with a prefix until one is refused, 200 at most. Returns how many were written.
+/// Writes 10 kB entries whose keys start with `prefix`, until a write is refused or 200 have succeeded. Returns how
+/// many were written.
 fn fill(kit: &mut Kit, prefix: &str) -> usize {
     let mut is_written = |n: &usize| {
         kit.answered_below = kit.sequences.get(&1).copied().unwrap_or(0);

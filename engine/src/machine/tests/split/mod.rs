@@ -1,4 +1,4 @@
-//! Tests of shard splits. A [`Shards`] is a cluster of state machines, and plays their leaders.
+//! Tests of shard splits. A [`Shards`] is a cluster of state machines, and simulates their leaders.
 
 mod budgets;
 mod outbox;
@@ -13,13 +13,13 @@ use wire::{Call, Request};
 
 const WHOLE: Range = Range { shard: 0, modulus: 1 };
 
-/// The `nth` name with this prefix that belongs to half `shard` of [`WHOLE`].
+/// Returns the `nth` name with this prefix that belongs to `shard` (0 or 1) once [`WHOLE`] is split in two.
 fn name_in(shard: u32, prefix: &str, nth: usize) -> String {
     let names = (0..).map(|n| format!("{prefix}{n}"));
     names.filter(|name| wire::name::shard(name.as_bytes(), 2) == shard).nth(nth).unwrap()
 }
 
-/// The only shard of a cluster, with four sessions.
+/// Creates an unsplit shard that owns all names, with four open sessions.
 fn whole() -> Kit {
     let mut kit = Kit::open_to(4);
     kit.apply(kind::SHARD_RANGE, &range_payload(0, 1));
@@ -34,7 +34,7 @@ impl Kit {
         self.apply(kind::SPLIT, &payload);
     }
 
-    /// Another replica, which is seeded from this one.
+    /// Creates another replica from a snapshot of this one.
     fn seeded(&mut self) -> Kit {
         let mut bytes = Vec::new();
         self.machine.seed_begin(&mut bytes);
@@ -43,7 +43,8 @@ impl Kit {
         Kit { machine, wakes: Vec::new(), sequences: self.sequences.clone(), ..*self }
     }
 
-    /// Freezes the shard, and returns its child. Both have taken their halves.
+    /// Freezes the shard for a split, and returns the child shard. Parent and child have each taken their half of the
+    /// range.
     fn cut(&mut self) -> Kit {
         let range = self.machine.range().unwrap();
         self.propose_split(range);
@@ -56,7 +57,7 @@ impl Kit {
         child
     }
 
-    /// Applies the split's entries until the phase is reached. Returns how many they were.
+    /// Applies the split's log entries until `phase` is reached. Returns the number of entries applied.
     fn lead_to(&mut self, phase: Phase) -> usize {
         let (mut cursor, mut payload, mut entries) = (SplitCursor::default(), Vec::new(), 0);
         while self.machine.phase() != phase {
@@ -68,7 +69,7 @@ impl Kit {
         entries
     }
 
-    /// Splits the shard up to a phase, and returns both halves.
+    /// Runs a split until both resulting shards reach `phase`. Returns the parent and the child.
     fn halves_in(mut self, phase: Phase) -> [Kit; 2] {
         let mut child = self.cut();
         self.lead_to(phase);
@@ -109,7 +110,7 @@ impl Shards {
         owner
     }
 
-    /// Splits a shard, up to the end of the pause.
+    /// Splits the shard at index `at`, and advances both halves until they serve requests again.
     fn split(&mut self, at: usize) {
         let mut child = self.0[at].cut();
         self.0[at].lead_to(Phase::Sweeping);

@@ -17,7 +17,8 @@ fn group_of(kit: &Kit) -> GroupId {
 }
 
 impl Shards {
-    /// Makes a shard send its due control messages, and delivers the first one for each receiver.
+    /// Makes the shard at index `at` put its due control messages into its outbox. Then delivers up to three messages
+    /// to each receiver, and acknowledges those that the receiver accepted.
     fn carry(&mut self, at: usize) {
         if self.0[at].machine.topics_due().is_some_and(|due| due <= self.0[at].now) {
             self.0[at].apply(kind::TOPICS, &1_u32.to_le_bytes());
@@ -47,7 +48,8 @@ impl Shards {
         }
     }
 
-    /// Retries a change of the topic until it is done, and waits for its announcement. Returns the version.
+    /// Retries a change of the topic's policy until it is no longer refused as `Busy`. Then runs random steps so that
+    /// all outboxes drain. Returns the new policy version.
     fn configure(
         &mut self,
         rng: &mut Random,
@@ -65,11 +67,14 @@ impl Shards {
         });
         let applied = attempts.find(|it| *it != refused(Code::Busy)).expect("all partitions vote");
         (0..1_000).for_each(|_| self.random_step(rng));
-        assert!(self.0.iter().all(|kit| !kit.machine.has_outbox_messages()), "all mail is taken");
+        assert!(
+            self.0.iter().all(|kit| !kit.machine.has_outbox_messages()),
+            "all messages are taken"
+        );
         token(applied)
     }
 
-    /// The policy's version in each of the first partitions.
+    /// The policy version that each of the topic's first `partitions` partitions has.
     fn versions(&mut self, partitions: u32) -> Vec<u64> {
         let version = |place| {
             let name = &partition::name(TOPIC, place);
@@ -106,7 +111,7 @@ fn a_full_outbox_still_forwards_and_takes_nothing_that_it_cannot_forward() {
         parent.apply(kind::OUTBOX_SEND, b"\x01\0\0\0mail"),
         Applied::Done(Outcome::refused(Code::Busy))
     );
-    // A vote for a topic of the child.
+    // Encode a `Vote` control message for a topic that belongs to the child shard.
     let mut vote = vec![0x85];
     name_in(1, "t", 0).as_bytes().write(&mut vote);
     vote.put_u32(1);

@@ -1,12 +1,13 @@
-//! The phases of a split, and what each half inherits.
+//! Tests the phases of a shard split, and the state that the parent and the child each inherit.
 
 use super::*;
 use crate::machine::tests::batch::{apply_batch, put};
 use crate::machine::tests::cache::ops::{encoded, fetch, results, set};
 use crate::machine::{Corrupt, Outcome, Times};
 use crate::time::millis;
+use wire::Code;
+use wire::cache::{ChangeKind, read_changes};
 use wire::message::*;
-use wire::{Code, lines};
 
 #[test]
 fn a_split_needs_the_shards_own_range_and_an_empty_outbox() {
@@ -94,7 +95,8 @@ fn a_list_whose_keys_a_split_separates_is_refused_unless_it_was_applied_before_t
 #[test]
 fn the_pause_expires_no_session_and_revives_none() {
     let mut kit = whole();
-    // More sessions are due at the cut than its entry ends.
+    // Open many sessions that will have expired by the time of the split. One entry does a limited amount of work, so
+    // the `SPLIT` entry cannot end them all.
     for n in 6..=u8::MAX {
         kit.open_for(n, 1_000);
         token(kit.acquire(n, "l", SHARED, 0, 0));
@@ -164,10 +166,10 @@ fn a_watch_from_before_the_cut_gets_each_change_from_one_half() {
     for (mut half, key) in kit.halves_in(Phase::Serving).into_iter().zip(&keys) {
         token(half.delete(1, key, (0, 0)));
         let answer = half.answer(CacheWatch { cursor, wait_ms: 0, prefix: b"" });
-        let changes = lines::read_changes(CacheChanges::decode(&answer).unwrap().rows).unwrap();
+        let changes = read_changes(CacheChanges::decode(&answer).unwrap().rows).unwrap();
         let seen: Vec<_> = changes.iter().map(|it| (it.key, it.became)).collect();
         let key = key.as_bytes();
-        assert_eq!(seen, [(key, lines::ChangeKind::Passed), (key, lines::ChangeKind::Deleted)]);
+        assert_eq!(seen, [(key, ChangeKind::Passed), (key, ChangeKind::Deleted)]);
     }
 }
 

@@ -1,6 +1,8 @@
-//! Random histories: shards that split behave together as one that does not.
+//! Runs the same random calls on a cluster whose shards split and on one that keeps a single shard, and compares the
+//! results.
 //!
-//! The counters of the halves diverge, so tokens are compared by the order in which each name first shows them.
+//! After a split, each half issues tokens from its own counter, so token values differ between the two clusters. A
+//! token is therefore compared by its position among the tokens seen for the same name.
 
 use super::*;
 use crate::machine::{MachineConfig, Outcome, Slice, SliceProgress};
@@ -14,12 +16,12 @@ use wire::random::Random;
 
 const NAMES: [&[u8]; 8] = [b"n/a", b"n/b", b"n/c", b"n/d", b"n/e", b"n/f", b"n/g", b"n/h"];
 
-/// A cluster, and what its clients know.
+/// A test cluster, with the tokens that its clients have seen and the calls that they have made.
 struct World {
     shards: Shards,
-    /// The tokens and ids seen so far, by name.
+    /// The tokens and ids seen in replies so far, with one list for each entry of `NAMES`.
     tokens: [Vec<u64>; NAMES.len()],
-    /// The name of each call, by session and sequence.
+    /// Maps (session, sequence number) to the index in `NAMES` of the call's target.
     calls: BTreeMap<(u8, u64), usize>,
 }
 
@@ -44,7 +46,8 @@ impl Draw<'_> {
         let (is_counted, by) = (u32::from(mode == LockMode::Counted), self.rng.u32(..3));
         LockAcquireFor {
             call: Call::NONE,
-            // A transaction uses only one name, because a cycle across two shards needs the leaders' detector.
+            // Derive the transaction from the name, so that it uses only one lock. A deadlock across two shards would
+            // need the leaders' deadlock detector, which this test does not run.
             transaction: u64::from(self.name[2]) * 4 + u64::from(by),
             begun_ms: by.into(),
             wait_ms: self.time(),
@@ -162,15 +165,15 @@ impl Draw<'_> {
 }
 
 impl World {
-    /// One shard, in which half of the names are topics.
+    /// Creates a world with one shard, in which half of the names are topics.
     fn new() -> World {
         let mut kit = whole();
         let room =
             crate::machine::QueueRoom { page_bytes: 1_000, ..crate::machine::QueueRoom::UNLIMITED };
         kit.apply(kind::QUEUE_ROOM, &room.encode());
-        let shared = wire::namespaces::Policy {
+        let shared = wire::cache::namespaces::Policy {
             sharing: NearCacheMode::WriteBack,
-            ..wire::namespaces::Policy::DEFAULT
+            ..wire::cache::namespaces::Policy::DEFAULT
         };
         assert_eq!(kit.calls(1, 1, shared.request(Call::NONE, b"n")), done(0));
         let policy = Policy {
@@ -193,7 +196,7 @@ impl World {
         World { shards: Shards(vec![kit]), tokens: Default::default(), calls: BTreeMap::new() }
     }
 
-    /// An outcome without its tokens, which are replaced by their ranks.
+    /// Formats an outcome for comparison. Each token is replaced by its position among the tokens seen for this name.
     fn describe(&mut self, name: usize, outcome: &Outcome) -> String {
         let tokens = &mut self.tokens[name];
         let mut rank = |token: u64| {
@@ -229,7 +232,8 @@ impl World {
         }
     }
 
-    /// The wakes since the last observation, and the results of reads and lists.
+    /// Returns sorted lines that describe the waiting calls that ended since the last observation, and the locks, keys
+    /// and queues that the shards list.
     fn observe(&mut self) -> Vec<String> {
         self.shards.0.iter_mut().for_each(|kit| kit.tick(0));
         let mut wakes: Vec<_> = self.shards.0.iter_mut().flat_map(Kit::wakes).collect();
@@ -270,11 +274,12 @@ impl World {
     }
 }
 
-/// Applies a split's next entry, unless it is lost, on the leader and on a replica that was just restored.
+/// Applies a split's next entry on `kit` and on a replica restored from its snapshot, and checks that they agree. The
+/// entry is applied zero to two times, to simulate lost and duplicate proposals.
 fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, rng: &mut Random) {
     let mut payload = Vec::new();
     let Some(kind) = kit.machine.next_split_entry(cursor, &mut payload) else { return };
-    // An entry that names fewer rows leaves the others to the next pass.
+    // Truncate the entry's list of rows at random. The next pass must drop the rows that were cut off.
     payload.truncate(rng.usize(..=payload.len()) + 12);
     let (before, mut sliced) = (kit.snapshot(), Vec::new());
     let config = MachineConfig { secret: Secret::new([3; 16]), ..CONFIG };
@@ -295,7 +300,7 @@ fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, rng: &mut Random) {
     assert_eq!(kit.wakes(), [], "dropping wakes nobody");
 }
 
-/// Returns the answers and observations from the first split on.
+/// Runs one random history, and returns its replies and observations from the first split on.
 fn run(seed: u64) -> Vec<String> {
     let (rng, mut cursors) = (&mut Random::new(seed), [SplitCursor::default(); 8]);
     let (mut one, mut many, mut seen) = (World::new(), World::new(), Vec::new());

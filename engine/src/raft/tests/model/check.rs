@@ -6,7 +6,8 @@ use super::space::View;
 pub const TERMS_MAX: usize = 4;
 pub const COMMITTED_MAX: usize = 6;
 
-/// The part of a state's history that the invariants and the scope depend on.
+/// The facts about the path to a state that are needed to check the invariants, and to enforce the search limits in
+/// `Scope`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct History {
     pub proposed: u8,
@@ -16,7 +17,7 @@ pub struct History {
     pub elected: [u8; TERMS_MAX],
     /// The committed entries in order, as term and payload.
     committed_log: [(u8, u8); COMMITTED_MAX],
-    /// The term in which each of those entries was committed.
+    /// The term in which each entry of `committed_log` was committed.
     counted: [u8; COMMITTED_MAX],
     committed: u8,
 }
@@ -43,7 +44,7 @@ impl History {
                 ));
             }
             *elected = name as u8;
-            // A leader of an older term may be elected late. It needs only the entries committed before its term.
+            // A leader of an older term may be elected late, so require only the entries committed before its term.
             let before = self.counted().iter().take_while(|c| **c < after.term).count();
             if !after.log.starts_with(&self.committed_log()[..before]) {
                 return Err(format!(
@@ -52,7 +53,8 @@ impl History {
                 ));
             }
         }
-        // A leader that does not vote steps down in the step in which it commits.
+        // Also count a node that led before this step, because a leader that is not a voter commits and steps down in
+        // the same step.
         let led = after.leads() || before.leads() && before.term == after.term;
         if led && after.commit > self.committed {
             self.commit(name, after)?;
@@ -92,7 +94,8 @@ pub fn holds(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     Ok(())
 }
 
-/// Every majority, with the fourth node or without it, has a majority of the three founding voters.
+/// Checks that each committed entry is durable on a majority of the three initial voters. Every quorum includes such a
+/// majority, whether or not the fourth node votes.
 fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     let committed_log = history.committed_log();
     for upto in 1..=committed_log.len() {
@@ -105,7 +108,7 @@ fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), S
     Ok(())
 }
 
-/// Logs that have an entry of the same index and term in common are the same up to there.
+/// Checks log matching: if two logs have an entry with the same index and term, they are identical up to that entry.
 fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     let (x, y) = (&nodes[a].log, &nodes[b].log);
     let agree = (0..x.len().min(y.len())).rev().find(|i| x[*i].0 == y[*i].0);
@@ -117,7 +120,7 @@ fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     }
 }
 
-/// A node that lacks what is committed finds no majority of its voters whose logs are not ahead of its own.
+/// Checks that a node which lacks a committed entry cannot be elected, because too many of its voters have newer logs.
 fn cannot_win(history: &History, slot: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     if nodes[slot].log.starts_with(history.committed_log()) {
         return Ok(());

@@ -1,9 +1,11 @@
-//! The search through all states.
+//! The model checker's search through all reachable states.
 //!
-//! A message may never arrive. So a state *covers* every state with the same nodes, the same history and a subset of
-//! its messages: it can reach everything that they can. Only uncovered states are expanded. To find those early, states
-//! are taken in the order of their progress, the one with the most messages first. A scope with a step limit goes
-//! breadth first.
+//! State A *covers* state B if they have the same nodes and history, and A has all of B's messages in flight. Any
+//! message may be lost, so A can reach everything that B can. The search therefore skips covered states.
+//!
+//! To find the covering states early, the search takes states in the order of their progress score, and among equals
+//! the one with the most messages first. If the `Scope` limits the number of steps, the search is breadth-first
+//! instead.
 
 use super::check::{self, History};
 use super::key::{MEMBERS, RENAMINGS, mix};
@@ -13,13 +15,14 @@ use super::survivors::Survivors;
 use super::{Beats, Scope};
 use std::collections::BTreeMap;
 
-/// The progress that a crash counts as. It exceeds all the progress that a crash can undo.
+/// The amount that a crash adds to a state's progress score, which orders the search. It exceeds all the progress that
+/// a crash can undo.
 const CRASH_PROGRESS: u32 = 1 << 12;
 
 /// A state of the whole cluster.
 struct State {
     number: u32,
-    /// How many steps led to it.
+    /// The number of steps from the initial state.
     depth: u32,
     nodes: [u32; SLOTS],
     /// The sent messages that can still have an effect, sorted. Each may arrive at any time, repeatedly or never.
@@ -34,25 +37,26 @@ pub struct Action {
     pub input: Input,
 }
 
-/// Coverage counters over the new states. A model that never reaches these cases proves nothing.
+/// Counts the interesting cases that the search has reached. Tests assert that the counts are positive, because a
+/// search that never reaches these cases proves nothing.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Seen {
     pub elections: u64,
     pub commits: u64,
     pub command_commits: u64,
-    /// An entry of an older term is committed together with one of the leader's term.
+    /// Counts commits that include an entry from an earlier term.
     pub older_commits: u64,
-    /// An entry was overwritten by a later leader's entry.
+    /// Counts overwrites of an entry by a later leader's entry.
     pub overwrites: u64,
-    /// A power failure lost unsynced records.
+    /// Counts power failures that lost unsynced records.
     pub losses: u64,
-    /// Two nodes lead, in different terms.
+    /// Counts states in which two nodes lead, in different terms.
     pub two_leaders: u64,
-    /// A change of members is committed.
+    /// Counts committed membership changes.
     pub changes: u64,
-    /// The learner is elected.
+    /// Counts elections that the learner won.
     pub learner_elections: u64,
-    /// After the loss of a node, the others elect the learner before they can elect a voter.
+    /// Counts node losses after which the survivors had to elect the learner before they could elect a voter.
     pub learner_rescues: u64,
 }
 
@@ -73,7 +77,7 @@ impl Seen {
     }
 }
 
-/// The result of a search.
+/// The result of the model checker's state-space search.
 pub struct Report {
     pub states: u64,
     pub steps: u64,
@@ -93,19 +97,21 @@ pub struct Violation {
     pub play: Vec<Action>,
 }
 
-/// The number of a state, and its messages in order, renamed.
+/// A state's number, and the sorted ids of its messages after the canonical renaming of nodes.
 type Net = (u32, Box<[u16]>);
 
 pub struct Explorer {
     scope: Scope,
     space: Space,
-    /// The states that no other covers, by the fingerprint of their nodes and their history.
+    /// The visited states that no other state covers (see `visit`), keyed by the fingerprint of their nodes and
+    /// history.
     visited: QuickMap<u64, Vec<Net>>,
-    /// How each state was reached, by its number.
+    /// Maps each state's number to its predecessor's number and the action that led from there.
     reached: Vec<(u32, Action)>,
-    /// Whether a later state covers it, by its number.
+    /// For each state number, true if a later state covers that state.
     covered: Vec<bool>,
-    /// States to expand, by their rank and then by their number of messages, descending.
+    /// The states that remain to be expanded. They are ordered by ascending progress score (or depth, if the number of
+    /// steps is limited), and then by descending number of messages.
     next: BTreeMap<(u32, usize), Vec<State>>,
     survivors: Survivors,
     steps: u64,
@@ -127,7 +133,7 @@ impl Explorer {
         }
     }
 
-    /// Visits every state of the scope, or `states_max` of them.
+    /// Visits every state within the scope's bounds, stopping early after `states_max` states.
     pub fn run(mut self, states_max: usize) -> Report {
         let (nodes, history) = self.space.initial_state();
         let initial_state = State { number: 0, depth: 0, nodes, net: Box::new([]), history };
@@ -176,7 +182,7 @@ impl Explorer {
     }
 
     fn expand(&mut self, state: &State) -> Result<(), Violation> {
-        // Under a step limit the state that covers this one may have fewer steps left.
+        // With a step limit, expand covered states too, because the covering state may have fewer steps left.
         let is_covered =
             |it: &Explorer| it.covered[state.number as usize] && !it.scope.is_limited();
         if is_covered(self) {
@@ -202,8 +208,9 @@ impl Explorer {
         Ok(())
     }
 
-    /// All possible next actions. Those that change no node come first, because they lead to a state that covers this
-    /// one.
+    /// Returns all possible next actions, starting with those that leave their node unchanged. Such an action can only
+    /// add messages, so the resulting state can reach everything that `state` can. `expand` can then skip the remaining
+    /// actions.
     fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(state.net.len() + 12);
         for (slot, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {
@@ -270,7 +277,8 @@ impl Explorer {
         Ok(())
     }
 
-    /// Records a state, and marks the earlier ones that it covers. Returns false if an earlier state covers it.
+    /// Records a state, and marks the earlier states that it covers: those with the same fingerprint and a subset of
+    /// its in-flight messages. Returns false if an earlier state covers the new one.
     fn visit(&mut self, state: &State) -> bool {
         let (fingerprint, renaming) = self.fingerprint(state);
         let mut net: Box<[u16]> =
@@ -288,7 +296,7 @@ impl Explorer {
         true
     }
 
-    /// The messages in flight after a step of the node in `slot`.
+    /// Returns the messages that are in flight after the node in `slot` takes a step.
     fn net(&mut self, state: &State, slot: usize, nodes: &[u32], outcome: &Outcome) -> Box<[u16]> {
         let mut net = Vec::with_capacity(state.net.len() + outcome.sent.len());
         for envelope in &state.net {
@@ -306,7 +314,8 @@ impl Explorer {
         net.into_boxed_slice()
     }
 
-    /// A hash of the nodes and the history that does not depend on the node ids, and the renaming that gives it.
+    /// Hashes the nodes and the history under each permutation of node ids, so that symmetric states get the same
+    /// result. Returns the smallest hash, and the index of its permutation in `RENAMINGS`.
     fn fingerprint(&self, state: &State) -> (u64, usize) {
         let mut all: Hashes = [0; RENAMINGS.len()];
         for node in state.nodes {
@@ -353,7 +362,7 @@ impl Explorer {
     }
 }
 
-/// Whether `all` has each of `some`. Both are in ascending order.
+/// Returns true if every element of `some` is in `all`. Both slices must be in ascending order.
 fn is_subset(some: &[u16], all: &[u16]) -> bool {
     let mut rest = all.iter();
     some.len() <= all.len() && some.iter().all(|one| rest.find(|other| *other >= one) == Some(one))

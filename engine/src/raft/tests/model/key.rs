@@ -18,11 +18,12 @@ use wire::peer;
 pub type Renaming = [u8; SLOTS];
 pub const RENAMINGS: [Renaming; 6] =
     [[0, 1, 2, 3], [0, 2, 1, 3], [1, 0, 2, 3], [1, 2, 0, 3], [2, 0, 1, 3], [2, 1, 0, 3]];
-/// The payload that stands for an entry with the members: this, plus 8 for each member and 1 for each voter.
+/// The model summarizes each entry's payload as one byte. For a configuration entry, that byte is `MEMBERS + 8 *
+/// members + voters`.
 pub const MEMBERS: u8 = 0x80;
 
-/// A node's key under a renaming. The omitted fields are constant, reset after each input ([`Node::forget_time`]), or
-/// only used for reporting.
+/// Returns the key that identifies a node's state, after renaming the nodes according to `to`. The omitted fields are
+/// constant, reset after each input ([`Node::forget_time`]), or only used for reporting.
 pub fn node(node: &Node, to: &Renaming) -> String {
     let Raft {
         group: _,
@@ -130,14 +131,14 @@ fn records(key: &mut String, records: &[Record], to: &Renaming) {
     }
 }
 
-/// A message's key under a renaming.
+/// Returns the key that identifies a message, after renaming its nodes according to `to`.
 pub fn envelope(envelope: &Envelope, to: &Renaming) -> String {
     let Envelope { from, to: target, packet } = envelope;
     let (from, target) = (renamed(*from, to), renamed(*target, to));
     format!("{from} {target} {} {:x?}", packet.kind.0, nameless(packet))
 }
 
-/// A message's bytes without the sender's incarnation, which follows from its node id.
+/// Encodes a message without the sender's incarnation, because the sender's node id determines the incarnation.
 fn nameless(packet: &Packet) -> Vec<u8> {
     let mut bytes = Vec::new();
     match packet.kind {
@@ -176,7 +177,8 @@ pub fn slots(slots: VoterSet, to: &Renaming) -> [bool; SLOTS] {
     all
 }
 
-/// The entries of a log: term and payload (a command's number, [`MEMBERS`] and more, or zero).
+/// Summarizes each entry of a log as (term, payload code). A command's code is its number, a configuration's code is
+/// [`MEMBERS`] or higher, and any other entry's code is 0.
 pub fn entries(restored: &crate::raft::Log) -> Vec<(u8, u8)> {
     let mut entries = Vec::new();
     let mut index = Index::ZERO.next();

@@ -49,19 +49,19 @@ mod survivors;
 
 use explore::{Explorer, Report};
 
-/// How many entries a message carries.
+/// The number of entries that one append message carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Batch {
     One,
     All,
 }
 
-/// The time at which a write becomes durable.
+/// The disk model, which determines when a write becomes durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disks {
-    /// At once.
+    /// A write is durable immediately.
     Immediate,
-    /// At any later moment.
+    /// A write becomes durable at any later time.
     Slow,
 }
 
@@ -78,9 +78,10 @@ pub struct Scope {
     pub terms: u8,
     pub commands: u8,
     pub crashes: u8,
-    /// Whether a fourth node is a learner, and the others must recover from the loss of any node.
+    /// True if a fourth node takes part as a learner. The search then checks that the group recovers from the loss of
+    /// any one node.
     pub learner: bool,
-    /// How often that node is promoted or removed, at most.
+    /// The maximum number of promotions and removals of the learner.
     pub changes: u8,
     pub batch: Batch,
     pub disks: Disks,
@@ -90,8 +91,13 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Parses "terms commands crashes steps" (0 steps = unlimited), followed by any of: "one" (entry per message),
-    /// "slow" (disks), "beats", "learner", and "change" once for each membership change.
+    /// Parses a scope such as "2 1 1 11 slow beats". The four numbers limit the terms, commands, crashes and steps (0
+    /// steps = unlimited). Any of these words may follow:
+    /// - "one": each append message carries one entry.
+    /// - "slow": writes become durable at any later time.
+    /// - "beats": a leader may send any number of heartbeats.
+    /// - "learner": a fourth node takes part as a learner.
+    /// - "change": allows one membership change. It may be repeated.
     fn parse(text: &str) -> Scope {
         let words: Vec<&str> = text.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<u32>().expect("a number");
@@ -111,7 +117,7 @@ impl Scope {
         }
     }
 
-    /// How many nodes take part.
+    /// The number of nodes that take part.
     fn nodes(&self) -> usize {
         node::VOTERS + usize::from(self.learner)
     }
@@ -154,10 +160,10 @@ fn prove(scopes: &[&str], states_max: usize) -> explore::Seen {
     seen
 }
 
-/// Scopes that a debug build explores within seconds.
+/// Search bounds small enough for a debug build to explore within seconds.
 const SMALL: &[&str] =
     &["1 0 1 0 slow", "1 1 1 13", "2 0 0 0", "2 1 1 11 slow beats", "2 0 0 8 learner change"];
-/// The scopes of `make model`.
+/// The search bounds that `make model` explores.
 const LARGE: &[&str] = &[
     "1 1 1 0 slow",
     "2 0 1 0",
@@ -176,7 +182,7 @@ fn no_state_of_a_small_scope_breaks_a_promise() {
     assert!(seen.changes > 0 && seen.learner_elections > 0 && seen.learner_rescues > 0);
 }
 
-/// `make model`. `SCOPE="2 1 1 12 slow"` explores that scope alone.
+/// Run by `make model`. Set, for example, `SCOPE="2 1 1 12 slow"` to explore only that scope.
 #[test]
 #[ignore = "takes minutes: make model"]
 fn no_state_of_a_large_scope_breaks_a_promise() {

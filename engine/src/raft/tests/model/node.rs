@@ -23,7 +23,7 @@ use wire::{Kind, peer};
 
 /// The number of initial voters, which are nodes 1 to 3.
 pub const VOTERS: usize = 3;
-/// The number of nodes, including the learner, which takes part only in some scopes.
+/// The number of nodes, including the learner. Only some model-checking configurations use the learner.
 pub const SLOTS: usize = VOTERS + 1;
 const LEARNER: NodeId = NodeId(SLOTS as u32);
 const GROUP: GroupId = GroupId(1);
@@ -36,28 +36,28 @@ const SOON: Time = Time(1);
 /// An event at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// This message arrives, once more or for the first time.
+    /// The message with this interned id arrives, possibly as a duplicate.
     Deliver(u16),
     /// The oldest unsynced batch becomes durable.
     Sync,
-    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted. A learner is
-    /// first asked for a pre-vote by a candidate with the oldest possible log.
+    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted. A timeout does
+    /// not make a learner campaign, so the learner is also sent a pre-vote request from a candidate with an empty log.
     Campaign,
     /// The node's election timeout passes, and it asks for pre-votes as in production.
     Timeout,
-    /// A leader promotes the learner, if it may.
+    /// If the node is the leader, it tries to promote the learner to a voter.
     Promote,
-    /// A leader removes that node, promoted or not, if it may.
+    /// A leader removes the fourth node, whether learner or voter, if the change is allowed.
     Remove,
     /// A heartbeat is due.
     Beat,
-    /// A client's command.
+    /// A client proposes this command.
     Propose(u8),
     /// The node loses power and restarts without its unsynced records.
     Crash,
 }
 
-/// A message on its way.
+/// A Raft message in transit.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Envelope {
     pub from: NodeId,
@@ -65,7 +65,7 @@ pub struct Envelope {
     pub packet: Packet,
 }
 
-/// The records of one iteration, and the messages that wait for their sync.
+/// The WAL records of one loop iteration, and the messages that are held until those records are synced.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub struct WalBatch {
     pub records: Vec<Record>,
@@ -119,7 +119,7 @@ impl Node {
             assert!(batch.held.is_empty(), "what is held waits for something");
             return;
         }
-        // The commit record is read only after a crash, so scopes without crashes omit it.
+        // The commit record is read only after a crash, so model configurations without crashes omit it.
         if self.raft.commit() > Index::ZERO && self.scope.crashes > 0 {
             batch.records.push(Record::Commit(self.raft.commit()));
         }
@@ -139,7 +139,8 @@ impl Node {
         self.call(batch, sent, |raft, out| raft.on_tick(LATER, out));
     }
 
-    /// Campaigns with all pre-votes granted. Pre-votes only prevent campaigns, so this allows more than reality does.
+    /// Starts an election as if all pre-votes were granted. Pre-votes can only prevent elections, so the model explores
+    /// a superset of the real behaviour.
     fn campaign(&mut self, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
         let (mut pre_votes, term) = (Vec::new(), self.raft.term().next().0);
         self.time_out(batch, &mut pre_votes);
@@ -189,7 +190,7 @@ impl Node {
         self.forget_time();
     }
 
-    /// Calls into the replica, and carries out its output.
+    /// Runs `call` on the Raft replica. Adds the resulting WAL records to `batch`, and the outgoing messages to `sent`.
     fn call(
         &mut self,
         batch: &mut WalBatch,
@@ -205,7 +206,8 @@ impl Node {
         if !out.persist.is_empty() {
             self.raft.on_appended(Position(self.batches.len() as u64 + 1));
         }
-        // The engine handles `Leave`, not Raft. `TimeoutNow` adds nothing, since any voter may campaign at any time.
+        // Drop two kinds of message. `Leave` is handled by the engine, not by Raft. `TimeoutNow` adds nothing, since
+        // the model lets any voter campaign at any time.
         let matters = |body: &Body| !matches!(body, Body::Leave(_) | Body::TimeoutNow(_));
         for message in out.messages.iter().filter(|message| matters(&message.body)) {
             let packet = Packet::encode(&message.body, self.raft.log(), &[]);
@@ -213,7 +215,7 @@ impl Node {
             let last =
                 if batch.records.is_empty() { self.batches.back_mut() } else { Some(&mut *batch) };
             match last {
-                // A sent message may arrive many times anyway, so hold only one copy.
+                // Hold only one copy of a message, because the model can deliver any sent message repeatedly.
                 Some(batch) if message.hold == Hold::AfterSync => {
                     batch.held.retain(|l| *l != envelope);
                     batch.held.push(envelope);
@@ -239,8 +241,8 @@ impl Node {
         }
     }
 
-    /// Resets all clock-dependent state, so that no stickiness period runs and no rejection is stale. Randomness
-    /// affects only timing, which the model leaves open anyway.
+    /// Resets all clock-dependent state, so that no vote is withheld for leader stickiness and no rejection is ignored
+    /// as stale. Randomness needs no reset: it affects only timing, and the model allows any timing.
     fn forget_time(&mut self) {
         let raft = &mut self.raft;
         raft.now = Time::ZERO;
@@ -256,7 +258,8 @@ impl Node {
             (follower.echoed, follower.heard_at) = (None, None);
             follower.floor = Time::ZERO;
             if follower.state == ProgressState::Replicate {
-                // This field affects only the window of entries in flight, which is never full here.
+                // Reset `sent_after`, so that it does not distinguish equivalent states. It affects only the limit on
+                // entries in flight, which the model never reaches.
                 follower.sent_after = Index::ZERO;
             }
         }
@@ -289,7 +292,7 @@ fn start(id: NodeId, scope: Scope, restored: PersistentState) -> Raft {
     raft
 }
 
-/// Restores these records with the production code.
+/// Rebuilds a node's persistent Raft state by replaying WAL records through the production recovery code.
 fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> PersistentState {
     let mut restored =
         PersistentState { log: crate::raft::Log::new(512), ..PersistentState::default() };
@@ -307,7 +310,7 @@ fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> PersistentState {
             }
             Record::Snapshot(..) => panic!("logs are kept whole"),
         };
-        done.expect("the journal tells a story that holds together");
+        done.expect("the WAL is consistent");
     }
     restored.check().expect("nothing is missing");
     restored

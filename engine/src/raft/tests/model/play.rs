@@ -48,7 +48,7 @@ fn lines(scope: &Scope, space: &mut Space, play: &[Action]) -> String {
             writeln!(text, "       sends {}: {}", envelope.to, envelope.packet.describe())
                 .expect("a string takes it");
         }
-        // An error here is the violation that ends the trace, which was already printed.
+        // An error here is the violation that ends the trace. That violation was already printed.
         let _ = history.on_step(slot, space.view(before), space.view(outcome.node));
         if outcome.node != before {
             writeln!(text, "       is {}", state(space.view(outcome.node)))
@@ -69,8 +69,8 @@ fn describe(space: &Space, input: Input) -> String {
             let envelope = space.envelope(envelope);
             format!("hears {}: {}", envelope.from, envelope.packet.describe())
         }
-        Input::Sync => "syncs its oldest unit".into(),
-        Input::Campaign | Input::Timeout => "loses patience".into(),
+        Input::Sync => "syncs its oldest batch".into(),
+        Input::Campaign | Input::Timeout => "times out".into(),
         Input::Promote => "promotes node 4".into(),
         Input::Remove => "removes node 4".into(),
         Input::Beat => "beats".into(),
@@ -85,7 +85,8 @@ fn state(view: &View) -> String {
     format!("{role} term {term} log {here} durable {durable} commit {commit}")
 }
 
-/// Each entry's term, and its command or its voters/members.
+/// Formats a log. A command is shown as `term:command`, a configuration as `term:voters/members`, and any other entry
+/// as `term`.
 fn log(entries: &[(u8, u8)]) -> String {
     let words: Vec<String> = entries
         .iter()

@@ -18,7 +18,7 @@ use wire::peer;
 pub type QuickMap<K, V> = HashMap<K, V, BuildHasherDefault<Quick>>;
 pub type Hashes = [u64; RENAMINGS.len()];
 
-/// The properties of a node that the invariants inspect.
+/// The parts of a node's state that the invariant checks read.
 #[derive(Clone, Debug)]
 pub struct View {
     pub term: u8,
@@ -29,11 +29,11 @@ pub struct View {
     /// The log that would survive a power failure.
     pub durable: Vec<(u8, u8)>,
     pub durable_term: u8,
-    /// The number of unsynced batches.
+    /// The number of write batches that have not been synced to disk.
     pub pending: u8,
-    /// The number of voters according to the node's log. They occupy the first slots.
+    /// The number of voters according to the node's log. The voters are the nodes with the lowest indexes.
     pub voters: u8,
-    /// A measure that rarely falls, except in a crash. It orders the search, and no result depends on it.
+    /// A progress score that rarely falls, except in a crash. It orders the search, and no result depends on it.
     pub progress: u32,
     granted: [bool; SLOTS],
     matched: [u64; SLOTS],
@@ -51,7 +51,7 @@ pub struct Outcome {
     pub sent: Vec<u16>,
 }
 
-/// An assertion of the production code that did not hold.
+/// The panic message of a failed assertion in the production code.
 pub type Failed = Rc<str>;
 type Done = Result<Rc<Outcome>, Failed>;
 
@@ -66,7 +66,7 @@ pub struct Space {
     nodes: Vec<Known>,
     by_hash: QuickMap<u64, u32>,
     envelopes: Vec<Envelope>,
-    /// A number for each message under each renaming.
+    /// Maps each message id to the message's id under each renaming of the nodes.
     renamed: Vec<[u16; RENAMINGS.len()]>,
     by_key: HashMap<String, u16>,
     by_envelope: HashMap<Envelope, u16>,
@@ -89,7 +89,8 @@ impl Space {
         }
     }
 
-    /// The first state. In a scope with a learner node 1 leads term 1, and all know that its first entry is committed.
+    /// Builds the initial state. If the scope has a learner, node 1 already leads term 1, and all nodes know that its
+    /// first entry is committed.
     pub fn initial_state(&mut self) -> ([u32; SLOTS], History) {
         let mut nodes: [Node; SLOTS] =
             core::array::from_fn(|slot| Node::new(NodeId(slot as u32 + 1), self.scope));
@@ -119,12 +120,12 @@ impl Space {
         &self.envelopes[envelope as usize]
     }
 
-    /// A number that equal messages have in common, once the nodes are renamed.
+    /// A message's id after the given renaming of the nodes. Messages that are then equal get the same id.
     pub fn renamed(&self, envelope: u16, renaming: usize) -> u16 {
         self.renamed[envelope as usize][renaming]
     }
 
-    /// How many states of a node there are, how many messages, and how often the replica was run.
+    /// The numbers of distinct node states, distinct messages and memoized replica steps.
     pub fn counts(&self) -> (usize, usize, usize) {
         (self.nodes.len(), self.envelopes.len(), self.done.len())
     }
@@ -166,8 +167,9 @@ impl Space {
         dead
     }
 
-    /// True for a request from a term that the node has durably left, if running it shows that the replica ignores it.
-    /// The reply with the newer term is not modelled.
+    /// True if a vote or append request can be dropped from the network: its term is below the receiver's durable term,
+    /// and a trial delivery leaves the receiver unchanged. The receiver would reply with its newer term, but the model
+    /// omits that reply.
     fn is_stale(&mut self, envelope: u16, node: u32) -> bool {
         let Envelope { packet, .. } = &self.envelopes[envelope as usize];
         let term = match packet.decode() {
@@ -253,7 +255,12 @@ fn progress(node: &Node, view: &View) -> u32 {
     terms + of_log(&view.log) + of_log(&view.durable) + rest
 }
 
-/// True for a reply that its receiver can never use: a durable term never falls, and a node campaigns once per term.
+/// True if a reply can never again affect its receiver, whose state is `view`. The reply's term must not exceed the
+/// receiver's durable term, and one of these must hold:
+/// - The receiver is not the candidate or leader of that term. It cannot return to that role, because a durable term
+///   never falls and a node campaigns once per term.
+/// - The reply refuses a vote, or grants one that is already counted.
+/// - The reply acknowledges less than the leader already knows of.
 fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
     let from = envelope.from.0 as usize - 1;
     let body = &envelope.packet.body;
@@ -269,7 +276,8 @@ fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
             let m = peer::AppendReply::decode(body).expect("an answer");
             let (term, durable) = (m.term, u64::from(view.durable_term));
             let leads = view.leads() && u64::from(view.term) == term;
-            // A later reply acknowledged more, and is still in the network.
+            // An acknowledgement below the match index is redundant, because the reply that acknowledged more is still
+            // in the network.
             let surpassed = m.reject == 0 && m.index < view.matched[from];
             term <= durable && (!leads || surpassed)
         }

@@ -9,21 +9,22 @@ use super::space::Space;
 use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 
-/// Rounds of timeouts: one to learn the highest term, one to elect a learner, one to elect a voter.
+/// The number of election timeouts that each surviving node is given. In the worst case, one round spreads the highest
+/// term, one elects the learner, and one elects a voter.
 const ROUNDS: usize = 3;
 
-/// The survivors that are known to recover.
+/// A cache of the sets of surviving nodes that are already known to elect a leader.
 #[derive(Default)]
 pub struct Survivors {
     tried: HashSet<u64, BuildHasherDefault<Quick>>,
     /// The hash of the role, term, vote and log of each interned node state.
     keys: Vec<u64>,
-    /// The number of recoveries that elected the learner first.
+    /// The number of simulated node losses after which the learner was the first node to be elected.
     pub by_learner: u64,
 }
 
 impl Survivors {
-    /// Checks that the state recovers from the loss of each single node.
+    /// Checks that, whichever one of `nodes` is lost, the remaining nodes can elect a leader.
     pub fn recover(&mut self, space: &Space, nodes: [u32; SLOTS]) -> Result<(), String> {
         for number in self.keys.len()..space.counts().0 {
             self.keys.push(key_of(space.node(number as u32)));
@@ -65,7 +66,7 @@ fn key_of(node: &Node) -> u64 {
     key::hash(&format!("{:?}", (node.id, role, raft.term(), raft.vote, raft.commit(), log)))
 }
 
-/// Gives one of `nodes` an input, and delivers in order all messages between them that follow from it.
+/// Gives `input` to the node at index `at`, then delivers all resulting messages among `nodes` in order.
 pub fn run(nodes: &mut [Node], at: usize, input: Input) {
     let mut sent = Vec::new();
     nodes[at].step(input, None, &mut sent);

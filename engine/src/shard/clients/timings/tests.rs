@@ -12,13 +12,13 @@ fn at(ms: u64) -> Time {
     Time(ms * 1_000_000)
 }
 
-/// Timings in which a request is slow from 100 ms on.
+/// Creates a `Timings` that reports a request as slow if it takes 100 ms or more.
 fn timings(traced: Traced) -> Timings {
     let slow_after = Some(Duration::from_millis(100));
     Timings::new(Observed { slow_after, traced }, 1, Secret::new([1; 16]))
 }
 
-/// A request whose first byte arrives at time 0, and its last at `whole_ms`.
+/// Simulates the arrival of a request: its first byte at time 0, and its last byte at `whole_ms`.
 fn arrive(timings: &mut Timings, whole_ms: u64, kind: Kind, id: [u8; 16]) -> Caller {
     let caller =
         Caller { kind, since: at(0), timing_state: TimingState::Arrived, ..Caller::of(CONN, 9) };

@@ -19,11 +19,11 @@ struct Waiting {
     caller: Caller,
 }
 
-/// The callers that wait in one shard.
+/// The callers that are waiting for a reply from one shard's leader.
 pub struct Calls {
     /// The proposed calls, in log order.
     proposed: VecDeque<Proposed>,
-    /// The calls that wait in the state machine. A retry replaces the caller of its call.
+    /// The calls that wait in the state machine. When a call is retried, the new caller replaces the stored one.
     waiting: HashTable<Waiting>,
     /// The hash key, which is secret because clients choose session ids.
     secret: Secret,
@@ -41,7 +41,7 @@ impl Calls {
         Calls { proposed: VecDeque::new(), waiting: HashTable::new(), secret }
     }
 
-    /// A caller's request was proposed at `index`.
+    /// Records that a caller's request was proposed at `index`.
     #[inline]
     pub fn propose(&mut self, index: Index, caller: Caller, call: CallId) {
         assert!(index > Index::ZERO, "an entry has an index");
@@ -51,7 +51,8 @@ impl Calls {
         self.proposed.push_back(Proposed { index, caller, call });
     }
 
-    /// Takes the caller of the entry applied at `index`, if this leader proposed it for a client.
+    /// Removes and returns the caller that awaits the log entry at `index`. Returns `None` if this leader did not
+    /// propose that entry for a client.
     pub fn take(&mut self, index: Index) -> Option<(Caller, CallId)> {
         let first = self.proposed.front()?;
         assert!(first.index >= index, "an entry was applied and its caller not answered");
@@ -72,13 +73,13 @@ impl Calls {
         None
     }
 
-    /// Takes the caller of a call whose wait has ended.
+    /// Removes a call that has finished waiting, and returns its caller.
     pub fn wake(&mut self, call: CallId) -> Option<Caller> {
         let found = self.waiting.find_entry(hash(&self.secret, &call), |w| w.call == call).ok()?;
         Some(found.remove().0.caller)
     }
 
-    /// All callers, proposed or waiting.
+    /// Returns the callers of all calls, both those that are proposed and those that wait in the state machine.
     pub fn into_callers(self) -> impl Iterator<Item = Caller> {
         let waiting = self.waiting.into_iter().map(|it| it.caller);
         self.proposed.into_iter().map(|it| it.caller).chain(waiting)

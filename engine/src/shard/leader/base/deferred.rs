@@ -20,22 +20,22 @@ use wire::Kind;
 /// The queue messages that a reply is to carry.
 #[derive(Clone, Debug)]
 pub enum Wanted {
-    /// The message of a pop: its id and its delivery number.
+    /// The id and delivery number of the message that a pop request delivers.
     Popped((u64, u32)),
-    /// The messages of a receive.
+    /// The messages that a receive request delivers.
     Received(Receipts),
-    /// The messages of a peek, given by the request's body.
+    /// The messages of a peek. The field is the body of the peek request, which selects them.
     Peeked(Arc<[u8]>),
 }
 
 /// A deferred reply.
 #[derive(Debug)]
 pub enum Item {
-    /// A read that has passed its barrier.
+    /// A read that has passed its read barrier, so it only remains to be answered.
     Read {
         /// The sender of the request.
         caller: Caller,
-        /// When the caller gives up.
+        /// The time at which the caller gives up.
         deadline: Time,
         /// The request's kind.
         kind: Kind,
@@ -91,7 +91,8 @@ impl Deferred {
         !self.ready.is_empty()
     }
 
-    /// Defers a reply. If only this iteration's budget stopped it, it is tried again in the next iteration.
+    /// Defers a reply. If the connection accepts large replies, the reply is retried in the next loop iteration,
+    /// because only this iteration's output budget blocked it.
     pub fn put(&mut self, item: Item, conns: &mut Conns) {
         let conn = item.caller().conn;
         self.backlogs.entry(key_of(conn)).or_default().items.push_back(item);
@@ -100,7 +101,7 @@ impl Deferred {
         }
     }
 
-    /// Marks a connection as ready, if it has deferred replies.
+    /// Schedules a connection's deferred replies, if it has any, for the next loop iteration.
     pub fn mark_ready(&mut self, conn: ConnId) {
         if let Some(backlog) =
             self.backlogs.get_mut(&key_of(conn)).filter(|backlog| !backlog.listed)
@@ -110,7 +111,8 @@ impl Deferred {
         }
     }
 
-    /// Marks every connection as ready that has deferred replies and may be sent more.
+    /// Marks a connection as ready if it has deferred replies and can accept large replies again. Checks every
+    /// connection.
     pub fn mark_all_ready(&mut self, conns: &mut Conns) {
         for (key, backlog) in &mut self.backlogs {
             let conn = ConnId { index: key.0, generation: key.1 };
@@ -126,13 +128,13 @@ impl Deferred {
         self.ready.len()
     }
 
-    /// Takes the replies of the next ready connection. Those that cannot be sent go back by [`Deferred::put_back`].
+    /// Takes the replies of the next ready connection. Return any that cannot be sent with [`Deferred::put_back`].
     pub fn take_ready(&mut self) -> Option<(ConnId, VecDeque<Item>)> {
         let conn = self.ready.pop_front()?;
         Some((conn, self.backlogs.remove(&key_of(conn))?.items))
     }
 
-    /// Returns the replies that could not be sent, in their order.
+    /// Requeues, in order, the replies that could not be sent.
     pub fn put_back(&mut self, conn: ConnId, items: VecDeque<Item>, conns: &mut Conns) {
         assert!(!items.is_empty(), "a connection is listed only for its replies");
         let before = self.backlogs.insert(key_of(conn), Backlog { items, listed: false });
@@ -149,7 +151,7 @@ impl Deferred {
         }
     }
 
-    /// Removes all replies, and passes the caller of each to `each`.
+    /// Removes all deferred replies, and calls `each` with every reply's recipient.
     pub fn drain(&mut self, mut each: impl FnMut(Caller)) {
         self.ready.clear();
         while let Some((_, backlog)) = self.backlogs.pop_first() {

@@ -1,6 +1,7 @@
-//! The leader's state that belongs to no service, and the operations that all services use.
+//! The leader state and operations that locks, queues and the cache have in common.
 //!
-//! A service gets a [`Context`]. Through it, it reads the replica, proposes entries, and makes requests wait.
+//! Each of these services gets a [`Context`], through which it reads the replica, proposes entries, and makes requests
+//! wait.
 
 pub mod calls;
 pub mod deferred;
@@ -26,9 +27,10 @@ use stage::{Awaited, Proposal, Stage};
 use wire::Code;
 use wire::peer::Probe;
 
-/// Leader state that belongs to no service.
+/// The leader state that locks, queues and the cache share: waiting requests, session renewals, and the progress of
+/// internal proposals.
 pub struct Base {
-    /// The term that this replica leads.
+    /// The term in which this replica is the leader.
     pub term: Term,
     pub calls: Calls,
     pub stage: Stage,
@@ -36,24 +38,24 @@ pub struct Base {
     pub deferred: Deferred,
     pub outage: Outage,
     renewals: Renewals,
-    /// The last tick that was proposed. The next one waits until it is applied.
+    /// The log index of the last proposed tick. No further tick is proposed until this index is applied.
     pub ticked: Index,
-    /// After a refused tick or renewal: the time of the next attempt.
+    /// The time at which to propose again after a tick or renewal entry was refused.
     retry_at: Time,
-    /// The last entry that was proposed to raise the feature level.
+    /// The log index of the last entry that was proposed to raise the feature level.
     raised: Index,
-    /// The last entry with a range or settings that this leader proposed.
+    /// The log index of the last entry that this leader proposed to set the shard's hash range or settings.
     pub configured: Index,
 }
 
-/// A leading replica, with its service-independent leader state.
+/// The leader's replica, together with the leader state that all services share.
 pub struct Context<'a> {
     pub replica: &'a mut Replica,
     pub base: &'a mut Base,
 }
 
 impl Base {
-    /// The state of a replica that has just been elected.
+    /// Creates the leader state for a replica that has just been elected.
     pub fn new(replica: &Replica, now: Time) -> Base {
         assert!(replica.raft.is_leader(), "only a leader has this state");
         Base {
@@ -76,7 +78,7 @@ impl Base {
         Context { replica, base: self }
     }
 
-    /// The next time at which there is work without any input.
+    /// The next time at which timer-driven work is due.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         if self.deferred.is_ready() {
@@ -97,9 +99,9 @@ impl Base {
         if self.renewals.is_due() { at.min(self.retry_at) } else { at }
     }
 
-    /// Answers every request that waits here, because the replica no longer leads.
+    /// Answers all waiting requests when the replica loses leadership.
     pub fn depose(mut self, replica: &Replica, step: &mut Step<'_>, hint: Hint) {
-        // A staged request was never proposed, so it can go straight to the next leader.
+        // A staged request was never proposed, so its client can safely be redirected to the next leader.
         let node =
             replica.raft.leader().filter(|leader| *leader != replica.node).or(replica.transferee);
         let redirect = Hint { node, engine: step.shared.engine, retry_ms: 0 };
@@ -121,7 +123,8 @@ impl Base {
 }
 
 impl Context<'_> {
-    /// Makes a write wait in the stage, or refuses it as busy if the stage is full.
+    /// Delays proposing a write until the event `awaited` occurs. Refuses the write as busy if there is no room to
+    /// stage it.
     pub fn hold_back(&mut self, step: &mut Step<'_>, awaited: Awaited, proposal: &Proposal<'_>) {
         assert!(
             awaited != Awaited::Transfer || self.replica.raft.is_transferring(),
@@ -138,7 +141,9 @@ impl Context<'_> {
         self.allows_cross_shard() && step.shared.envelopes.put(to, Probe::KIND, |b| probe.encode(b))
     }
 
-    /// Whether this replica sends and accepts cross-shard messages. Like a client's write, they wait until an outage is counted.
+    /// True if this replica may send and accept cross-shard messages. It must belong to a data shard whose feature
+    /// level is at least `Level::OUTBOX`. As with client writes, a new leader must first advance the expiry clock past
+    /// any outage.
     pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()

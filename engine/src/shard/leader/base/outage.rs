@@ -1,8 +1,10 @@
-//! A new leader counts an outage before it serves. [`crate::outage`] describes how nodes measure it.
+//! Before it serves, a new leader *counts* any outage: it advances the expiry clock by the time for which the shard was
+//! down. [`crate::outage`] describes how nodes measure that time.
 //!
-//! A leader whose reading is from a stamp, or ahead of its expiry clock, asks the voters for theirs. If a majority
-//! measured a later time, it commits that time in an [`kind::OUTAGE`] entry. Until then it holds reads back, refuses
-//! writes as busy, and proposes nothing else. After an ordinary election nothing is asked, and nothing waits.
+//! If the leader's own measurement comes from a stored timestamp, or is ahead of its expiry clock, it asks the voters
+//! for their measurements. If a majority measured a later time, it commits that time in an [`kind::OUTAGE`] entry.
+//! Until then it holds reads back, refuses writes as busy, and proposes nothing else. After an ordinary election
+//! nothing is asked, and nothing waits.
 
 use super::Context;
 use crate::effects::Note;
@@ -21,30 +23,32 @@ use wire::peer::{OutageAsk, OutageReply};
 
 /// The interval at which voters that have not answered are asked again.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// The longest wait for the remaining voters, when those that answered disagree.
+/// The longest time that a poll waits for the remaining voters, when a majority has answered but its measurements
+/// differ by more than `MARGIN`.
 const DISAGREEMENT_WAIT: Duration = Duration::from_millis(250);
 
-/// A replica's progress in counting an outage.
+/// A new leader's progress in adding an outage's duration to the expiry clock.
 pub enum Outage {
-    /// There is nothing to count.
+    /// There was no outage, or the expiry clock already includes it.
     Counted,
-    /// The replica leads a group below [`Level::OUTAGES`].
+    /// The replica leads a group whose feature level is below [`Level::OUTAGES`].
     BelowLevel,
     Asking(Box<Poll>),
-    /// The entry at this index counts the outage.
+    /// The `OUTAGE` entry has been proposed at this index, and is not applied yet.
     Committing(Index),
 }
 
-/// A leader's poll of the voters for the outage that they measured.
+/// The state of a poll in which the leader asks each voter for its measurement of an outage.
 pub struct Poll {
     began: Time,
     ask_at: Time,
-    /// Each voter's measurement, and the time at which its reply arrived.
+    /// Each voter's measurement of the outage, and the time at which its reply arrived.
     answers: BTreeMap<NodeId, (Elapsed, Time)>,
 }
 
 impl Outage {
-    /// Whether the leader must not serve yet.
+    /// True while the leader is polling the voters for an outage or committing the result. The leader must not serve
+    /// requests meanwhile.
     #[inline]
     pub fn is_pending(&self) -> bool {
         matches!(self, Outage::Asking(_) | Outage::Committing(_))
@@ -57,7 +61,8 @@ impl Outage {
 }
 
 impl Context<'_> {
-    /// Decides whether there is an outage to count. Called after an election, and when the level allows it.
+    /// Decides whether to poll the voters for an outage. Called after an election, and when the shard reaches
+    /// `Level::OUTAGES`.
     pub fn begin_outage(&mut self, step: &mut Step<'_>) {
         self.base.outage = Outage::Counted;
         if self.replica.group.shard().is_none() {
@@ -65,7 +70,8 @@ impl Context<'_> {
         }
         let is_live =
             step.shared.readings.get(self.replica.group).is_some_and(|it| !it.is_from_stamp);
-        // A leader that raises the level itself finds no deadline that was set at that level.
+        // Skip the poll if this leader itself raised the feature level. All deadlines set at the new level then date
+        // from its own term, so an earlier outage cannot affect them.
         let has_raised = self.base.raised > Index::ZERO;
         if self.replica.state.level() < Level::OUTAGES {
             self.base.outage = Outage::BelowLevel;
@@ -86,7 +92,8 @@ impl Context<'_> {
         }
     }
 
-    /// Entries were applied: they may have counted the outage, or raised the level.
+    /// Updates the outage state after entries were applied, which may include the `OUTAGE` entry or a higher feature
+    /// level.
     #[inline]
     pub fn review_outage(&mut self, step: &mut Step<'_>) {
         match self.base.outage {
@@ -104,7 +111,7 @@ impl Context<'_> {
         step.shared.readings.is_report_due = true;
     }
 
-    /// Continues the poll, if there is one.
+    /// Continues polling the voters for their outage measurements, if a poll is in progress.
     #[inline]
     pub fn advance_outage(&mut self, step: &mut Step<'_>) {
         if matches!(self.base.outage, Outage::Asking(_)) {
@@ -112,7 +119,8 @@ impl Context<'_> {
         }
     }
 
-    /// Asks the voters, and proposes their result.
+    /// Asks the voters for their outage measurements, and proposes an `OUTAGE` entry once a majority confirms an
+    /// outage.
     #[cold]
     fn poll_voters(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.group.shard().is_some(), "the meta group has no expiry clock");
@@ -145,7 +153,10 @@ impl Context<'_> {
         }
     }
 
-    /// The time that a majority of the voters measured at least; `None` while more answers are needed.
+    /// The highest expiry clock value such that a majority of voters measured at least that much.
+    ///
+    /// Returns `None` until a majority has answered. It also returns `None`, for up to `DISAGREEMENT_WAIT`, while the
+    /// missing answers might raise the result by more than `MARGIN`.
     fn measured_by_majority(&self, step: &Step<'_>) -> Option<Elapsed> {
         let Outage::Asking(poll) = &self.base.outage else { unreachable!("it is asking") };
         let configuration = self.replica.raft.configuration();

@@ -12,11 +12,13 @@ use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use wire::Kind;
 
-/// The delay before a refused tick or renewal is proposed again.
+/// The delay before the leader proposes a tick or session renewal entry again, after Raft refused it.
 const OWN_RETRY: Duration = Duration::from_millis(5);
-/// The interval at which an idle leader replicates its clock, while the state has any deadline.
+/// The interval at which an idle leader proposes a tick to replicate its clock, while the state machine has a pending
+/// deadline.
 pub const CLOCK_REPLICATED_EVERY: Duration = Duration::from_secs(10);
-/// The slack in the renewal table: it is swept when it exceeds twice the number of live sessions by this much.
+/// Ended sessions are removed from the renewal table once it has more than `2 * live sessions + RENEWAL_TABLE_SLACK`
+/// rows.
 const RENEWAL_TABLE_SLACK: usize = 1024;
 
 impl Context<'_> {
@@ -33,7 +35,7 @@ impl Context<'_> {
                 self.base.retry_at = step.now + OWN_RETRY;
             }
         }
-        // Sweep ended sessions once they are the majority of the table.
+        // Remove ended sessions from the renewal table once they make up most of it.
         let remembered = self.base.renewals.len();
         if remembered > RENEWAL_TABLE_SLACK
             && remembered > RENEWAL_TABLE_SLACK + 2 * self.replica.state.sessions()
@@ -46,7 +48,7 @@ impl Context<'_> {
             .replica
             .due
             .is_some_and(|due| due <= time || self.is_clock_replication_due(step.now));
-        // A due timer must fire without waiting for the next call.
+        // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the next client call.
         if due && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }
@@ -72,7 +74,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes the duration of leader stickiness. A refused proposal is tried again.
+    /// Proposes the stickiness period: the time for which a follower refuses votes after hearing from its leader. A
+    /// refused proposal is retried later.
     fn propose_stickiness(&mut self, step: &mut Step<'_>) {
         if step
             .shared
@@ -84,16 +87,17 @@ impl Context<'_> {
         }
     }
 
-    /// True if the state has a deadline, and no entry has replicated the clock for [`CLOCK_REPLICATED_EVERY`]. Time
-    /// that is not in the log is lost if all nodes fail.
+    /// True if the state machine has a pending deadline, and the newest log entry is at least
+    /// [`CLOCK_REPLICATED_EVERY`] old. A tick is then needed, because the time since the newest entry would be lost if
+    /// all nodes failed.
     fn is_clock_replication_due(&self, now: Time) -> bool {
         let replicated = self.replica.raft.log().last_time();
         self.replica.due.is_some()
             && self.replica.raft.clock(now) >= replicated + CLOCK_REPLICATED_EVERY
     }
 
-    /// Proposes a tick to replicate the clock, if the state has any deadline. A replica that restarts takes its clock
-    /// from the newest entry of its log, which may be old.
+    /// Proposes a tick to replicate the clock, if the state machine has a pending deadline. Without it, a restarted
+    /// replica's clock could be far behind, because it resumes from the newest entry of its log.
     pub fn replicate_clock(&mut self, step: &mut Step<'_>) {
         if self.replica.due.is_some() {
             self.propose_tick(step);
@@ -112,7 +116,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes a higher feature level, unless that is in progress. If it is refused, the caller tries again.
+    /// Proposes a higher feature level, unless an earlier level proposal is not applied yet. If the proposal is
+    /// refused, the caller must retry.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
         assert!(self.base.raised <= self.replica.raft.last_index(), "a leader's log is never cut");
         if self.base.raised <= self.replica.applied
@@ -122,8 +127,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes an entry that no client asked for. `None` if it is refused, and the caller must try again: there is no
-    /// room, the feature level is too low, an outage is still to be counted, or Raft does not accept it now.
+    /// Proposes an internal entry. Returns `None` if the WAL is full, the feature level is too low, an `OUTAGE` entry
+    /// must come first, or Raft refuses. The caller must then retry.
     pub fn propose_own(
         &mut self,
         step: &mut Step<'_>,

@@ -26,7 +26,7 @@ use wire::{Code, Kind};
 pub struct Query<'a> {
     /// The sender.
     pub caller: Caller,
-    /// Its principal.
+    /// The sender's principal.
     pub principal: PrincipalId,
     /// The feature level that the request needs.
     pub level: Level,
@@ -36,37 +36,37 @@ pub struct Query<'a> {
     pub deadline: Time,
 }
 
-/// A read that waits.
+/// A read that is queued until its read barrier is passed.
 #[derive(Clone, Copy, Debug)]
 pub struct HeldRead {
     /// The sender of the request.
     pub caller: Caller,
-    /// The barrier that it waits for.
+    /// The read barrier that must be passed before the read is answered.
     pub until: ReadBarrier,
-    /// When the caller gives up; [`Time::MAX`] = never.
+    /// The time at which the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     kind: Kind,
     body_bytes: usize,
 }
 
-/// Reads that wait, in the order in which they came.
+/// The queue of waiting reads, in arrival order.
 #[derive(Default)]
 pub struct HeldReads {
     held: VecDeque<HeldRead>,
-    /// The concatenated request bodies. The bytes before `taken` belong to reads that have left.
+    /// The concatenated request bodies. The bytes before `taken` belong to reads that were already dequeued.
     bodies: Vec<u8>,
     taken: usize,
 }
 
 impl HeldReads {
-    /// Holds a read back.
+    /// Queues a read to wait for the read barrier `until`.
     pub fn hold(&mut self, caller: Caller, ask: ReadAsk<'_>, until: ReadBarrier, deadline: Time) {
         let ReadAsk { kind, body } = ask;
         self.held.push_back(HeldRead { caller, until, deadline, kind, body_bytes: body.len() });
         self.bodies.extend_from_slice(body);
     }
 
-    /// The oldest read, and what it asks for.
+    /// Returns the oldest queued read and its request, without removing it.
     pub fn first(&self) -> Option<(HeldRead, ReadAsk<'_>)> {
         let read = *self.held.front()?;
         let end = self.taken + read.body_bytes;
@@ -74,7 +74,7 @@ impl HeldReads {
         Some((read, ReadAsk { kind: read.kind, body: &self.bodies[self.taken..end] }))
     }
 
-    /// The held requests, oldest first.
+    /// Iterates over the read requests that are being held back, oldest first.
     pub fn asks(&self) -> impl Iterator<Item = ReadAsk<'_>> {
         let mut rest = &self.bodies[self.taken..];
         self.held.iter().map(move |read| {
@@ -84,7 +84,7 @@ impl HeldReads {
         })
     }
 
-    /// Takes the oldest read out.
+    /// Removes and returns the oldest read.
     pub fn take(&mut self) -> Option<HeldRead> {
         let read = self.held.pop_front()?;
         self.taken += read.body_bytes;
@@ -112,13 +112,14 @@ pub enum Served {
     Yes,
     /// The reply is large, and must be deferred.
     Deferred,
-    /// The subject of the read has expired, but the expiry is not applied yet.
+    /// The item being read has expired, but the log entry that removes it is not applied yet.
     ExpiryPending,
     /// The read is a watch, and has nothing to report yet.
     Quiet,
 }
 
-/// Answers a read from the applied state. The read must have passed its barrier.
+/// Answers a read from the applied state. The caller must first wait for the read barrier, which ensures that the state
+/// is recent enough.
 #[inline]
 pub fn read(
     state: &State,
@@ -139,7 +140,8 @@ pub fn read(
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
         }
-        // A fill that had to wait gets the value, but may not cache it.
+        // A near cache's read that gets here is not recorded in the near-cache directory. So reply with a keep time of
+        // 0, which forbids caching the value.
         View::Entry { version, value }
             if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
         {
@@ -196,7 +198,8 @@ fn answer(
     Served::Yes
 }
 
-/// Whether a watch has found only changes that are hidden from it. A reply would reveal their timing, and use up its quota.
+/// True if a long-polling cache watch should keep waiting, because it has found only changes that its caller may not
+/// see. An empty reply would reveal the timing of those changes, and use up the caller's quota.
 fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
     let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.machine().mark();
     CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)

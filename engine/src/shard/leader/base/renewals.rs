@@ -17,7 +17,7 @@ use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use hashbrown::HashTable;
 
-/// The maximum number of renewals of a session per TTL.
+/// The maximum number of times that the leader renews a session within one TTL.
 const RENEWALS_PER_TTL: u32 = 8;
 
 struct Renewal {
@@ -25,22 +25,22 @@ struct Renewal {
     renewed_at: Time,
 }
 
-/// The time of each session's last renewal in this term, and the sessions that are due for one.
+/// Tracks when each session was last renewed in this Raft term, and which sessions are due for renewal.
 pub struct Renewals {
     renewed: HashTable<Renewal>,
-    /// Sessions for the next renewal entry.
+    /// The sessions to include in the next `RENEW` log entry.
     due: Vec<SessionId>,
     /// The hash key, which is secret because clients choose session ids.
     secret: Secret,
 }
 
 impl Renewals {
-    /// The state of a new leader, which has renewed no session yet.
+    /// Creates the empty table for a new leader, which has not renewed any session yet.
     pub fn new(secret: Secret) -> Renewals {
         Renewals { renewed: HashTable::new(), due: Vec::new(), secret }
     }
 
-    /// Notes a heartbeat, and makes the session due unless it was renewed recently.
+    /// Records a heartbeat, and marks the session as due for renewal unless it was renewed recently.
     pub fn touch(&mut self, now: Time, session: SessionId, ttl: Duration) {
         if self.due.len() >= RENEWALS_PER_ENTRY_MAX {
             return; // The next heartbeat renews it.
@@ -57,20 +57,20 @@ impl Renewals {
         self.due.push(session);
     }
 
-    /// Writes down the sessions to renew, as the payload of a renewal entry. They stay due until
-    /// [`Renewals::on_proposed`]: the entry may be refused.
+    /// Encodes the sessions that are due as the payload of a renewal entry. They stay due until
+    /// [`Renewals::on_proposed`] is called, because the entry may be refused.
     pub fn write_due(&self, payload: &mut Vec<u8>) {
         assert!(self.due.len() <= RENEWALS_PER_ENTRY_MAX, "a renewal entry is bounded");
         payload.clear();
         self.due.iter().for_each(|session| payload.extend_from_slice(&session.0));
     }
 
-    /// Whether a session is to be renewed.
+    /// True if any session is due for renewal.
     pub fn is_due(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Clears the due sessions, because their renewal entry was proposed.
+    /// Clears the list of sessions due for renewal, after their renewal entry has been proposed.
     pub fn on_proposed(&mut self) {
         self.due.clear();
     }
@@ -101,15 +101,15 @@ impl Context<'_> {
         self.is_backed(now, session, ttl)
     }
 
-    /// True if a session lives for a whole TTL from now, under any later leader too.
+    /// True if the session is guaranteed to live for a full TTL from now, even if the leader changes.
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
         let deadline = self.replica.state.session_deadline(session);
         let lasts = deadline.is_some_and(|deadline| deadline >= self.replica.raft.clock(now) + ttl);
-        // Later leaders share this leader's clock once an entry of its term is committed.
+        // Once this leader has committed an entry in the current term, all later leaders inherit its clock.
         lasts && self.replica.raft.is_confirmed(now)
     }
 
-    /// Notes a heartbeat of a session, and returns its TTL if it is alive.
+    /// Records a session's heartbeat. Returns the session's TTL, or `None` if the session is not open.
     pub fn touch(&mut self, now: Time, session: SessionId) -> Option<Duration> {
         let ttl = self.replica.state.session_ttl(session)?;
         self.base.renewals.touch(now, session, ttl);

@@ -31,12 +31,13 @@ use wire::Kind;
 /// The condition that a staged write waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Awaited {
-    /// The end of a leadership transfer: another replica leads, or the transfer has failed.
+    /// The write waits for a leadership transfer to succeed or fail.
     Transfer,
-    /// No near cache has the key with this ticket any more. Ticket 0 stands for all keys cached under earlier leaders.
-    /// See [`near`](crate::shard::leader::cache::near).
+    /// The completion of the invalidation with this ticket, after which no near cache has the invalidated key. Ticket 0
+    /// stands for all keys cached under earlier leaders. See [`near`](crate::shard::leader::cache::near).
     Invalidation(u64),
-    /// Until eviction has caught up with the writes. See [`evictions`](crate::shard::leader::cache::evictions).
+    /// Free space in the cache: eviction has caught up with the writes. See
+    /// [`evictions`](crate::shard::leader::cache::evictions).
     Room,
 }
 
@@ -45,7 +46,7 @@ pub enum Awaited {
 pub struct Proposal<'a> {
     /// The sender of the request.
     pub caller: Caller,
-    /// Its principal.
+    /// The sender's principal and its quotas.
     pub sender: Sender,
     /// The request's kind.
     pub kind: Kind,
@@ -53,13 +54,13 @@ pub struct Proposal<'a> {
     pub level: Level,
     /// The call's id.
     pub call: CallId,
-    /// When the caller gives up; [`Time::MAX`] = never.
+    /// The time at which the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     /// The request's body.
     pub body: &'a [u8],
 }
 
-/// An owned copy of a write that waits in the stage.
+/// An owned copy of a write, kept in the `Stage` until the leader can propose it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Staged {
     caller: Caller,
@@ -84,11 +85,11 @@ impl Staged {
     }
 }
 
-/// The error for a write that does not fit in the stage.
+/// The error returned when there is no room to stage another write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StageFull;
 
-/// All requests of one group that wait before they are proposed.
+/// The writes of one Raft group that the leader cannot propose yet, each waiting for an `Awaited` condition.
 #[derive(Default)]
 pub struct Stage {
     waiting: BTreeMap<(Awaited, u64), Staged>,
@@ -96,7 +97,7 @@ pub struct Stage {
     deadlines: BTreeSet<(Time, Awaited, u64)>,
     /// The next write's ticket, which gives its order of arrival.
     ticket: u64,
-    /// The total size of the bodies.
+    /// The total size of the staged writes' bodies, in bytes.
     bytes: usize,
 }
 
@@ -117,12 +118,13 @@ impl Stage {
     /// Stages a write behind all others that wait for the same condition.
     ///
     /// # Errors
-    /// [`StageFull`].
+    /// [`StageFull`] if the write would exceed the stage's limit on requests or bytes, or its principal's share of the
+    /// stage.
     pub fn put(&mut self, awaited: Awaited, request: &Proposal<'_>) -> Result<(), StageFull> {
         let facts = wire::Request::facts_of(request.kind);
         let gives_back = facts.is_some_and(|facts| facts.gives_back);
         let slots = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
-        // A request that releases something is small, so the byte limit does not apply to it.
+        // Requests that release a resource, such as a lock, are small, so they are exempt from the byte limit.
         let full = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
         if full || self.waiting.len() >= slots || !(gives_back || self.is_within_share(request)) {
             return Err(StageFull);
@@ -148,14 +150,14 @@ impl Stage {
                     .admits(request.body.len() as u64, own_bytes))
     }
 
-    /// Takes the oldest write that waits for this condition.
+    /// Removes and returns the oldest staged write that is waiting for `awaited`.
     pub fn take(&mut self, awaited: Awaited) -> Option<Staged> {
         let mut queue = self.waiting.range((awaited, 0)..=(awaited, u64::MAX));
         let key = *queue.next()?.0;
         self.remove(key)
     }
 
-    /// Takes a request whose deadline has passed, the earliest first.
+    /// Removes and returns the staged request with the earliest deadline, if that deadline has passed.
     pub fn take_due(&mut self, now: Time) -> Option<Staged> {
         let (at, awaited, ticket) = *self.deadlines.first()?;
         if now < at {
@@ -164,7 +166,7 @@ impl Stage {
         self.remove((awaited, ticket))
     }
 
-    /// Takes any request.
+    /// Removes and returns one staged request, whichever condition it waits for.
     pub fn take_any(&mut self) -> Option<Staged> {
         let key = *self.waiting.first_key_value()?.0;
         self.remove(key)
@@ -182,7 +184,7 @@ impl Stage {
         Some(staged)
     }
 
-    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave.
+    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave the stage.
     #[cfg(any(test, feature = "simulator"))]
     pub fn calls(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.waiting.iter().map(|((awaited, _), it)| (*awaited, it.caller, it.call))

@@ -35,7 +35,7 @@ impl Context<'_> {
         }
     }
 
-    /// Starts a leadership transfer that an operator asked for. The caller carries out Raft's output.
+    /// Starts a leadership transfer that an operator asked for. The caller must then process Raft's pending output.
     ///
     /// # Errors
     /// The reason why `to` cannot take over now.
@@ -66,7 +66,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Starts a leadership transfer to `to`, after replicating the clock.
+    /// Replicates the shard's clock, and then starts transferring leadership to node `to`.
     pub fn transfer_leadership(&mut self, step: &mut Step<'_>, to: NodeId) {
         assert!(to != self.replica.node, "nobody hands over to itself");
         assert!(!self.replica.raft.is_transferring(), "one transfer runs at a time");

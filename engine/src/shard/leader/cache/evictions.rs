@@ -1,4 +1,4 @@
-//! Cache eviction. The leader chooses the victims and names them in an entry, because only it sees the reads.
+//! Cache eviction. Only the leader sees reads, so the leader chooses the victims and lists them in a log entry.
 //!
 //! One round of victims is in flight at a time. Writes that outpace eviction wait in the
 //! [stage](crate::shard::leader::base::stage), in their order of arrival. So the eviction policy applies at any write
@@ -20,30 +20,31 @@ use alloc::vec::Vec;
 use wire::bytes::Put;
 use wire::{Kind, Request};
 
-/// The pause after a round that found nothing to do, or whose entry was refused.
+/// The pause after an eviction round that found nothing to evict, or whose log entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
-/// The time that readers get to show which keys they use, after a leader change or an invalidation of their cached
-/// entries.
+/// The time for which eviction waits to learn which keys are in use. It starts at a leader change, and whenever
+/// eviction invalidates keys in near caches to see whether clients read them again.
 const READERS_GRACE: Duration = Duration::from_secs(1);
-/// Size of an entry's first field: the last index that the leader had applied.
+/// The size of the first field of an eviction log entry, which is the leader's last applied index.
 const APPLIED_BYTES: usize = size_of::<u64>();
 
 /// The leader's eviction state.
 pub struct Evictions {
-    /// [`Machine::is_crowded`](crate::machine::Machine::is_crowded) of the applied state.
+    /// True if the applied state has cache entries to evict, or to move under their namespace's budget. A cached result
+    /// of `Machine::needs_eviction`.
     pub is_crowded: bool,
-    /// Writes may be waiting for [`Awaited::Room`].
+    /// True if writes may be waiting for [`Awaited::Room`].
     has_waiters: bool,
-    /// The last `EVICT` or `ADOPT` entry that was proposed.
+    /// The log index of the last proposed `EVICT` or `ADOPT` entry.
     proposed: Index,
-    /// The earliest time of the next round.
+    /// The earliest time of the next eviction round.
     round_at: Time,
-    /// The end of [`READERS_GRACE`].
+    /// The time at which [`READERS_GRACE`], counted from this leader's election, ends.
     readers_due: Time,
 }
 
 impl Evictions {
-    /// The state of a new leader.
+    /// Creates the eviction state for a newly elected leader.
     pub fn new(state: &mut State, now: Time) -> Evictions {
         state.begin_leading();
         Evictions {
@@ -60,7 +61,8 @@ impl Evictions {
         self.is_crowded | self.has_waiters
     }
 
-    /// True if a write must wait for eviction. It has then been staged, or refused because the stage is full.
+    /// Returns true if a write must wait for eviction. In that case the write has been staged, or refused because the
+    /// stage is full.
     #[inline]
     pub fn awaits_room(
         &mut self,
@@ -89,7 +91,7 @@ impl Evictions {
         true
     }
 
-    /// The next time at which eviction has work without any input.
+    /// The next time at which eviction must run even if no input arrives.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         match self.is_active() {
@@ -103,14 +105,16 @@ impl Evictions {
         self.has_waiters && !replica.state.machine().is_overfull()
     }
 
-    /// When the next round begins, if one is needed and the last one is applied.
+    /// The start time of the next eviction round. `None` if none is needed, or if the previous round is not applied
+    /// yet.
     fn next_round(&self, replica: &Replica) -> Option<Time> {
         let Evictions { is_crowded, proposed, round_at, .. } = *self;
         (is_crowded && proposed <= replica.applied && replica.is_at(Level::LEADER_EVICTION))
             .then_some(round_at)
     }
 
-    /// Proposes evictions while little room is left. True if the writes that waited for room may be proposed now.
+    /// Runs a round of eviction if one is due. Returns true if staged writes were waiting for cache space and may now
+    /// be proposed.
     #[inline]
     pub fn evict_if_needed(
         &mut self,
@@ -138,7 +142,7 @@ impl Evictions {
         admits
     }
 
-    /// Runs one round of eviction. True if the next may follow at once.
+    /// Runs one round of eviction. Returns true if the next round may start immediately.
     fn evict(
         &mut self,
         cx: &mut Context<'_>,
@@ -160,8 +164,8 @@ impl Evictions {
         self.propose_round(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
-    /// Runs one round of adoption, which moves keys under their namespace's budget. True if the next may follow at
-    /// once.
+    /// Runs one round of adoption, which moves keys into their namespace's memory budget. Returns true if the next
+    /// round may start immediately.
     fn adopt(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         let mut payload = self.begin_payload(cx.replica, step);
         let adopts = cx.replica.state.machine_mut().choose_adopted(&mut payload);
@@ -175,7 +179,8 @@ impl Evictions {
         payload
     }
 
-    /// Proposes a round's entry, and returns whether it was accepted. `None` if the round chose nothing.
+    /// Proposes the log entry for one eviction round, and returns whether the proposal was accepted. Returns `None` if
+    /// the round chose no keys.
     fn propose_round(
         &mut self,
         cx: &mut Context<'_>,

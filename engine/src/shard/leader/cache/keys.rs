@@ -5,7 +5,8 @@ use wire::limits::APPLY_OPS_MAX;
 use wire::message::{CacheRequest, LockRequest};
 use wire::{Kind, Request, batch};
 
-/// The keys that a request writes, alone, in a batch or a list of operations, or guarded by a lock.
+/// Returns the cache keys that a request writes. This covers single writes, batches, lists of operations, and writes
+/// guarded by a lock.
 pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let request = &without_key(request);
     let (writes, ops): (&[u8], &[u8]) = match request {
@@ -15,12 +16,13 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     };
     let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
     let batched = batch::read(writes).map_while(Result::ok);
-    // A key that is only checked or read counts too: it may be missing here, and still be in a near cache.
+    // Include the keys that a list of operations only checks or reads. Such a key may have been evicted from the shard
+    // while a near cache still serves it, so it must be invalidated too.
     let listed = Keyed::each(ops).take(APPLY_OPS_MAX).map_while(Result::ok).map(|it| it.key);
     single.into_iter().chain(batched).filter_map(key_written).chain(listed)
 }
 
-/// The write that a request with an idempotency key encloses, or else the request itself.
+/// Unwraps a `CacheOnce`, which adds an idempotency key to a write. Any other request is returned unchanged.
 fn without_key<'a>(request: &Request<'a>) -> Request<'a> {
     match request {
         Request::Cache(CacheRequest::CacheOnce(it)) => {
@@ -30,10 +32,10 @@ fn without_key<'a>(request: &Request<'a>) -> Request<'a> {
     }
 }
 
-/// The cache key that a single write changes, if any.
+/// Returns the key that a single write must invalidate in near caches, if any.
 fn key_written(write: Request<'_>) -> Option<&[u8]> {
     match write {
-        // An owned key is in no other near cache.
+        // A write-back needs no invalidation, because an owned key is in no other near cache.
         Request::Cache(CacheRequest::CacheWriteBack(_)) => None,
         Request::Cache(_) if write.facts().is_call => write.name(),
         Request::Lock(LockRequest::LockGuarded(it)) => {

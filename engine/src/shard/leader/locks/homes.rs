@@ -11,8 +11,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use wire::detail;
 use wire::layout::Layout;
 
-/// The group that is asked where a transaction waits. A split moves homes as it moves names. Leaders that disagree about the layout
-/// miss a search, but they report their waits and search again.
+/// Returns a transaction's home: the shard that records where the transaction waits.
+///
+/// The home is chosen by hash, so a split can change it. While leaders disagree about the layout, a search may ask the
+/// wrong shard and fail. That only delays detection, because leaders periodically report their waits and search again.
 pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
     GroupId::of_shard(layout.shard_of_hash(detail::owner(of.session.0).wrapping_add(of.number)))
 }
@@ -20,13 +22,13 @@ pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
 /// The waits of the transactions whose home is this shard. A transaction may wait in several calls and several shards.
 #[derive(Default)]
 pub struct Homes {
-    /// The expiry of each record.
+    /// Maps (wait, shard in which it waits) to the time at which the record expires.
     waits: BTreeMap<(WaitId, GroupId), Time>,
     ends: BTreeSet<(Time, WaitId, GroupId)>,
 }
 
 impl Homes {
-    /// Records that a transaction waits in a shard. At the limit, the record that expires first is dropped.
+    /// Records that a transaction waits in a shard. If the table is full, the record that expires first is dropped.
     pub fn remember(&mut self, now: Time, wait: WaitId, group: GroupId, lasts: Duration) {
         while self.ends.first().is_some_and(|(end, ..)| *end <= now) {
             self.forget_first();
@@ -88,7 +90,7 @@ mod tests {
         }
         assert_eq!(known(&homes, 1), [(4, 1), (4, 2), (9, 1)]);
         assert_eq!(known(&homes, 2), [(4, 1)]);
-        // A repeated report extends the record.
+        // Reporting the same wait again postpones its expiry.
         homes.remember(Time(90), wait(1, 4), b, Duration::from_nanos(100));
         homes.remember(Time(110), wait(3, 1), b, Duration::from_nanos(100));
         assert_eq!((known(&homes, 1), known(&homes, 2)), (alloc::vec![(4, 2)], Vec::new()));

@@ -71,39 +71,44 @@ use wire::limits::DETAIL_BYTES_MAX;
 /// The delay before each check of a wait, from its start or its previous check, in milliseconds. The last delay
 /// repeats.
 const CHECK_DELAYS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
-/// The number of checks after which a wait is reported to its home even if the lock keeps changing hands. A later
-/// wait's search may pass through it.
+/// The number of deadlock checks after which a wait is reported to its transaction's home shard, even if the lock keeps
+/// changing hands. A deadlock search that starts elsewhere may need the report to find this wait.
 const CHECKS_UNREPORTED: usize = 4;
-/// The time for which a lock must have had the same holder before its waiters start a search, in milliseconds.
+/// The time for which a lock must have had the same holder before the leader searches for deadlocks among its waits, in
+/// milliseconds.
 const SAME_HOLDER_MS: u64 = 4;
 /// The minimum interval between scans for new waits, so that they are handled in batches.
 const NOTICED_EVERY: Duration = Duration::from_millis(1);
-/// The margin that is added to the time for which a home remembers a wait.
+/// A transaction's home shard remembers a reported wait for three check intervals plus this margin.
 const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
-/// The leader's state of cross-shard deadlock detection. Only the counters outlast the term.
+/// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the counters are kept.
 pub struct Deadlocks {
-    /// The ticket of the last wait that was noticed. Most waits end before they are noticed.
+    /// The ticket of the last lock wait that was queued for deadlock checks. Most waits end before they are queued.
     noticed: u64,
-    /// The time at which the next wait is to be noticed, or [`Time::MAX`].
+    /// The time of the next scan for new waits, or [`Time::MAX`].
     notice_at: Time,
-    /// This shard's waits, grouped by how often they were checked, each with the time of its next check. Earliest first.
+    /// This shard's lock waits, each with the time of its next deadlock check. The array is indexed by the number of
+    /// checks so far, and each queue is ordered by time.
     waits: [VecDeque<(Time, LocalWait)>; CHECK_DELAYS_MS.len()],
     /// For a wait on a lock with many holders: the holder at which the next search continues.
     holder_cursors: BTreeMap<WaitId, HolderCursor>,
-    /// The next time at which a wait is to be noticed or checked.
+    /// The time of the next scan for new waits, or of the next check of a queued wait if that is earlier.
     wake_at: Time,
-    /// Cycles whose edges in this shard are to be confirmed, each with its read barrier.
+    /// Suspected deadlock cycles whose wait-for edges in this shard still need confirmation, each with its read
+    /// barrier.
     to_confirm: VecDeque<(ReadBarrier, Confirmation)>,
-    /// The victims' waits, each with the entry that was proposed to end it.
+    /// Maps each deadlock victim's wait to the log index of the entry that was proposed to end it.
     ending: BTreeMap<WaitId, Index>,
-    /// The waits of the transactions whose home is this shard.
+    /// The reported waits of the transactions that this shard tracks. A transaction's id selects its tracking (home)
+    /// shard.
     homes: Homes,
     counts: DeadlockCounts,
 }
 
 impl Deadlocks {
-    /// The state of a new leader. `counts` are those of its earlier terms.
+    /// Creates a new leader's deadlock detection state. `counts` carries over the counters from this replica's earlier
+    /// terms.
     pub fn new(counts: DeadlockCounts) -> Deadlocks {
         Deadlocks {
             noticed: 0,
@@ -123,22 +128,23 @@ impl Deadlocks {
         self.counts
     }
 
-    /// The next time at which there is work without any input.
+    /// Returns the time at which the next deadlock detection timer is due.
     #[inline]
     pub fn wake_at(&self) -> Time {
         self.wake_at
     }
 
-    /// True if a cycle waits for its read barrier.
+    /// True if the confirmation of a suspected deadlock cycle is waiting for its read barrier.
     #[inline]
     pub fn awaits_barrier(&self) -> bool {
         !self.to_confirm.is_empty()
     }
 
-    /// Confirms the cycles whose barrier is passed, notices new waits, and starts the searches that are due.
+    /// Confirms the deadlock cycles whose read barrier has been passed, queues new lock waits for checking, and starts
+    /// the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        // Usually no transaction waits.
+        // Keep these checks cheap, because usually no transaction waits.
         let is_due = step.now >= self.wake_at || self.awaits_barrier();
         let waits = || cx.replica.state.waits_after(self.noticed);
         let is_known = self.notice_at < Time::MAX;
@@ -161,7 +167,7 @@ impl Deadlocks {
         self.wake_at = self.wake_at.min(first);
     }
 
-    /// Queues the waits that are old enough for their first check, up to a limit per loop iteration.
+    /// Queues the lock waits that are old enough for their first deadlock check, up to a limit per loop iteration.
     fn notice_waits(&mut self, replica: &Replica, now: Time) {
         let Deadlocks { noticed, notice_at, waits, .. } = self;
         let (clock, mut left) = (replica.raft.clock(now), CYCLE_SEARCHES_TURN_MAX);
@@ -179,7 +185,7 @@ impl Deadlocks {
         }
     }
 
-    /// Checks the waits that are due, each queue in order, up to a limit per loop iteration.
+    /// Runs the deadlock checks that are due in each queue of `self.waits`, up to a limit per loop iteration.
     fn search_for_cycles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut left = CYCLE_SEARCHES_TURN_MAX;
         for checks in 0..CHECK_DELAYS_MS.len() {
@@ -226,12 +232,13 @@ impl Deadlocks {
         let mut bytes = core::mem::take(&mut step.shared.scratch);
         bytes.clear();
         message.encode(&mut bytes);
-        // An unsent probe is treated as lost.
+        // A probe that cannot be sent is dropped, as if the network had lost it. Count only those that are sent.
         self.counts.probes += u64::from(cx.probe(step, to, &bytes));
         step.shared.scratch = bytes;
     }
 
-    /// Handles another leader's probe. False if its tag is not one of deadlock detection.
+    /// Handles another leader's probe. Returns false if the probe's tag shows that it is not a deadlock detection
+    /// message.
     pub fn on_probe(
         &mut self,
         cx: &mut Context<'_>,
@@ -255,7 +262,7 @@ impl Deadlocks {
         true
     }
 
-    /// Forwards a search from a transaction's home to every shard in which the transaction waits.
+    /// Forwards a deadlock search from a transaction's home shard to every shard in which the transaction waits.
     fn seek(
         &mut self,
         cx: &mut Context<'_>,
@@ -276,7 +283,8 @@ impl Deadlocks {
         let Search { probes, mut path } = search;
         assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
         let group = cx.replica.group;
-        // The last transaction on the path that holds the lock closes the shortest cycle.
+        // Look for a transaction on the path that holds the awaited lock. Search backwards, because the last such
+        // transaction closes the shortest cycle.
         for at in (0..path.len()).rev() {
             if let Some((_, fence)) = cx.replica.state.blocking_grant(&wait, &path[at].wait.by) {
                 path.push(Edge { group, wait, fence });
@@ -323,8 +331,8 @@ impl Deadlocks {
 
     // ---- Confirmation ----
 
-    /// Queues a cycle whose next edges are in this shard, or whose edges are all confirmed. It waits for a read
-    /// barrier, because a leader that does not know that it is deposed would confirm stale edges.
+    /// Queues a deadlock cycle whose next unconfirmed edges are in this shard, or whose edges are all confirmed. The
+    /// cycle waits for a read barrier, because a deposed leader could otherwise confirm stale edges.
     fn on_cycle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: Confirmation) {
         let Some(until) = cx.replica.read_barrier(step) else { return };
         if self.to_confirm.len() < CYCLES_UNCONFIRMED_MAX {
@@ -332,7 +340,7 @@ impl Deadlocks {
         }
     }
 
-    /// Confirms this shard's edges of the cycles whose read barrier is passed.
+    /// For each deadlock cycle whose read barrier has been passed, confirms the cycle's edges in this shard.
     fn confirm_ready(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let reached = cx.replica.passed();
         let count = self.to_confirm.iter().take_while(|(until, _)| reached(*until)).count();
@@ -372,17 +380,20 @@ impl Deadlocks {
         }
     }
 
-    /// Proposes to end the youngest member's wait. All edges of the cycle existed when this leader confirmed its own.
+    /// Breaks a confirmed cycle, by proposing an entry that ends the youngest member's wait. The confirmation round has
+    /// shown that all edges existed at the moment at which this shard began the round.
     fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
         assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
         let (term, began) = cycle.began;
         let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
-        // If the term has changed, `began` is from another leader's clock.
+        // Drop the cycle if the term has changed: `began` is then from another leader's clock, so the cycle's age is
+        // unknown.
         if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::EXTENDED_LOCKS) {
             return;
         }
         let (wait, holder) = (cycle.edges[0].wait, cycle.edges[1].wait.by);
-        // Each member's search finds the cycle, but one entry is enough.
+        // Each member's search finds the same cycle, so do not propose an entry if one for this wait is already in
+        // flight.
         self.ending.retain(|_, index| *index > cx.replica.applied);
         let ends = self.ending.contains_key(&wait);
         if ends || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
@@ -404,7 +415,7 @@ impl Deadlocks {
     }
 }
 
-/// The detail of the victim's error: the cycle's length, and as many members as fit.
+/// Builds the error detail for a deadlock's victim: the cycle's length, and as many of its members as fit.
 fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
     let members = cycle.edges.iter().zip(&cycle.locks).map(|(edge, lock)| Member {
         owner: detail::owner(edge.wait.by.session.0),
@@ -418,15 +429,16 @@ fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
     report
 }
 
-/// Divides a search's remaining budget of probes among its branches. If there is less than one for each, the first
-/// branches get one.
+/// Divides a search's remaining budget of probes among its branches. If there are fewer probes than branches, the first
+/// branches get one each.
 fn shares(probes: u16, branches: usize) -> impl Iterator<Item = u16> {
     let (left, branches) = (usize::from(probes.saturating_sub(1)), branches.max(1));
     let most = left.min(branches);
     (0..most).map(move |_| u16::try_from(left / most).expect("a part is no more than the whole"))
 }
 
-/// True if a lock has had its holder long enough to be worth a search. The locks of a cycle never change hands.
+/// True if a lock has had the same holder for long enough to justify a deadlock search. Deadlocked locks never change
+/// holders.
 fn has_stable_holder(since: Elapsed, now: Elapsed) -> bool {
     now.0.saturating_sub(since.0) >= SAME_HOLDER_MS * 1_000_000
 }

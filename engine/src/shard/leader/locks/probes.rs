@@ -26,7 +26,7 @@ const SEEK: u8 = 2;
 const FOLLOW: u8 = 3;
 const CONFIRM: u8 = 4;
 const EDGE_BYTES: usize = 4 + WaitId::BYTES + 8;
-/// The size of a confirmation's fixed fields.
+/// The encoded size of the fixed-length fields of a `Confirmation` message, in bytes.
 const CONFIRM_BYTES: usize = 1 + 1 + 8 + 8 + 1;
 const _: () = assert!(
     CONFIRM_BYTES + CYCLE_MEMBERS_MAX * (EDGE_BYTES + 2) + DETAIL_BYTES_MAX + NAME_BYTES_MAX
@@ -34,55 +34,56 @@ const _: () = assert!(
 );
 const _: () = assert!(CYCLE_MEMBERS_MAX <= u8::MAX as usize);
 
-/// An edge of the wait-for graph: one transaction's waiting call, and the grant of another that blocks it. Neither
-/// recurs once it has ended, so an edge that is seen twice existed all the time in between.
+/// An edge of the wait-for graph: one transaction's waiting call, and another transaction's grant that blocks it. A
+/// wait or grant never recurs once it has ended, so an edge that is seen twice existed for the whole time in between.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edge {
     /// The shard in which the call waits.
     pub group: GroupId,
     /// The waiting call.
     pub wait: WaitId,
-    /// The fence of the grant.
+    /// The fencing token of the grant that blocks the waiting call.
     pub fence: u64,
 }
 
-/// A path of edges, as far as a probe has come.
+/// The state of a deadlock search, which travels from shard to shard in probes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Search {
-    /// The search's remaining budget of probes, including this one.
+    /// The number of probes that the deadlock search may still send, including the current probe.
     pub probes: u16,
-    /// The edges so far.
+    /// The wait-for edges that the search has followed so far.
     pub path: Vec<Edge>,
 }
 
-/// A suspected cycle, whose edges are being confirmed one after the other.
+/// A suspected deadlock cycle, whose wait-for edges are being confirmed one at a time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Confirmation {
-    /// The term of the leader that began the confirmation, and the time by that leader's clock.
+    /// The term of the leader that began confirming the cycle, and the start time on that leader's clock.
     pub began: (Term, Time),
-    /// The edges, starting with the youngest member's wait. The last edge waits for the youngest member.
+    /// The cycle's edges, starting with the youngest transaction's wait. The last edge is a wait for that transaction.
     pub edges: Vec<Edge>,
     /// The number of edges confirmed so far.
     pub confirmed: usize,
-    /// The lock names of the first edges, as many as fit into an error's detail.
+    /// The names of the cycle's locks, in edge order. The list is truncated to fit into an error's detail.
     pub locks: Vec<Box<[u8]>>,
 }
 
 /// A message of deadlock detection, from one leader to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeMessage {
-    /// Tells a transaction's home that the transaction waits in the sender's shard.
+    /// Tells a transaction's home shard that the transaction waits in the sender's shard.
     Waits {
-        /// The wait.
+        /// The id of the transaction's waiting call.
         wait: WaitId,
-        /// The time for which the home is to remember the wait.
+        /// The time for which the transaction's home shard must remember the wait.
         lasts: Duration,
     },
-    /// Asks a transaction's home to forward a search to the shards in which the transaction waits.
+    /// Asks a transaction's home shard to forward a search to the shards in which the transaction waits.
     Seek(TransactionId, Search),
-    /// Continues a search at a wait in the receiver's shard, towards the holders that block it.
+    /// Continues a deadlock search from a wait in the receiver's shard to the holders that block that wait.
     Follow(WaitId, Search),
-    /// Asks the receiver to confirm its edges of a cycle, or to end the victim's wait once all are confirmed.
+    /// Asks the receiver to confirm the cycle's edges that are in its shard, or to end the victim's wait once all edges
+    /// are confirmed.
     Confirm(Confirmation),
 }
 
@@ -178,7 +179,8 @@ fn take_edge(from: &mut Reader<'_>) -> Result<Edge, Short> {
     Ok(Edge { group: GroupId(from.u32()?), wait: WaitId::take(from)?, fence: from.u64()? })
 }
 
-/// Decodes the remaining bytes as a path, which must leave room for the edge that closes a cycle.
+/// Decodes the remaining bytes as a path of wait-for edges. The path must be shorter than `CYCLE_MEMBERS_MAX`, to leave
+/// room for the edge that closes a cycle.
 fn take_all(from: &mut Reader<'_>) -> Result<Vec<Edge>, Short> {
     let mut path = Vec::new();
     while !from.is_empty() {

@@ -20,19 +20,19 @@ use wire::Code;
 use wire::message::{QueuePeek, QueueRows};
 use wire::queues::{Envelope, Row};
 
-/// The maximum number of replies that one loop iteration checks and leaves waiting for their pages.
+/// A loop iteration stops scanning the delayed replies once it has found this many that still wait for their pages.
 const COLD_CHECKED_MAX: usize = 64;
 
-/// An answer that waits for pages.
+/// A reply that waits for the pages with its message bodies to be loaded.
 struct ColdAnswer {
     caller: Caller,
     wanted: Wanted,
     pages: Vec<u64>,
-    /// The time at which the caller is told to retry.
+    /// The time at which the reply stops waiting for its pages, and the caller is told to retry.
     until: Time,
 }
 
-/// Replies that wait for pages, oldest first.
+/// Replies that wait for pages of message bodies to be loaded from disk, oldest first.
 #[derive(Default)]
 pub struct Deliveries {
     cold: VecDeque<ColdAnswer>,
@@ -43,20 +43,21 @@ impl Deliveries {
         self.cold.is_empty()
     }
 
-    /// The time at which the oldest reply gives up.
+    /// The time at which the oldest reply stops waiting for its pages, and its caller is told to retry.
     #[inline]
     pub fn wake_at(&self) -> Time {
         self.cold.front().map_or(Time::MAX, |cold| cold.until)
     }
 
-    /// Answers every request that waits, because the replica no longer leads.
+    /// Answers all waiting requests. Called when the replica loses leadership.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
         self.cold
             .iter()
             .for_each(|cold| step.responder().error(cold.caller, Code::Unavailable, hint));
     }
 
-    /// Answers with messages: now, when their pages are read, or when the client has read.
+    /// Replies with queue messages. The reply is delayed if their pages must be loaded, or if the client must first
+    /// read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -65,7 +66,7 @@ impl Deliveries {
         caller: Caller,
         wanted: Wanted,
     ) {
-        // Usually the body is in the open page.
+        // Fast path: the body is usually in the page that is still being filled, which is in memory.
         if let Wanted::Popped(delivery) = wanted
             && let Some(MessageView { label, body: Ok(body) }) =
                 cx.replica.state.machine().delivery(delivery)
@@ -79,8 +80,8 @@ impl Deliveries {
         }
     }
 
-    /// Replies with messages, or starts to load their pages. Returns `Deferred` if the reply is large and cannot be
-    /// sent yet.
+    /// Replies with messages, or starts loading their bodies from disk. Returns `Deferred` if the reply is large and
+    /// cannot be sent yet.
     pub fn deliver(
         &mut self,
         cx: &mut Context<'_>,
@@ -95,7 +96,8 @@ impl Deliveries {
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
         let (mut responder, mut served) = (step.responder(), Served::Yes);
         match (cursor, wanted) {
-            // A body was removed by entries that this replica has not applied, so it is no longer the leader.
+            // All pages are loaded, yet a body is missing. Entries that this replica has not applied must have removed
+            // it, so another replica leads by now. Tell the client to retry.
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }
@@ -113,7 +115,7 @@ impl Deliveries {
             _ if !responder.admits_reply(caller, rows.len()) => served = Served::Deferred,
             (_, Wanted::Popped(_)) => match Envelope::only(&rows) {
                 Ok(Envelope { label, body }) => responder.delivery(caller, &label, body.payload),
-                // A retry of a pop whose message has been acknowledged since.
+                // The request is a retried pop, and its message has been acknowledged since the first attempt.
                 Err(_) => responder.error(caller, Code::MessageUnknown, Hint::NONE),
             },
             (Some(cursor), _) => responder
@@ -124,8 +126,8 @@ impl Deliveries {
         served
     }
 
-    /// Sends the replies whose pages are loaded, and starts to load the pages of the next ones. Returns the pages to
-    /// pin.
+    /// Sends the replies whose message bodies are now in memory, and starts loading the body pages of the next replies.
+    /// Returns the pages to keep in memory.
     pub fn serve_cold(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Vec<u64> {
         let (mut pinned, mut at) = (Vec::new(), 0);
         while at < COLD_CHECKED_MAX
@@ -158,8 +160,10 @@ impl Deliveries {
     }
 }
 
-/// Appends the rows of messages, and collects their sealed pages. Returns the cursor, or `None` if a body is not in
-/// memory.
+/// Encodes the wanted messages into `rows`, and adds the sealed pages that contain their bodies to `pages`.
+///
+/// Returns `None` if a body is not in memory. Otherwise returns the cursor at which a peek continues, or 0 for any
+/// other request.
 fn write_messages(
     replica: &Replica,
     now: Time,

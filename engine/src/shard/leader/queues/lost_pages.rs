@@ -26,20 +26,21 @@ use alloc::collections::BTreeMap;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// The time for which a member's answer is valid, from when it was asked. The member may get the page from another one
-/// later.
+/// The time for which a member's report of an unreadable page is valid, counted from when the leader asked for it. The
+/// report expires because the member may later fetch the page from a peer.
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
-/// A leader's inquiry about one page.
+/// The leader's state for a page that it cannot read: which other members cannot read the page either, and how far the
+/// removal of the page's messages has progressed.
 pub struct Inquiry {
     page: u64,
-    /// The members that can't read the page, each with the time at which it was asked.
+    /// Maps each member that cannot read the page to the time at which the leader asked that member.
     missing: BTreeMap<NodeId, Time>,
     ask_at: Time,
     /// True if the next loop iteration has work: a scan to continue, or an entry to send.
     has_more: bool,
     cursor: LossCursor,
-    /// The last entry that was proposed. The next one waits until it is applied.
+    /// The log index of the last proposed removal. No further removal is proposed until this index is applied.
     proposed: Index,
 }
 
@@ -60,14 +61,15 @@ impl Inquiry {
         if self.has_more { Time::ZERO } else { self.ask_at }
     }
 
-    /// A page is lost only if each other member has just said that it can't read it.
+    /// True if every node in `others` has reported, within `ANSWER_COUNTS_FOR`, that it cannot read the page. Only then
+    /// does the page count as lost.
     fn is_unanimous(&self, mut others: impl Iterator<Item = NodeId>, now: Time) -> bool {
         let is_recent = |asked: &Time| *asked <= now && now.since(*asked) < ANSWER_COUNTS_FOR;
         others.all(|node| self.missing.get(&node).is_some_and(is_recent))
     }
 
-    /// Begins or continues the inquiry about the first page that is unreadable here. `None` if there is no such page,
-    /// or if the leader may not give up pages now.
+    /// Begins or continues asking the other members about the first page that this replica cannot read. Returns `None`
+    /// if there is no such page, or if the leader may not give up pages now.
     pub fn advance(
         before: Option<Inquiry>,
         cx: &mut Context<'_>,
@@ -92,7 +94,8 @@ impl Inquiry {
         Some(inquiry)
     }
 
-    /// Scans one slice for the page's messages, and proposes to remove those that it finds. False if it has to wait.
+    /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove those that this step
+    /// finds. Returns false if the page is no longer in use, or if the proposal was refused.
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
@@ -112,7 +115,7 @@ impl Inquiry {
         true
     }
 
-    /// Notes that another member cannot read a page.
+    /// Records that member `from` cannot read the page under inquiry. Ignores replies about other pages.
     pub fn on_missing(&mut self, from: NodeId, reply: PageMissing) {
         if reply.page == self.page {
             self.missing.insert(from, Time(reply.sent_at));
@@ -120,7 +123,8 @@ impl Inquiry {
     }
 }
 
-/// True if the leader has applied all that earlier leaders committed, and knows its members for certain.
+/// True if the leader may declare a page lost. The shard's feature level must allow it, the leader must have applied
+/// everything that earlier leaders committed, and no membership change may be in flight.
 fn may_give_up_pages(replica: &Replica) -> bool {
     replica.is_at(Level::PAGE_SALVAGE)
         && replica.raft.log().term_at(replica.applied) == Some(replica.raft.term())

@@ -25,7 +25,8 @@ use wire::{Code, Kind, Request};
 pub struct Queues {
     pub deliveries: Deliveries,
     pub duties: QueueDuties,
-    /// The inquiry about a page that the leader cannot read.
+    /// The inquiry in progress, if any. When the leader cannot read a page, it asks whether any other replica has a
+    /// copy.
     inquiry: Option<Inquiry>,
 }
 
@@ -34,7 +35,8 @@ impl Queues {
         Queues { deliveries: Deliveries::default(), duties: QueueDuties::NONE, inquiry: None }
     }
 
-    /// Refuses an invalid schedule, and new messages while the disk is far behind. True if it refused the request.
+    /// Refuses an invalid schedule. Also refuses any request that may add messages while too many pages are waiting to
+    /// be written to disk. Returns true if it refused the request.
     #[inline]
     pub fn refuses(
         replica: &Replica,
@@ -64,7 +66,8 @@ impl Queues {
         refuses
     }
 
-    /// Sends the replies whose pages have been loaded, runs the replica's page maintenance, and gives up lost pages.
+    /// Sends the replies whose pages of message bodies have been loaded, runs the replica's page maintenance, and
+    /// advances the check of whether an unreadable page is lost on all replicas.
     pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let pinned = self.deliveries.serve_cold(cx, step);
         cx.replica.maintain_pages(step, &pinned);

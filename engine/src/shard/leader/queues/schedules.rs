@@ -25,16 +25,18 @@ use wire::limits::VALUE_BYTES_MAX;
 use wire::message::QueueSchedule;
 use wire::queues::{Missed, Schedule};
 
-/// The interval at which the wall clock is checked while there are schedules, because it may be stepped.
+/// The interval at which the wall clock is read while schedules exist. Polling is needed because the wall clock can
+/// jump.
 const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The delay before a refused entry is proposed again.
 const RETRY: Duration = Duration::from_millis(20);
-/// The minimum interval between warnings of halted or nearly full queues.
+/// The minimum interval between warnings about halted or nearly full queues.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// The leader's progress in proposing schedule ticks and queue budgets, and in warning of full queues.
+/// The leader's state for its background queue tasks: proposing schedule ticks and queue budgets, and warning about
+/// full queues.
 pub struct QueueDuties {
-    /// The last entry that was proposed. The next ones wait until it is applied.
+    /// The log index of the last proposed tick or budget. No more are proposed until this index is applied.
     proposed: Index,
     pub wake_at: Time,
     warn_at: Time,
@@ -44,7 +46,8 @@ impl QueueDuties {
     pub const NONE: QueueDuties =
         QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, warn_at: Time::ZERO };
 
-    /// Proposes the ticks and the budget that are due by the applied state. The next loop iteration flushes them.
+    /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are computed from the
+    /// applied state. The next loop iteration flushes the entries.
     #[inline]
     pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;
@@ -58,7 +61,7 @@ impl QueueDuties {
         let (machine, group) = (replica.state.machine(), replica.group);
         let ((rows, room), bodies, partitions) =
             (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
-        // Warn some time before the first push is refused.
+        // Warn while there is still room, before pushes start to be refused.
         let is_short =
             |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
         let mut warn = |note| {
@@ -108,8 +111,11 @@ impl QueueDuties {
     }
 }
 
-/// Refuses a schedule that never ticks, or can't be read at the group's level. A zone's name below its level is a bad schedule, as
-/// it is to older builds: the client then sends the zone's rule.
+/// Refuses a schedule that never ticks, or that cannot be parsed at the shard's feature level. Returns true if it
+/// refused the request.
+///
+/// If the feature level is too low for the schedule's time zone name, the error is `BadSchedule`, as it would be from
+/// an older build. That error makes the client retry with the zone's POSIX rule.
 #[cold]
 pub fn refuses_schedule(
     replica: &Replica,
@@ -131,8 +137,8 @@ pub fn refuses_schedule(
     true
 }
 
-/// The queue budget to propose for this share, if any. A change needs no entry while usage is far below both the old
-/// and the new limit.
+/// Returns the queue budget to propose, given the shard's `share` of the node's resources, or `None` if no update is
+/// needed. A changed limit is not proposed while usage is far below both its old and its new value.
 fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
     let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
@@ -147,12 +153,13 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
             bodies_bytes,
             current.bodies_bytes,
         );
-    // The smaller share after a split must not count the other half's messages.
+    // Wait until a split has finished. Otherwise the messages that moved to the other shard would count against the
+    // reduced budget.
     let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }
 
-/// The entry for a schedule whose tick is due, or whose first tick is not computed yet.
+/// Builds the log entry for a schedule whose tick is due, or whose first tick is not computed yet.
 fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> ScheduleTick {
     let tick_ms = schedule.next_ms;
     assert!(tick_ms <= now_ms, "no tick is proposed early");

@@ -1,4 +1,5 @@
-//! The child's side of the feed.
+//! The receiving side of the feed: the replica of a split's new shard (the child) copies the parent's replica on the
+//! same node.
 
 use super::{ACCEPTS_ALL, ACCEPTS_ENTRIES, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::ids::{GroupId, Index};
@@ -10,34 +11,37 @@ use crate::time::Time;
 use alloc::boxed::Box;
 use wire::peer::{FeedAsk, FeedEntries, FeedPiece};
 
-/// The log that a child keeps in memory until it serves, in bytes. Its first leader then needs no snapshot for a replica that was ready.
+/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in bytes. The tail lets
+/// the child's first leader catch up, without a snapshot, any replica that had reported itself ready for the split.
 const LOG_TAIL_BYTES: usize = 4 * FEED_READY_BYTES_MAX;
 
-/// The state of a child's replica that is not a member of its group yet.
+/// The state of a replica of a split's child shard, before the replica becomes a member of the child's Raft group.
 pub(in crate::shard) struct Forming {
     pub parent: GroupId,
-    /// The last request.
+    /// The last `FeedAsk` that was sent to the parent.
     asked: Option<FeedAsk>,
-    /// The time at which it is repeated.
+    /// The time at which the `FeedAsk` is sent again.
     pub ask_at: Time,
-    /// True if the parent's replica leads or campaigns. This replica then campaigns first.
+    /// True if the parent's replica on this node is a leader or a candidate. If so, this replica starts an election
+    /// soon after it joins its own group.
     is_beside_leader: bool,
 }
 
 impl Replica {
-    /// Makes this replica ask `parent` for the feed, until it is a member of its own group.
+    /// Starts copying `parent`'s replica on this node. Copying continues until this replica joins its own group.
     pub fn begin_forming(&mut self, parent: GroupId) {
         let forming = Forming { parent, asked: None, ask_at: Time::ZERO, is_beside_leader: false };
         self.forming = Some(Box::new(forming));
     }
 
-    /// Whether this is a child's replica that is still being fed. It answers no client, and says nothing about its shard's health.
+    /// True if this replica belongs to the child of a split, and is still copying its parent. Such a replica answers no
+    /// client, and does not count towards its shard's health.
     #[inline]
     pub fn is_forming(&self) -> bool {
         self.forming.is_some()
     }
 
-    /// Takes a piece of the seed.
+    /// Handles a piece of the parent's snapshot.
     pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
@@ -48,7 +52,7 @@ impl Replica {
         self.process_output(step);
     }
 
-    /// Takes entries of the parent, for which the WAL has room.
+    /// Appends entries from the parent's log. The WAL must have room for them.
     pub fn on_feed_entries(&mut self, step: &mut Step<'_>, feed: &FeedEntries<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = feed.leads == 1;
@@ -59,7 +63,7 @@ impl Replica {
         self.process_output(step);
     }
 
-    /// Joins the child's group once the cut is applied. Until then, asks for more.
+    /// Joins the child's Raft group once the `SPLIT` entry is applied. Until then, asks the parent for more data.
     pub(in crate::shard) fn advance_forming(&mut self, step: &mut Step<'_>) {
         let Some(mut forming) = self.forming.take() else { return };
         self.adopt_members(step);
@@ -78,7 +82,7 @@ impl Replica {
         self.forming = Some(forming);
     }
 
-    /// Appends the child's configuration, if the log ends with the cut that creates this shard.
+    /// Appends the child's initial Raft configuration, if the log ends with the `SPLIT` entry that creates this shard.
     fn adopt_members(&mut self, step: &mut Step<'_>) {
         let machine = self.state.machine();
         let Some(cut) = machine.cut().filter(|_| machine.phase() == Phase::Frozen) else { return };
@@ -86,7 +90,8 @@ impl Replica {
             && Index(cut.index) == self.raft.last_index()
             && !self.raft.is_installing()
         {
-            // A frozen state's clock is the same on all replicas.
+            // Use the state machine's clock as the entry's time. The state is frozen, so all replicas append an
+            // identical entry.
             self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
             assert!(self.raft.last_index() == Index(cut.index).next(), "members follow the cut");
             self.process_output(step);

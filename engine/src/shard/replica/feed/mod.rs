@@ -23,12 +23,15 @@ pub(in crate::shard) use parent::Feeder;
 
 use crate::time::Duration;
 
-/// The interval at which a child repeats its request. A lost frame delays the feed by this much.
+/// The interval at which a split's child replica repeats its request for the parent's data. A lost frame delays the
+/// copy by this much.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// [`FeedAsk::accepts`](wire::peer::FeedAsk): the child is installing a snapshot.
+/// A value of [`FeedAsk::accepts`](wire::peer::FeedAsk): the child accepts nothing, because it is installing a
+/// snapshot.
 const ACCEPTS_NOTHING: u8 = 0;
-/// The child follows a leader, which sends a snapshot if one is needed.
+/// A value of `FeedAsk::accepts`: the child accepts only entries, because its own leader sends a snapshot if one is
+/// needed.
 const ACCEPTS_ENTRIES: u8 = 1;
-/// The child takes entries or a seed.
+/// A value of `FeedAsk::accepts`: the child accepts entries or a snapshot from the parent.
 const ACCEPTS_ALL: u8 = 2;

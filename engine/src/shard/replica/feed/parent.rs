@@ -1,4 +1,5 @@
-//! The parent's side of the feed.
+//! The sending side of the feed: a replica of the shard that splits (the parent) sends its state and log to the child's
+//! replica on the same node.
 
 use super::{ACCEPTS_ALL, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::ids::{GroupId, Index, Term};
@@ -14,38 +15,41 @@ use wire::Header;
 use wire::layout::Range;
 use wire::peer::{FeedAsk, FeedEntries, FeedOffer, FeedPiece, PageGive, SplitReady};
 
-/// The interval of offers to the child, and of reports to the leader.
+/// The interval between `FeedOffer`s to the child, and between readiness reports to the leader.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// The time without a request after which the child counts as gone. Its engine may pause for less.
+/// The time without a request after which the child counts as gone. Long enough to tolerate a pause of the child's
+/// engine.
 const CHILD_SILENT: Duration = Duration::from_secs(5);
-/// The same once the parent has taken its half. Its log grows again then, and the child has a leader to catch up from.
+/// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half of the split. This
+/// timeout is shorter because the parent's log is growing again, and the child can catch up from the child shard's
+/// leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
 
-/// The state of a parent's replica while it feeds a child.
+/// The state of a parent shard's replica while it copies data to the child shard of a split.
 pub(in crate::shard) struct Feeder {
-    /// The parent's range before the split.
+    /// The parent shard's hash range before the split.
     pub range: Range,
-    /// The child's newest request.
+    /// The child shard's latest request for data.
     ask: Option<FeedAsk>,
-    /// The time of that request, or of the feeder's creation.
+    /// The arrival time of `ask`, or the feeder's creation time if there has been no request.
     heard_at: Time,
     /// The last time at which the meta shard's state called for this split.
     wanted_at: Time,
-    /// The position that was last answered, and the time of that answer.
+    /// The `[last, seed, received]` fields of the last answered request, and the time of that answer.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
-    /// The time since which the child has needed only entries.
+    /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
-    /// The last report to the leader.
+    /// The last report of split readiness that was sent to the leader.
     pub report: Option<SplitReady>,
-    /// The time of the next report or offer.
+    /// The time at which to send the next readiness report to the leader, or the next `FeedOffer` to the child.
     pub report_at: Time,
 }
 
-/// The snapshot for a child that the log in memory cannot continue.
+/// The state of the *seed*: the snapshot that is sent to a child which needs entries that are no longer in memory.
 enum Seed {
     None,
-    /// A seed is needed, and has not been begun.
+    /// The child needs a snapshot, and creating it has not started.
     Due,
     Making(Index),
     Made(OutgoingSnapshot),
@@ -56,7 +60,7 @@ impl Feeder {
         GroupId::of_shard(self.range.halves()[1].shard)
     }
 
-    /// The index after which the child will need the log.
+    /// The log index after which the child shard still needs the parent's entries.
     fn needed_after(&self) -> Option<Index> {
         match (&self.seed, self.ask) {
             (Seed::Making(index), _) => Some(*index),
@@ -64,14 +68,15 @@ impl Feeder {
             (Seed::Due, _) => None,
             (Seed::None, Some(ask)) if ask.accepts == ACCEPTS_NOTHING => Some(Index(ask.seed)),
             (Seed::None, Some(ask)) => self.follows_since.map(|_| Index(ask.last)),
-            // After a restart, the child's position is not known yet.
+            // Keep the whole log while the child's position is unknown, as it is after a restart.
             (Seed::None, None) => Some(Index::ZERO),
         }
     }
 }
 
 impl Replica {
-    /// Starts or continues to feed a child, because the meta shard's state says that this range is to be split.
+    /// Starts or continues copying data to the child shard. Called while the meta shard's state says that `range` is to
+    /// be split.
     pub fn prepare_split(&mut self, now: Time, range: Range) {
         assert!(self.group == GroupId::of_shard(range.shard), "a shard splits its own range");
         if !self.has_taken_half(range) && self.cut_of(range).is_none() {
@@ -79,7 +84,8 @@ impl Replica {
         }
     }
 
-    /// Notes the child's position. A parent that has applied the cut feeds its child whatever the meta shard says.
+    /// Records the child's request for more data. Once the parent has applied the `SPLIT` entry, it serves such
+    /// requests even if the meta shard's state does not call for the split.
     pub fn on_feed_ask(&mut self, now: Time, ask: &FeedAsk) {
         let is_for = |range: &Range| GroupId::of_shard(range.halves()[1].shard).0 == ask.child;
         let prepared = self.feeder.as_ref().map(|it| it.range).filter(is_for);
@@ -122,22 +128,23 @@ impl Replica {
         }
     }
 
-    /// The applied cut of this range, if there is one.
+    /// The record of the applied `SPLIT` entry for this range, if there is one.
     fn cut_of(&self, range: Range) -> Option<&Cut> {
         self.state.machine().cut().filter(|cut| cut.range == range)
     }
 
-    /// Whether the state has the whole range: the split before has given it this range, and this split has taken nothing yet.
+    /// True if the state covers exactly `range`: the previous split has narrowed it to that range, and the current
+    /// split has not narrowed it further.
     fn has_whole(&self, range: Range) -> bool {
         self.state.machine().range() == Some(range)
     }
 
-    /// Whether the state has taken its half of this range.
+    /// True if a split has already narrowed the state to a part of `range`.
     fn has_taken_half(&self, range: Range) -> bool {
         self.state.machine().range().is_some_and(|own| own.modulus > range.modulus)
     }
 
-    /// The last entry that the child may get.
+    /// The index of the last log entry that may be sent to the child.
     fn feeds_up_to(&self, range: Range) -> Option<Index> {
         match self.cut_of(range) {
             Some(cut) => Some(Index(cut.index)),
@@ -145,7 +152,8 @@ impl Replica {
         }
     }
 
-    /// Answers the child's request, reports to the leader, and ends a feed that nobody wants any more.
+    /// Answers the child's request, and reports the child's readiness to the leader. Ends the feed if the child has
+    /// gone silent and the meta shard no longer calls for the split.
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
         let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
@@ -207,7 +215,8 @@ impl Replica {
         feeder.answered = Some((position, step.now));
     }
 
-    /// Tells the leader whether the child is ready, or offers the feed if there is no child. Both end with the cut.
+    /// Tells the leader whether the child is ready, or sends a `FeedOffer` if there is no child yet. Neither is sent
+    /// once the `SPLIT` entry is applied.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
@@ -239,7 +248,8 @@ impl Replica {
         let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
         let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
-        // The pressure rises with the pinned log, and with each second for which the child fails to catch up.
+        // `pressure` tells the leader how much to throttle writes. It rises with the size of the log that is retained
+        // for the child, and with each second for which the child fails to catch up.
         let late =
             feeder.follows_since.filter(|_| ask.durable > 0).map(|at| now.since(at).as_secs());
         let pressure = (self.pinned_bytes(feeder) / FEED_PRESSURE_BYTES).max(late.unwrap_or(0));
@@ -256,7 +266,7 @@ impl Replica {
         feeder.needed_after().map_or(0, |after| self.raft.log().bytes_between(after, self.applied))
     }
 
-    /// The bytes of the seed and of the log that the child is known to lack, before the cut.
+    /// The number of snapshot and log bytes that the child is known to lack. `None` unless a split is being prepared.
     pub(in crate::shard) fn feed_backlog(&self) -> Option<u64> {
         let feeder = self.feeder.as_ref().filter(|it| self.cut_of(it.range).is_none())?;
         let seed = match (&feeder.seed, feeder.ask) {
@@ -266,14 +276,16 @@ impl Replica {
         Some(seed + self.pinned_bytes(feeder))
     }
 
-    /// Whether a seed is to be begun.
+    /// True if a snapshot for the child of a split should be started.
     pub(in crate::shard) fn is_seed_due(&self) -> bool {
         self.feeder
             .as_ref()
             .is_some_and(|it| matches!(it.seed, Seed::Due) && self.has_whole(it.range))
     }
 
-    /// Notes that a seed of the state at `applied` is begun, and returns the entry that it stands for. A frozen state is the state at its cut.
+    /// Notes that a snapshot for the child is being made from the state at `applied`. Returns the snapshot's index and
+    /// term. For a frozen shard these are the index and term of the `SPLIT` entry, because the state has not changed
+    /// since that entry.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
         assert!(applied.0 == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
@@ -286,7 +298,7 @@ impl Replica {
         Some(point)
     }
 
-    /// Keeps a finished seed, unless the feed has ended or restarted meanwhile.
+    /// Stores a finished snapshot for the child, unless the feed has ended or restarted meanwhile.
     pub(in crate::shard) fn seed_made(&mut self, seed: OutgoingSnapshot) {
         match self.feeder.as_ref().map(|it| &it.seed) {
             Some(Seed::Making(index)) if *index == seed.point().0 => {
@@ -296,10 +308,12 @@ impl Replica {
         }
     }
 
-    /// Gives the child a page, if the copy has every body that the undivided state uses.
+    /// Sends a page file to the child, but only if the file has every message body that the state from before the split
+    /// refers to.
     ///
-    /// The copy may lack bodies of the child's queues even while the state is whole: a restart can return to a state before the cut,
-    /// and keep files that were rewritten after the parent had dropped those queues.
+    /// The file may lack bodies even though the state still covers the whole range. After a split, the parent drops the
+    /// child's queues, and may rewrite its files without their bodies. A restart can then return to a state from before
+    /// the `SPLIT` entry, while the rewritten files remain.
     pub(in crate::shard) fn feed_page(&self, step: &mut Step<'_>, give: PageGive<'_>) {
         let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
             return;

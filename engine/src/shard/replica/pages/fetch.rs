@@ -1,7 +1,7 @@
-//! Transfers pages between replicas.
+//! Transfers queue pages between replicas.
 //!
-//! A replica requests the pages that it lacks, a few at a time. Any replica answers that has the page, or knows that the
-//! page is no longer in use.
+//! A replica requests the pages that it lacks, a few at a time. Another replica answers if it has the page, or knows
+//! that the page is no longer in use.
 
 use super::{FileWork, PageStore};
 use crate::ids::{GroupId, NodeId};
@@ -17,23 +17,24 @@ use wire::peer::{PageAsk, PageGive};
 
 /// The timeout after which a page is requested from another replica.
 pub(in crate::shard) const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// The maximum number of times that the timeout doubles on a slow link. It stays below the time after which an install
-/// is given up.
+/// The maximum number of times that `ASK_AGAIN` doubles on a slow link. The resulting timeout stays below
+/// `PAGE_WAIT_MS_MAX`, after which a snapshot installation that receives no page is abandoned.
 const DOUBLINGS_MAX: u32 = 2;
 
-/// The pages that a replica lacks.
+/// The state of fetching a replica's missing pages from other replicas.
 #[derive(Default)]
 pub(super) struct Fetches {
     pub(super) lacking: BTreeSet<u64>,
     /// The requested pages, each with the time at which its request expires.
     asked: BTreeMap<u64, Time>,
-    /// The page that was requested last. Requests go round-robin, so a page that no replica has blocks no other.
+    /// The page that was requested last. Missing pages are requested round-robin, so that a page which no replica has
+    /// cannot block the others.
     last: u64,
-    /// The number of timeouts, which selects the replica to ask.
+    /// The number of request timeouts so far. It rotates the choice of the replica to ask.
     timeouts: usize,
     /// The time at which the last page arrived.
     moved_at: Option<Time>,
-    /// The number of times that the timeout has doubled because a page came late.
+    /// The number of times that the fetch timeout has been doubled because a page arrived late.
     doublings: u32,
 }
 
@@ -46,7 +47,7 @@ impl Fetches {
         self.lacking.len()
     }
 
-    /// Marks a page as lacking. False if it already was.
+    /// Marks a page as missing. Returns false if it was already marked.
     pub(super) fn begin(&mut self, page: u64) -> bool {
         self.lacking.insert(page)
     }
@@ -68,11 +69,11 @@ impl Fetches {
         self.asked.values().copied().min().unwrap_or(Time::MAX)
     }
 
-    /// Notes a page's arrival, and extends the timeouts of the other requests, whose pages may be behind it on the
-    /// link.
+    /// Records a page's arrival, and extends the timeouts of the other requests, because their pages may be queued
+    /// behind this one on the link.
     fn on_arrival(&mut self, page: u64, now: Time) {
         if !self.asked.contains_key(&page) {
-            // The wait for it had run out: the link is slower than was assumed.
+            // The request for this page had already timed out, so the link is slower than assumed. Double the timeout.
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
         self.end(page);
@@ -96,12 +97,13 @@ impl PageStore {
         self.fetches.lacking.contains(&page)
     }
 
-    /// True if no page is lacking. A snapshot is installed only with all of its pages.
+    /// True if no page remains to be fetched. A snapshot is installed only once all of its pages have arrived.
     pub(in crate::shard) fn is_whole(&self) -> bool {
         self.fetches.lacking.is_empty()
     }
 
-    /// True if no page has arrived for a long time, although no write to disk is holding the requests up.
+    /// True if fetching has stalled: no page has arrived for `PAGE_WAIT_MS_MAX`. Always false while pages are being
+    /// written to disk, because those writes delay further requests.
     pub(in crate::shard) fn is_starved(&self, now: Time) -> bool {
         self.saving() == 0
             && self.fetches.moved_at.is_none_or(|at| now.since(at) > millis(PAGE_WAIT_MS_MAX))
@@ -109,7 +111,8 @@ impl PageStore {
 }
 
 impl Replica {
-    /// Asks for pages that are lacking, as fast as the disk takes them: the leader first, then each other member.
+    /// Requests missing pages from another replica, but no faster than the local disk can store them. Asks the leader
+    /// first, and moves on to the next member after each timeout.
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
         let (pages, now) = (&mut self.pages, step.now);
         if pages.fetches.lacking.is_empty() {
@@ -130,7 +133,7 @@ impl Replica {
         let members = self.raft.configuration().members().iter().map(|member| member.node);
         let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
         others.retain(|node| *node != self.node);
-        // The child of a split asks its parent's replica on this node.
+        // A shard that a split is creating requests the page from its parent shard's replica on this node.
         let parent = self.forming.as_ref().map(|it| it.parent);
         if parent.is_some() && self.raft.leader().is_none() {
             others.insert(0, self.node);
@@ -152,7 +155,7 @@ impl Replica {
         }
     }
 
-    /// Another replica lacks a page. If `from` is this node, it is the child of a split.
+    /// Handles another replica's request for a page. If `from` is this node, the requester is the child of a split.
     pub fn on_page_ask(&mut self, step: &mut Step<'_>, from: NodeId, page: u64) {
         if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
             self.give(step, from, PageGive { page, file: &[] });
@@ -166,7 +169,7 @@ impl Replica {
         }
     }
 
-    /// Sends a file that was read to the replicas that wait for it.
+    /// Sends a page file that was read from disk to the replicas that requested it.
     pub(super) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
         for (_, to) in self.pages.borrowers.iter().filter(|(lent, _)| *lent == page) {
             self.give(step, *to, PageGive { page, file });
@@ -187,7 +190,7 @@ impl Replica {
         self.take_page(step, self.group, give);
     }
 
-    /// The parent's replica answers. Its file names the parent's group.
+    /// Handles a page from the parent's replica during a split. The page file carries the parent's group id.
     pub fn on_parents_page(&mut self, step: &mut Step<'_>, give: PageGive<'_>) {
         if let Some(forming) = &self.forming {
             self.take_page(step, forming.parent, give);
@@ -206,10 +209,11 @@ impl Replica {
             pages.fetches.on_arrival(page, step.now);
             pages.hold(page, bodies, Time::ZERO);
             pages.save_below(page + 1);
-            // A damaged file is replaced.
+            // Write the page even if it already has a file, because that file is damaged.
             pages.note_unsaved(page);
         }
-        // The sender may be ahead of the backup's snapshot, so its copy may lack bodies that the backup needs.
+        // Abort any backup. The sender's state may be newer than the backup's snapshot, so this copy of the page may
+        // lack bodies that the backup needs.
         self.end_backup(step);
     }
 }
@@ -218,7 +222,7 @@ impl Replica {
 mod tests {
     use super::*;
 
-    /// Counts the requests that it takes to fetch 40 pages over a link that needs 0.8 s for each.
+    /// Counts the requests needed to fetch 40 pages over a link that takes 0.8 s per page.
     #[test]
     fn a_slow_link_carries_few_pages_twice() {
         let mut fetches = Fetches::of((1..=40).collect(), Time::ZERO);

@@ -42,15 +42,15 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use fetch::Fetches;
 
-/// The delay before a sparse file is rewritten. Usually its remaining messages are consumed by then.
+/// The delay before a mostly unused page file is rewritten. Usually its remaining messages are consumed by then.
 const REWRITE_AFTER: Duration = Duration::from_secs(3);
-/// The interval between the scrubs of two files.
+/// The interval between the corruption checks of two page files.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
-/// The pause between two scrub passes.
+/// The pause between two passes that check all page files for corruption.
 const SCRUB_REST: Duration = Duration::from_secs(3_600);
-/// Pages that are read ahead of one that is needed.
+/// The number of pages that are read ahead after a needed page.
 const PAGES_AHEAD: usize = 2;
-/// The maximum number of files encoded per loop iteration. Each costs a copy and a checksum.
+/// The maximum number of page files encoded per loop iteration. Encoding a file copies and checksums its data.
 const SAVES_TURN_MAX: usize = 2;
 /// The maximum number of pages checked for deletion per loop iteration.
 const REVIEWS_TURN_MAX: usize = 256;
@@ -58,52 +58,54 @@ const REVIEWS_TURN_MAX: usize = 256;
 /// A replica's sealed pages.
 #[derive(Default)]
 pub(in crate::shard) struct PageStore {
-    /// True if the store needs maintenance at all.
+    /// True if the store is in use. An unused store needs no maintenance.
     pub(in crate::shard) is_used: bool,
     /// True if the last loop iteration left work to do.
     has_more: bool,
     /// The pages in memory, each with the time of its last use.
     resident: BTreeMap<u64, (BodyPage, Time)>,
     resident_bytes: u64,
-    /// The pages in memory that still need a file.
+    /// The pages in memory that have not been written to a file yet.
     unsaved: BTreeSet<u64>,
     unsaved_bytes: u64,
     /// Pages below this number must be written to disk.
     save_below: u64,
     /// Pages below this number belong to the last backup.
     pub(in crate::shard) backup_below: u64,
-    /// The size of each file.
+    /// Maps a page number to the size of its file, in bytes.
     files: BTreeMap<u64, u32>,
     busy: BTreeMap<u64, FileWork>,
-    /// The pages whose usage may have fallen, and that are to be checked for deletion or rewriting.
+    /// The pages whose live data may have shrunk. Each is checked later to see whether it can be deleted or rewritten.
     shrunk: BTreeSet<u64>,
     /// The files to rewrite, each with its due time.
     sparse: VecDeque<(Time, u64)>,
     fetches: Fetches,
-    /// How many reads in a row found each file damaged.
+    /// Maps a page number to the number of consecutive reads that found its file damaged.
     bad_reads: BTreeMap<u64, u8>,
-    /// The nodes that wait for a page's file to be read.
+    /// The peers that are waiting for this replica to read a page's file, as (page, node) pairs.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
-    /// The time of the next scrub, and the page below which it continues. `None` while there are no files.
+    /// The time of the next corruption check, and a page number: the check reads the newest file below that number.
+    /// `None` while there are no files.
     scrub: Option<(Time, u64)>,
 }
 
 /// The operation in progress on a page's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum FileWork {
-    /// A write of this many bytes.
+    /// A write of the page's file. The value is the file's size in bytes.
     Save(u32),
-    /// A read that keeps the page in memory.
+    /// A read of the page's file, after which the page stays in memory.
     Load,
-    /// A read for another replica, a backup or a scrub.
+    /// A read of the page's file for another replica, a backup or a corruption check.
     Lend,
-    /// A read in order to rewrite a sparse file.
+    /// A read of a mostly unused file, so that it can be rewritten without the unused message bodies.
     Rewrite,
 }
 
 impl PageStore {
-    /// Takes the state machine's reports of sealed and shrunk pages.
+    /// Drains the state machine's page events. Stores each newly sealed page, and queues each page whose usage has
+    /// fallen to be checked for deletion or rewriting.
     #[inline]
     fn take_updates(&mut self, updates: &mut Vec<PageEvent>) {
         while let Some(it) = updates.pop() {
@@ -124,7 +126,8 @@ impl PageStore {
         self.resident.get(&page).map(|(bodies, _)| bodies)
     }
 
-    /// The size of a page's file, if it has one that is neither being written nor known to be damaged.
+    /// Returns the size of a page's file. Returns `None` if the file is missing, not fully written yet, or known to be
+    /// damaged.
     pub(in crate::shard) fn file_bytes(&self, page: u64) -> Option<u32> {
         self.files
             .get(&page)
@@ -133,13 +136,13 @@ impl PageStore {
             .filter(|_| !matches!(self.busy.get(&page), Some(FileWork::Save(_))))
     }
 
-    /// Whether a page is in memory or in a file.
+    /// True if this replica has a copy of the page, either in memory or in a file.
     pub(in crate::shard) fn has(&self, page: u64) -> bool {
         self.resident.contains_key(&page) || self.files.contains_key(&page)
     }
 
     fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
-        // A page that was lacking may have a damaged file.
+        // If the page was being fetched from a peer, write it even if its file exists: the file may be damaged.
         let is_unsaved =
             self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
         self.evict(page);
@@ -170,18 +173,18 @@ impl PageStore {
         }
     }
 
-    /// Requests files for all pages below this number.
+    /// Requests that all pages numbered below `page` be written to files.
     pub(in crate::shard) fn save_below(&mut self, page: u64) {
         self.save_below = self.save_below.max(page);
         self.has_more = self.is_used;
     }
 
-    /// Requests maintenance at once.
+    /// Requests that page maintenance run as soon as possible.
     pub(in crate::shard) fn wake(&mut self) {
         (self.is_used, self.has_more) = (true, true);
     }
 
-    /// True if all pages in memory below `save_below` have files.
+    /// True if every in-memory page numbered below `save_below` has been written to a file.
     pub(in crate::shard) fn is_saved(&self) -> bool {
         self.unsaved.range(..self.save_below).next().is_none()
     }
@@ -191,13 +194,13 @@ impl PageStore {
         !self.busy.is_empty()
     }
 
-    /// True if the disk is so far behind that new messages must be refused.
+    /// True if so many bytes of pages are waiting to be written to disk that new messages must be refused.
     #[inline]
     pub(in crate::shard) fn is_backlogged(&self, budget: u64) -> bool {
         self.unsaved_bytes > budget.saturating_add(PAGES_UNSAVED_BYTES_MAX)
     }
 
-    /// The next time at which there is work without any input.
+    /// Returns the time at which the store next has work to do, if no input arrives first.
     #[inline]
     pub(in crate::shard) fn wake_at(&self) -> Time {
         match (self.is_used, self.has_more) {
@@ -213,7 +216,8 @@ impl PageStore {
         }
     }
 
-    /// Reconciles the store with a new state: queues every page for review, and fetches the missing ones.
+    /// Reconciles the store with a new state, whose message bodies are listed in `bodies`. Queues every stored page to
+    /// be checked for deletion or rewriting. Starts to fetch the pages that the state needs and the store lacks.
     pub(in crate::shard) fn reconcile(&mut self, bodies: &Bodies, now: Time) {
         self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
         let lacking = bodies.pages_from(0).filter(|page| !self.has(*page) || self.lacks(*page));
@@ -221,7 +225,7 @@ impl PageStore {
         self.wake();
     }
 
-    /// Starts to read a page's file, unless too many reads are in progress. The caller must then try again.
+    /// Starts reading a page's file. If too many reads are in progress, nothing starts and the caller must retry.
     pub(in crate::shard) fn read(
         &mut self,
         step: &mut Step<'_>,
@@ -238,8 +242,8 @@ impl PageStore {
         }
     }
 
-    /// Scrubs the next file if that is due and the disk is not busy. A pass goes from newest to oldest, so it ends
-    /// however many files are added.
+    /// Reads the next page file to check it for corruption, if a check is due and the disk is not busy. Each pass goes
+    /// from the newest file to the oldest, so new files cannot prevent it from finishing.
     fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
         let soon = step.now + SCRUB_EVERY;
         self.scrub = match self.scrub {
@@ -268,7 +272,8 @@ impl PageStore {
         self.busy.values().filter(|work| matches!(work, FileWork::Save(_))).count()
     }
 
-    /// The page that is to be written next: one that a snapshot names, or the newest, which is needed last.
+    /// Chooses the next page to write to disk. Pages that a snapshot refers to come first. After those, if unwritten
+    /// pages exceed half of `budget`, it chooses the newest page, which consumers will need last.
     fn next_to_save(&self, budget: u64) -> Option<u64> {
         let is_idle = |page: &&u64| !self.busy.contains_key(page);
         let newest =
@@ -283,7 +288,8 @@ impl PageStore {
         used.zip(self.files.get(&page)).is_some_and(|(used, file)| 2 * used <= *file)
     }
 
-    /// Evicts the least recently used pages that have files, until the rest fits the budget.
+    /// Evicts pages from memory, least recently used first, until memory use fits `budget`. Only pages saved to a file
+    /// can be evicted.
     fn fit(&mut self, budget: u64, pinned: &[u64]) {
         while self.resident_bytes > budget && self.resident.len() > self.unsaved.len() {
             let free = self
@@ -299,7 +305,7 @@ impl PageStore {
         }
     }
 
-    /// The pages that have a file.
+    /// Returns the numbers of the pages that have a file on disk.
     pub(in crate::shard) fn filed(&self) -> Vec<u64> {
         self.files.keys().copied().collect()
     }
@@ -326,7 +332,7 @@ impl Replica {
         }
     }
 
-    /// Takes the pages that entries have sealed.
+    /// Moves the pages that applied log entries have sealed from the state machine to the page store.
     #[inline]
     pub(in crate::shard) fn take_page_updates(&mut self) {
         if let State::Data(machine) = &mut self.state {
@@ -334,7 +340,7 @@ impl Replica {
         }
     }
 
-    /// True if the disk is so far behind with pages that new messages must be refused.
+    /// True if so many pages are waiting to be written to disk that new messages must be refused.
     #[inline]
     pub fn is_backlogged(&self, budget: u64) -> bool {
         self.pages.is_backlogged(budget)
@@ -363,7 +369,7 @@ impl Replica {
         pages.is_used = !is_idle || pages.is_busy();
     }
 
-    /// Pages below this number must keep their unused bodies, because a backup needs them.
+    /// Returns the page number below which pages must keep their unused message bodies, because a backup needs them.
     fn kept_below(&self) -> u64 {
         if self.has_backup() { self.pages.backup_below } else { 0 }
     }
@@ -375,7 +381,7 @@ impl Replica {
         bodies.to_file((self.group, page), self.state.level(), usage)
     }
 
-    /// Deletes unused pages, and rewrites sparse files, a few at a time.
+    /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
         let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
         let pages = &mut self.pages;
@@ -384,7 +390,7 @@ impl Replica {
             let Some(&page) = pages.shrunk.range(kept..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
-                // The page is queued again when its file operation completes.
+                // Skip the page for now. It is queued again when its file operation completes.
             } else if bodies.is_spent(page) {
                 let job = match pages.is_unreadable(page) {
                     true => PageJob::SetAside { group, page },
@@ -434,7 +440,7 @@ impl Replica {
         }
     }
 
-    /// A page's file is on the disk.
+    /// Handles the completed write of a page's file.
     pub fn on_page_saved(&mut self, page: u64) {
         let Some(FileWork::Save(bytes)) = self.pages.busy.remove(&page) else {
             panic!("page {page} was being written")
@@ -446,7 +452,8 @@ impl Replica {
         self.pages.shrunk.insert(page);
     }
 
-    /// A page's file was read. None: the read failed for a reason that says nothing about the file's content.
+    /// Handles the completed read of a page's file. `file` is `None` if the read failed for a reason that does not
+    /// imply damage.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
         let (group, work) = (self.group, self.pages.busy.remove(&page));
         assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
@@ -473,7 +480,8 @@ impl Replica {
         }
     }
 
-    /// Handles a damaged file. It stays until a good copy replaces it, because a later read may succeed.
+    /// Handles a page file that could not be read. The file is rewritten if the page is in memory; otherwise the page
+    /// is fetched from another replica. Until then the file is kept, because a later read may succeed.
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);

@@ -1,5 +1,5 @@
-//! Pages that a replica needs and cannot read from its own disk: it has no file, or [`BAD_READS_MIN`] reads in a row
-//! found the file damaged. The leader gives up a page that is unreadable on every member.
+//! Pages that a replica needs and cannot read from its own disk: the page's file is missing, or [`BAD_READS_MIN`] reads
+//! in a row found it damaged. If a page is unreadable on every member, the leader discards its messages as lost.
 
 use super::PageStore;
 use crate::ids::NodeId;
@@ -8,10 +8,11 @@ use crate::shard::step::Step;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// Reads in a row that must find a file damaged. A fault between disk and memory does not repeat so often.
+/// The number of consecutive reads that must find a file damaged before its page counts as unreadable. A transient read
+/// error does not repeat this often.
 const BAD_READS_MIN: u8 = 8;
-/// The maximum number of missing files at which a leader still gives pages up. More point to an incomplete copy of the
-/// data directory, or to a wrong mount, which an operator can still correct.
+/// The maximum number of missing page files at which a leader still discards lost messages. A larger number suggests an
+/// incomplete copy of the data directory, or a wrong mount, which an operator can still correct.
 const MISSING_FILES_MAX: usize = 8;
 
 impl PageStore {
@@ -26,7 +27,8 @@ impl PageStore {
         self.lacks(page) && (is_damaged || !self.has(page))
     }
 
-    /// The first unreadable page, about which a leader asks the other members. `None` if too many files are missing.
+    /// Returns the first page that this replica cannot read, so that the leader can ask the other members about it.
+    /// Returns `None` if too many page files are missing.
     pub(in crate::shard) fn first_unreadable(&self) -> Option<u64> {
         let mut lacking = self.fetches.lacking.iter().copied();
         let too_many = lacking.clone().filter(|page| !self.has(*page)).nth(MISSING_FILES_MAX);
@@ -35,7 +37,7 @@ impl PageStore {
 }
 
 impl Replica {
-    /// The leader asks whether a page is unreadable here.
+    /// Handles the leader's query about a page, and replies only if the page is unreadable here.
     pub fn on_page_census(&mut self, step: &mut Step<'_>, from: NodeId, ask: PageCensus) {
         let PageCensus { page, sent_at } = ask;
         if self.pages.is_unreadable(page) {

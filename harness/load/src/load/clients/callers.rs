@@ -42,7 +42,7 @@ const SCENARIOS: [Scenario; 7] = [
     Scenario::Http,
 ];
 
-/// One worker's access to the cluster. An error is the name under which the report counts it.
+/// One worker's access to the cluster. A method's error string is the label under which the report counts the failure.
 pub(super) trait Caller: Send {
     /// A payload or a value.
     type Bytes: AsRef<[u8]>;
@@ -93,13 +93,13 @@ struct Worker<'a, C> {
     shard: u32,
     lock: Vec<u8>,
     fence: u64,
-    /// The number of the message that was popped last, if this load pushed it.
+    /// The number of the last popped message, or `None` if this load did not push that message.
     popped: Option<u64>,
     /// The key of the last put or get.
     key: u32,
 }
 
-/// Checks the settings that concern only workers.
+/// Validates the settings that are specific to `--via library` and `--via http`.
 pub(in crate::load) fn check(config: &LoadConfig, via: Via) -> Result<(), String> {
     let LoadConfig { scenario, connections, depth, .. } = *config;
     if !SCENARIOS.contains(&scenario) {
@@ -200,7 +200,7 @@ impl<'a> Workload<'a> {
         Ok(report)
     }
 
-    /// Runs the workers from number `first` on.
+    /// Runs one worker for each of `callers` on this thread. The workers are numbered from `first`.
     fn run_thread<C: Caller>(&self, first: usize, callers: Vec<C>) -> Tally {
         let tally = RefCell::new(Tally::default());
         let mut workers: Vec<_> = (first..)
@@ -258,7 +258,7 @@ impl<'a, C: Caller> Worker<'a, C> {
         }
     }
 
-    /// Makes one call, and returns the verdict on its reply.
+    /// Makes one call and checks its reply. The inner error is a violation that the check found.
     async fn call(&mut self, step: Step) -> Result<Result<(), Violation>, String> {
         let workload = self.workload;
         let (dataset, queue) = (&workload.dataset, workload.queues.get(self.shard));
@@ -307,7 +307,7 @@ impl<'a, C: Caller> Worker<'a, C> {
 
     async fn get(&mut self) -> Result<Result<(), Violation>, String> {
         let Workload { dataset, versions, scenario, .. } = self.workload;
-        // `mixed` writes no keys beforehand, so it reads the key of its last put.
+        // The `mixed` scenario preloads no keys, so the worker reads the key of its last put.
         let key = if scenario.preloads_keys() { self.draw_key() } else { self.key };
         let floor = versions.floor(key);
         let (version, value) = self.caller.get(dataset.keys.name(key)).await?;

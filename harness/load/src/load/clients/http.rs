@@ -15,7 +15,7 @@ use wire::message::{Status, StatusReply};
 /// The bytes that are escaped when a name is a segment of a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 
-/// A connection and its session, which is closed on drop.
+/// An HTTP connection and its Tercet session. Dropping the caller closes the session.
 pub(super) struct HttpCaller {
     http: Http,
     session: String,
@@ -95,7 +95,8 @@ impl Caller for HttpCaller {
         );
         let popped = self.ask(&line, b"")?;
         self.receipt = popped.header("tercet-receipt").ok_or("queue-empty")?.into();
-        // A raw reply has no delivery number. The check does not compare the highest one.
+        // An `application/octet-stream` response has no delivery number. Report `u32::MAX`, which the queue checker
+        // exempts from its duplicate check.
         Ok((u32::MAX, popped.body))
     }
 

@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 
 /// The number of near caches that share a client.
 const NEAR_CACHES_PER_CLIENT: usize = 64;
-/// The capacity of a near cache beyond the value, in bytes. It is small because a thousand near caches of a megabyte
-/// take minutes to drop: each checks every slot against every thread of the process.
+/// The bytes that are added to the value's size to give each near cache's capacity.
+///
+/// The capacity is kept small because dropping a near cache checks each of its slots against every thread of the
+/// process. Dropping a thousand near caches of one megabyte takes minutes.
 const COPY_BYTES: usize = 4 << 10;
 /// The time limit for all near caches to cache the key.
 const COPIED_MAX: Duration = Duration::from_secs(20);
@@ -70,8 +72,8 @@ fn rounds(
         let written = cache.put(KEY, value).wait()?;
         let answered = since(begun);
         violations.take(seen.wrote(0, floor, written));
-        // All near caches read at once. Any that still held the old value would return it here.
-        let had: Vec<_> = near_caches.iter().map(|near_cache| near_cache.copy(KEY)).collect();
+        // Read from all near caches at once. A near cache that kept the old value would return it here.
+        let had: Vec<_> = near_caches.iter().map(|near_cache| near_cache.get_cached(KEY)).collect();
         let reads: Vec<_> = near_caches.iter().map(|near_cache| near_cache.fetch(KEY)).collect();
         let read = reads.into_iter().map(client::Pending::wait).collect::<Result<Vec<_>, _>>()?;
         let all_read = since(begun);
@@ -101,7 +103,7 @@ fn rounds(
 fn copy_to_all(near_caches: &[NearCache]) -> Result<(), LoadError> {
     let begun = Instant::now();
     loop {
-        let without = near_caches.iter().filter(|near_cache| near_cache.copy(KEY).is_none());
+        let without = near_caches.iter().filter(|near_cache| near_cache.get_cached(KEY).is_none());
         let reads: Vec<_> = without.map(|near_cache| near_cache.fetch(KEY)).collect();
         if reads.is_empty() {
             return Ok(());
@@ -111,8 +113,8 @@ fn copy_to_all(near_caches: &[NearCache]) -> Result<(), LoadError> {
         if begun.elapsed() > COPIED_MAX {
             return Err(LoadError::NoCopies { without, near_caches: near_caches.len() });
         }
-        // A value that was fetched before the first lease is not cached.
-        if near_caches.iter().any(|near_cache| near_cache.copy(KEY).is_none()) {
+        // A near cache stores nothing until its first lease arrives, so pause before fetching again.
+        if near_caches.iter().any(|near_cache| near_cache.get_cached(KEY).is_none()) {
             std::thread::sleep(RETRY_INTERVAL);
         }
     }

@@ -18,9 +18,9 @@ const BULK_CALLS: usize = 512;
 /// The way in which a caller waits for a reply.
 #[derive(Clone, Copy)]
 pub(super) enum Style {
-    /// With `.wait()`.
+    /// Each call blocks in `.wait()`.
     Blocking,
-    /// With `.await`.
+    /// Each call is awaited with `.await`.
     Async,
 }
 
@@ -29,13 +29,13 @@ pub(super) struct LibraryCaller {
     client: Client,
     cache: Cache,
     style: Style,
-    /// Created at the first use. A worker uses only one queue.
+    /// The handle of the worker's only queue, created at its first use.
     queue: Option<Queue>,
     guard: Option<LockGuard>,
     message: Option<Message>,
 }
 
-/// The bytes of a reply, which are not copied.
+/// A received message or cache entry, kept whole so that its bytes can be checked without a copy.
 pub(super) enum Received {
     Message(Message),
     Entry(client::Entry),
@@ -71,8 +71,8 @@ pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
     Ok((entries.len(), queues.len()))
 }
 
-/// Counts the threads that a client adds to this process once it has called every shard. No other thread may start
-/// meanwhile.
+/// Returns the number of threads that a client adds to this process, counted after it has sent a request to every
+/// shard. The caller must not start other threads meanwhile, because they would be counted too.
 ///
 /// # Errors
 /// When the cluster does not answer, or `/proc` cannot be read.

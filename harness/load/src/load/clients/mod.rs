@@ -26,9 +26,10 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of clients. Each has a few threads.
 pub const CLIENTS_MAX: usize = 256;
-/// Threads that use near caches, at most.
+/// The maximum total number of threads that use near caches.
 pub const THREADS_MAX: usize = 1_024;
-/// The maximum number of near caches that hold one key: a shard's limit on lease holders.
+/// The maximum number of near caches that can cache the same key. It equals a shard's limit on near caches with a
+/// lease.
 pub const NEAR_CACHES_MAX: usize = engine::limits::NEAR_CACHES_MAX;
 
 /// The number of calls in flight per client while keys are preloaded.
@@ -38,7 +39,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// The interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 
-/// Runs a scenario that uses the client library instead of the generator.
+/// Runs a benchmark scenario that uses the client library instead of the raw load generator.
 pub(super) fn run(
     config: &LoadConfig,
     servers: &Servers,
@@ -54,7 +55,7 @@ pub(super) fn run(
     }
 }
 
-/// Validates the settings that are specific to these scenarios.
+/// Validates the settings that apply only to scenarios which use the client library.
 pub(super) fn check(config: &LoadConfig) -> Result<(), String> {
     let (scenario, connections, depth) = (config.scenario, config.connections, config.depth);
     let most = match scenario {
@@ -84,7 +85,7 @@ fn connect(config: &LoadConfig, servers: &Servers, count: usize) -> Result<Vec<C
     Ok((0..count).map(|_| client.clone().connect()).collect::<Result<_, _>>()?)
 }
 
-/// The phase of a load. All its threads check it before each operation.
+/// The phase of a benchmark run: warm-up, measuring or over. Every client thread checks it before each operation.
 #[derive(Default)]
 struct SharedPhase(AtomicU8);
 
@@ -109,7 +110,7 @@ impl SharedPhase {
     /// Warms up, measures, and ends the load. Returns the duration of the measurement.
     fn run(&self, config: &LoadConfig, progress: Listener<'_>) -> Result<Duration, LoadError> {
         let outcome = self.wait("warm-up", config.warmup, progress).and_then(|_| {
-            // The load may already have ended.
+            // Switch to measuring only from the warm-up, so that a load which another thread has ended stays ended.
             let _ = self.0.compare_exchange(0, MEASURING, Ordering::Relaxed, Ordering::Relaxed);
             self.wait("measuring", config.measure, progress)
         });
@@ -137,7 +138,7 @@ impl SharedPhase {
     }
 }
 
-/// Nanoseconds since the load began.
+/// Returns the time elapsed since `begun`, in nanoseconds.
 fn since(begun: Instant) -> u64 {
     u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }

@@ -6,8 +6,11 @@
 //! # The highest possible hit rate
 //!
 //! A write invalidates the key in every near cache. So a read hits only if its client has read the key since the last
-//! write by any client. For any key, each of `a` clients makes `r / a` reads while all together make `w` writes. So at
-//! most `r / (r + a w)` of the reads hit, whatever the capacity and the distribution ([`hit_rate_max`]).
+//! write by any client.
+//!
+//! Suppose that `a` clients together make `r` reads and `w` writes of a key. Each near cache then sees `r / a` reads,
+//! but is invalidated by all `w` writes. Its hit rate is therefore at most `r / (r + a * w)`, whatever its capacity and
+//! the key distribution ([`hit_rate_max`]).
 
 use super::super::names::Names;
 use super::super::record::Record;
@@ -24,16 +27,17 @@ use wire::random::Random;
 
 /// The capacity of each near cache, in bytes.
 pub const NEAR_BYTES_MAX: usize = 16 << 20;
-/// Writes in a hundred operations; the others read.
+/// The percentage of operations that are writes. The rest are reads.
 pub const WRITES_IN_HUNDRED: u64 = 5;
 /// The exponent of the Zipf distribution of keys.
 pub const SKEW: f64 = 0.99;
-/// The number of most popular keys that are preloaded. Each near cache gets the share of them that it would have after a long run.
+/// The number of keys that are candidates for preloading, starting with the most popular. Each near cache preloads a
+/// random subset of them, so that it starts near its steady-state hit rate.
 const READ_BEFORE: usize = 10_000;
 /// The maximum number of attempts to obtain leases before preloading, 1 ms apart.
 const LEASE_TRIES_MAX: usize = 1_000;
 
-/// The share of writes in a load.
+/// The proportion of a workload's operations that are writes.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
     /// The number of writes in 1,000 operations.
@@ -44,7 +48,7 @@ impl Mix {
     /// The mix of the scenarios `near-cache` and `near-cache-off`.
     pub const DEFAULT: Mix = Mix { writes_in_thousand: 10 * WRITES_IN_HUNDRED as u32 };
 
-    /// Returns the highest possible hit rate of this many near caches.
+    /// Returns the highest hit rate that this mix allows when there are `near_caches` near caches.
     pub fn hit_rate_max(self, near_caches: usize) -> f64 {
         let writes = f64::from(self.writes_in_thousand);
         (1_000.0 - writes) / (1_000.0 - writes + near_caches as f64 * writes)
@@ -56,7 +60,7 @@ impl Mix {
 pub struct Hits {
     /// Reads that were answered from memory.
     pub hits: u64,
-    /// All reads.
+    /// The total number of reads, both hits and misses.
     pub reads: u64,
 }
 
@@ -72,7 +76,7 @@ impl Hits {
     }
 }
 
-/// Returns the highest possible hit rate of this many near caches, with the default mix.
+/// Returns the highest hit rate that the default mix allows when there are `near_caches` near caches.
 pub fn hit_rate_max(near_caches: usize) -> f64 {
     Mix::DEFAULT.hit_rate_max(near_caches)
 }
@@ -99,7 +103,7 @@ struct Work {
 /// Runs the load, with or without near caches.
 ///
 /// # Errors
-/// [`LoadError`].
+/// [`LoadError`] if the load cannot start or finish.
 pub fn run(
     config: &LoadConfig,
     mix: Mix,
@@ -186,7 +190,8 @@ impl Workload<'_> {
     /// Caches a random `share` of the most popular keys.
     fn preload(&self, near: &NearCache, near_cache: usize, share: f64) -> Result<(), Error> {
         let fetch = |key| near.fetch(self.keys.get(key));
-        // Nothing is cached from a shard before its first lease has arrived.
+        // A near cache stores nothing from a shard until it has a lease from that shard. Wait for the leases by
+        // fetching the first few keys until they are all cached.
         for _ in 0..LEASE_TRIES_MAX {
             let is_missing = |key: &usize| near.get_cached(self.keys.get(*key as u32)).is_none();
             let missing: Vec<_> =
@@ -311,7 +316,10 @@ mod tests {
                 *copy = true;
             }
             let (rate, most) = (hits.rate(), hit_rate_max(near_caches));
-            assert!((rate - most).abs() < 0.01, "{near_caches} agents: {rate}, and {most} at most");
+            assert!(
+                (rate - most).abs() < 0.01,
+                "{near_caches} near caches: {rate}, and {most} at most"
+            );
         }
     }
 }

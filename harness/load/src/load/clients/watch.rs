@@ -23,7 +23,7 @@ const DELIVERY_MAX: Duration = Duration::from_secs(10);
 
 /// A write and its timing.
 struct TimedWrite {
-    /// The actual or scheduled start, in nanoseconds.
+    /// The time at which the write started or was scheduled to start, in nanoseconds.
     begun: u64,
     answered: u64,
     was_measuring: bool,
@@ -33,7 +33,7 @@ struct TimedWrite {
 /// The changes and errors that one watcher received.
 #[derive(Default)]
 struct Received {
-    /// The number of each change and its arrival time, in nanoseconds.
+    /// Each change's sequence number, and its arrival time in nanoseconds.
     changes: Vec<(u64, u64)>,
     errors: Vec<Error>,
 }
@@ -52,7 +52,7 @@ pub(super) fn run(
         let (sender, results) = channel();
         for watch in watches {
             let sender = sender.clone();
-            // The receiver is gone only if the load has failed.
+            // Ignore a send error, because the channel closes early only if the load has already failed.
             scope.spawn(move || drop(sender.send(listen(watch, begun))));
         }
         drop(sender);
@@ -73,7 +73,7 @@ pub(super) fn run(
     Ok(report)
 }
 
-/// Collects the watchers' results until all have finished, or none has for `wait`.
+/// Collects the watchers' results. Stops when all watchers have finished, or when no result arrives for `wait`.
 fn gather(results: &Receiver<Received>, wait: Duration) -> Vec<Received> {
     let mut received = Vec::new();
     loop {

@@ -17,22 +17,22 @@ const SHARDS: u32 = 3;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Fault {
     None,
-    /// Carries the call out and closes the connection.
+    /// Executes every nth call, and then closes the connection.
     CloseEvery(u64),
     BusyEvery(u64),
     NotLeaderEvery(u64),
     EndSessionEvery(u64),
-    /// Refuses an acquire as a deadlock victim.
+    /// Refuses an acquire as if its transaction had been chosen as a deadlock victim.
     DeadlockEvery(u64),
-    /// Acknowledges a push and forgets it.
+    /// Acknowledges a push but discards its message.
     LoseEvery(u64),
     /// Answers a get with the key's first version.
     StaleEvery(u64),
-    /// Answers nothing for 60 ms.
+    /// Stalls all replies for 60 ms.
     StallEvery(u64),
 }
 
-/// The state that remains in the node, and the number of replies that it replayed.
+/// The numbers of sessions, held locks and messages left in the mock node, and the number of replies that it replayed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Left {
     pub sessions: usize,

@@ -35,7 +35,8 @@ fn rules(report: &LoadReport) -> Vec<&'static str> {
 #[test]
 fn every_scenario_runs_and_ends_with_nothing_held() {
     for scenario in Scenario::ALL {
-        // The mock node has no wait queues, and the library's scenarios need a real cluster.
+        // Skip scenarios that the mock node cannot serve. It has no lock wait queues, and scenarios that use the client
+        // library need a real cluster.
         if scenario == Scenario::Floor || scenario.waits() || scenario.is_by_clients() {
             continue;
         }
@@ -100,13 +101,13 @@ fn locks_granted_to_two_are_caught() {
         let (report, _) = load(&LoadConfig { names: 1, ..config(scenario) }, Fault::None);
         let broken = rules(&report);
         assert!(broken.contains(&"lock-overlap"), "{scenario}: the mock node grants everything");
-        // The reply to a later grant may arrive first.
+        // Also allow `fence-not-rising`, because the replies to overlapping grants can arrive out of order.
         let others: Vec<_> = broken.iter().filter(|rule| **rule != "lock-overlap").collect();
         assert!(others.iter().all(|rule| **rule == "fence-not-rising"), "{scenario}: {others:?}");
     }
 }
 
-/// Returns a configuration with one slot, which has no contention.
+/// Returns a configuration with one request in flight at a time, so that there is no contention.
 fn one_slot(scenario: Scenario) -> LoadConfig {
     LoadConfig { connections: 1, depth: 1, ..config(scenario) }
 }
@@ -123,7 +124,7 @@ fn the_generator_sends_the_lock_requests_that_the_library_sends() {
     let [generator, library] = [Via::Wire, Via::Library].map(|via| {
         let mut calls = load_via(via, &one_slot(Scenario::Locks), Fault::None).1.first_calls();
         for (kind, body) in &mut calls {
-            // Only the ids of the session and of the transaction are random.
+            // Overwrite the random session and transaction ids, so that the requests can be compared byte for byte.
             let mut same = Vec::new();
             if *kind == LockRelease::KIND {
                 let release = LockRelease::decode(body).unwrap();

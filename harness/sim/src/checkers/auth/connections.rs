@@ -10,14 +10,15 @@ use wire::Code;
 use wire::auth::{Credential, PrincipalId};
 use wire::frames::Frame;
 
-/// A connection that an engine has been told about, and has not closed.
+/// The checker's record of a client connection that is open at an engine.
 pub(super) struct Connection {
     pub(super) id: ConnId,
     pub(super) credential: Credential,
-    /// The principal, if the credential may be valid. Set at the end of the iteration that received the hello.
+    /// The principal that the credential identifies, or `None` if every policy version that the engine may have used
+    /// rejects it. Set at the end of the loop iteration that received the hello.
     pub(super) principal: Option<PrincipalId>,
     opened: Time,
-    /// The hello, until it is answered.
+    /// The connection's `Hello` request. `None` once the engine has answered it.
     hello: Option<Hello>,
     /// Whether the engine has sent an error that ends the connection.
     is_refused: bool,
@@ -63,7 +64,7 @@ impl AuthChecker {
 }
 
 impl Scope<'_> {
-    /// Finds the principals of this iteration's new connections.
+    /// Determines the principal of each connection that was opened in this event loop iteration.
     pub(super) fn identify_connections(&mut self) {
         for connection in self.engine.connections.values_mut().filter(|it| it.hello.is_some()) {
             let outcomes = self.policies.outcomes(&connection.credential, &self.engine.window);
@@ -71,7 +72,8 @@ impl Scope<'_> {
         }
     }
 
-    /// Checks a frame if it answers a hello or ends a connection. Returns whether it does.
+    /// Checks a connection-level frame: a reply to a hello, or an error that ends the connection. Returns true for such
+    /// a frame. Returns false for any other frame, which the caller checks as a reply.
     pub(super) fn on_connection_frame(
         &mut self,
         index: u32,
@@ -128,7 +130,9 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Whether a principal lost a permission in this iteration: from some version to a later one, or from the first to the last.
+    /// Returns true if the principal lost a permission in this loop iteration, during which the engine may have learned
+    /// several policy versions. With `at_any_step`, each version is compared with the next. Otherwise only the first
+    /// and the last are compared.
     fn has_shrunk(&self, principal: PrincipalId, at_any_step: bool) -> bool {
         let (first, last) = self.engine.window.versions.clone().into_inner();
         let subject = |version| self.policies.subject(version, principal);
@@ -139,7 +143,8 @@ impl Scope<'_> {
         }
     }
 
-    /// Checks that a connection is closed only after an error, or because its rights have shrunk.
+    /// Checks that the engine closes a connection only after sending it an error, or because its principal has lost
+    /// rights.
     pub(super) fn on_close(&mut self, id: ConnId) -> Result<(), String> {
         let closed = self.engine.connections.remove(&id.index);
         if let Some(Connection { credential, principal, is_refused: false, .. }) = closed {
@@ -166,7 +171,8 @@ impl Scope<'_> {
                 ));
             }
         }
-        // A new connection may have been accepted under the last version.
+        // A connection must be closed when its principal loses a permission. Exempt connections from this iteration,
+        // because they may have been accepted after the policy changed.
         let older = self.engine.connections.values().filter(|it| it.opened < self.now);
         for principal in older.filter(|_| first < last).filter_map(|it| it.principal) {
             let (has_shrunk, id) = (self.has_shrunk(principal, false), principal.0);

@@ -36,14 +36,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::PrincipalId;
 use wire::limits::FRAME_BYTES_MAX;
 
-/// The longest that an engine takes to learn a committed policy from a reachable leader, which repeats it every second.
+/// The time limit for an engine to learn a committed policy while it can reach the meta shard's leader. That leader
+/// resends the policy every second.
 const SPREADS_WITHIN: Duration = Duration::from_millis(2_500);
-/// The greatest age of an engine's wall clock reading, in milliseconds.
+/// The maximum time by which an engine's last wall clock reading may be out of date, in milliseconds.
 const CLOCK_BEHIND_MS: u64 = 1_001;
-/// The greatest lead of a reading that an engine continues with its own clock, in milliseconds.
+/// The maximum amount by which an engine's wall clock, extrapolated from its last reading, may be ahead, in
+/// milliseconds.
 const CLOCK_AHEAD_MS: u64 = 60;
 
-/// The checker of a run with principals.
+/// Checks authentication and authorization in a simulation run that uses principals.
 pub(crate) struct AuthChecker {
     names: Names,
     policies: Policies,
@@ -52,30 +54,33 @@ pub(crate) struct AuthChecker {
     pub(crate) cells: Coverage,
 }
 
-/// The observations of one engine since its start.
+/// The checker's observations of one engine since that engine started.
 struct Observed {
-    /// The policy versions and wall clock times of the current or last iteration.
+    /// The ranges of policy versions and wall clock times that the engine may have used in its latest loop iteration.
     window: Window,
     /// The open connections, by connection index.
     connections: BTreeMap<u32, Connection>,
     /// The unanswered requests, by request id.
     asked: BTreeMap<u64, Received>,
-    /// The ids of the requests of this iteration.
+    /// The ids of the requests that arrived in the current event loop iteration.
     arrived: Vec<u64>,
     rates: BTreeMap<PrincipalId, Rates>,
-    /// The last time at which each principal named each session.
+    /// Maps (session id, principal) to the arrival time of that principal's latest request that referred to the
+    /// session.
     last_named: BTreeMap<(Id, PrincipalId), Time>,
-    /// The last time at which the engine proposed a renewal, by shard and session.
+    /// The last time at which the engine proposed to renew each session, by shard and session id.
     renewals: BTreeMap<(u32, Id), Time>,
-    /// The last entry that was searched for renewals.
+    /// For each shard, the term and index of the last log entry that was searched for renewals.
     searched: BTreeMap<GroupId, (Term, Index)>,
-    /// A committed policy version that the engine lacks, and the time since which it could have learned it.
+    /// A committed policy version that the engine lacks, and the time since which that version has been available to
+    /// the engine.
     lacks: Option<(u64, Time)>,
     /// True once the engine has accepted or rejected a credential. Until then it may be waiting for the current policy.
     has_judged: bool,
 }
 
-/// The state that the checks of one engine work on.
+/// The parts of `AuthChecker` that are borrowed to check one engine: that engine's observations, and the state common
+/// to all engines.
 struct Scope<'c> {
     now: Time,
     engine: &'c mut Observed,
@@ -106,7 +111,8 @@ impl AuthChecker {
         Scope { now, engine, names, policies, registry, cells }
     }
 
-    /// Begins to observe an engine, which has started with the policy in its manifest or its snapshot.
+    /// Begins to observe an engine that has just started. Its initial access policy comes from its manifest or its
+    /// snapshot.
     pub(crate) fn on_start(&mut self, at: EngineId, engine: &Engine) -> Result<(), String> {
         let policy = engine.nodes().policy();
         self.policies.verify(policy, "the policy of a restarted engine")?;
@@ -129,7 +135,7 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// The index of the last entry of a group that was checked.
+    /// Returns the index of the last checked entry in `group`'s log.
     pub(crate) fn index(&self, group: GroupId) -> Index {
         group.shard().map_or(self.policies.index, |shard| self.registry.shadows.index(shard))
     }
@@ -147,8 +153,8 @@ impl AuthChecker {
         }
     }
 
-    /// Checks an engine at the end of an iteration: after its committed entries were checked, and before its replies
-    /// are.
+    /// Checks an engine at the end of a loop iteration. This runs after the check of its committed entries, and before
+    /// the check of its replies.
     pub(crate) fn on_turn(
         &mut self,
         now: Time,
@@ -187,7 +193,8 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// Checks quotas and connections after an iteration's replies were sent. The engine has asked to close `closes`.
+    /// Checks quotas and connections after an iteration's replies were sent. `closes` lists the connections that the
+    /// engine has asked to close.
     pub(crate) fn on_answered(
         &mut self,
         now: Time,
@@ -230,7 +237,8 @@ impl AuthChecker {
 }
 
 impl Scope<'_> {
-    /// Checks that a leader proposes a renewal only if the session's owner has sent something since the previous one.
+    /// Checks the `RENEW` entries that a leader has appended since the last call. A session may be renewed only if the
+    /// principal that owns it has sent a request for it since its previous renewal.
     fn check_renewals(&mut self, replica: &Shard) -> Result<(), String> {
         let (raft, group) = (replica.raft(), replica.group());
         let Some(shard) = group.shard().filter(|_| raft.is_leader()) else { return Ok(()) };
@@ -241,7 +249,8 @@ impl Scope<'_> {
         let new = new.take_while(|index| raft.log().term_at(*index) == Some(term));
         let entries = new.filter_map(|index| raft.log().entry(index));
         for entry in entries.filter(|entry| entry.header.kind == kind::RENEW) {
-            // A renewal that waited for space in the log may name a session twice.
+            // Deduplicate the session ids, because a `RENEW` entry that waited for space in the log may list a session
+            // twice.
             for session in BTreeSet::from_iter(entry.payload.as_chunks::<16>().0) {
                 let previous = self.engine.renewals.insert((shard, *session), self.now);
                 let Some(owner) = self.registry.owner(shard, *session) else { continue };

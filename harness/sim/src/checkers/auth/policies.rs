@@ -1,4 +1,5 @@
-//! The history of the policy, derived from the meta shard's committed log by a compare-and-set of its own.
+//! Reconstructs every version of the access policy from the meta shard's committed log. A write takes effect only if it
+//! is based on the latest version. This module implements that compare-and-set independently of the engine.
 
 use super::rules::{Subject, identify};
 use engine::entry::Entry;
@@ -8,19 +9,19 @@ use wire::Code;
 use wire::auth::{Credential, Policy, PrincipalId};
 use wire::message::AuthWrite;
 
-/// The versions and the wall clock times that an engine may have used for a decision.
+/// The policy versions and wall clock times that an engine may have used for an access decision.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     pub(super) versions: RangeInclusive<u64>,
     pub(super) unix_ms: RangeInclusive<u64>,
 }
 
-/// Every committed version of the policy.
+/// Every committed version of the access policy.
 pub(super) struct Policies {
     versions: Vec<Policy>,
-    /// The last entry of the meta shard that was read.
+    /// The index of the last meta shard entry that was read.
     pub(super) index: Index,
-    /// The highest version that a client was told it has written.
+    /// The highest policy version whose write has been acknowledged to a client.
     pub(super) acknowledged: u64,
 }
 
@@ -45,7 +46,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Checks that a policy is the committed one of its version.
+    /// Checks that `policy` equals the committed policy with the same version.
     pub(super) fn verify(&self, policy: &Policy, what: &str) -> Result<(), String> {
         let version = policy.version;
         let is_committed = self.versions.get(version as usize) == Some(policy);
@@ -53,7 +54,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Checks a write that was answered with this version.
+    /// Checks a policy write that was acknowledged as creating `version`.
     pub(super) fn on_written(&mut self, document: &[u8], version: u64) -> Result<(), String> {
         let next = successor(document)?;
         hold!(
@@ -69,7 +70,7 @@ impl Policies {
         Subject { policy: &self.versions[version as usize], id }
     }
 
-    /// A principal under each of the versions.
+    /// Returns a principal's rights under each of these policy versions.
     pub(super) fn subjects(
         &self,
         versions: RangeInclusive<u64>,
@@ -78,7 +79,8 @@ impl Policies {
         versions.map(move |version| self.subject(version, id))
     }
 
-    /// Every result that the authentication of a credential may have had.
+    /// Returns every result that the engine may have reached when it authenticated `credential`. There are two for each
+    /// policy version in `window`: one at the earliest wall clock time, and one at the latest.
     pub(super) fn outcomes(
         &self,
         credential: &Credential,
@@ -91,7 +93,8 @@ impl Policies {
             let is_ahead = matches!(credential, Credential::Delegated(id) if *id > policy.last_id);
             outcomes.extend([window.unix_ms.start(), window.unix_ms.end()].map(
                 |now| match found {
-                    // The gateway has a newer policy than the engine.
+                    // The principal's id is higher than any in this policy version, so the gateway that delegated it
+                    // has a newer policy. The engine must not report the credential as revoked.
                     None if is_ahead => Err(Code::Unavailable),
                     None => Err(Code::CredentialRevoked),
                     Some((_, expires)) if expires <= *now => Err(Code::CredentialExpired),
@@ -103,7 +106,7 @@ impl Policies {
     }
 }
 
-/// The policy that results if a write of this document succeeds.
+/// Returns the access policy that a successful write of `document` would produce, with its version incremented.
 fn successor(document: &[u8]) -> Result<Policy, String> {
     let policy = Policy::decode(document).map_err(|why| why.to_string())?;
     Ok(Policy { version: policy.version + 1, ..policy })

@@ -1,4 +1,6 @@
-//! The model of rate quotas. Two token buckets bracket the engine's: one is never emptier, and the other never fuller.
+//! The model of rate quotas. The checker cannot know the exact level of an engine's token bucket, so it tracks an upper
+//! and a lower bound. The engine may admit a request only if the upper bound has tokens left, and may refuse one only
+//! if the lower bound is exhausted.
 
 use crate::workload::lists::operations;
 use engine::time::Time;
@@ -10,12 +12,13 @@ use wire::message::{
 };
 use wire::request::{Facts, Family};
 
-/// The allowance for a node's clock rate, which may be 5 % off.
+/// The checker's tolerance for clock drift. A node's clock rate may be off by 5 %.
 const DRIFT: f64 = 0.06;
-/// The allowance for an engine that refills its buckets in steps, in seconds.
+/// The checker's tolerance, in seconds, because an engine refills its token buckets in discrete steps.
 const STEP: f64 = 0.02;
 
-/// Whether a request draws on the reserve that keeps sessions alive and releases resources, instead of the quota.
+/// Returns true if this kind of request is charged to a separate reserve instead of the principal's rate quota. The
+/// reserve is for requests that keep sessions alive or release resources.
 pub(super) fn is_reserved(facts: &Facts) -> bool {
     let renewals = [OwnerRenew::KIND, CacheFollow::KIND, CacheWriteBack::KIND, CacheAnnounce::KIND];
     facts.gives_back
@@ -24,7 +27,7 @@ pub(super) fn is_reserved(facts: &Facts) -> bool {
         || renewals.contains(&facts.kind())
 }
 
-/// The number of requests that one counts as: a list counts once for each operation or key.
+/// The number of requests that `request` is charged as: one for each operation or key in a list.
 pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     match request {
         Request::Cache(CacheRequest::CacheApply(it)) => operations(it.ops).count() as u32,
@@ -35,14 +38,16 @@ pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     }
 }
 
-/// One rate of one principal at one engine. The burst is one second's worth.
+/// Bounds on an engine's token bucket for one of a principal's rate quotas. The bucket holds one second's worth of
+/// tokens.
 #[derive(Default)]
 struct Meter {
     /// The refill rate per second; 0 = unlimited.
     rate: f64,
-    /// An upper bound on the engine's tokens. Only admitted requests are charged to it.
+    /// An upper bound on the tokens in the engine's token bucket. Only admitted requests are charged to this bound.
     most: f64,
-    /// A lower bound on the engine's tokens. All traffic is charged to it.
+    /// A lower bound on the tokens in the engine's token bucket. All traffic is charged to this bound, whether admitted
+    /// or not.
     least: f64,
 }
 
@@ -53,7 +58,7 @@ impl Meter {
         self.least = (self.least + seconds * rate * (1.0 - DRIFT)).min(rate);
     }
 
-    /// Charges an admitted request. False if the earlier ones had used up the quota.
+    /// Charges an admitted request. Returns false if earlier requests had already used up the quota.
     fn admit(&mut self, amount: f64) -> bool {
         let had_room = self.most + self.rate * STEP >= 0.0;
         self.most -= amount;
@@ -65,7 +70,7 @@ impl Meter {
     }
 }
 
-/// The rates of one principal at one engine.
+/// The model of one principal's request and byte rate limits at one engine.
 pub(super) struct Rates {
     at: Time,
     quota: Quota,
@@ -78,7 +83,8 @@ impl Rates {
         Rates { at, quota: Quota::default(), requests: Meter::default(), bytes: Meter::default() }
     }
 
-    /// Refills the buckets up to now, and then applies a quota. A new quota starts with full buckets.
+    /// Refills the token buckets for the time elapsed until `now`, and then switches to `quota`. A new quota starts
+    /// with full buckets.
     pub(super) fn advance(&mut self, now: Time, quota: Quota) {
         let seconds = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();
         let rates = [f64::from(quota.requests_per_second), quota.bytes_per_second as f64];
@@ -91,14 +97,16 @@ impl Rates {
         self.quota = quota;
     }
 
-    /// The quota has changed and changed back, which refills the buckets if the engine saw both versions.
+    /// Raises the upper bounds to a full bucket. Called when the quota differed between the policy versions of one loop
+    /// iteration. Even if it changed back, the engine may have seen the intermediate quota and refilled its buckets.
     pub(super) fn on_possible_refill(&mut self) {
         (self.requests.most, self.bytes.most) = (self.requests.rate, self.bytes.rate);
     }
 
-    /// Notes traffic that the engine may have charged.
+    /// Subtracts traffic from the lower bounds, because the engine may have charged it to the quota.
     pub(super) fn on_traffic(&mut self, requests: u32, bytes: usize) {
-        // An empty bucket refuses requests, so it owes at most the last one that it admitted.
+        // Limit how far the bound goes negative. The engine refuses requests once its bucket is empty, so it overdraws
+        // by at most the cost of one request.
         let (least, cost) = (self.requests.least, f64::from(requests));
         self.requests.least = (least - cost).max(least.min(-cost));
         self.bytes.least -= bytes as f64;
@@ -115,7 +123,7 @@ impl Rates {
         Ok(())
     }
 
-    /// The rate that may be used up, if there is one.
+    /// Returns "requests" or "bytes" if the engine's bucket for that quota may be empty, or `None` if neither can be.
     pub(super) fn exhausted(&self) -> Option<&'static str> {
         let requests = self.requests.may_be_empty().then_some("requests");
         requests.or(self.bytes.may_be_empty().then_some("bytes"))

@@ -19,15 +19,15 @@ use wire::{Kind, Request};
 const ACQUIRES: [Kind; 4] =
     [LockAcquire::KIND, LockAcquireIn::KIND, LockAcquireFor::KIND, LockAcquireAs::KIND];
 
-/// One arrival of a write at an engine.
+/// A record of a write request arriving at an engine.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) principal: PrincipalId,
-    /// Whether a policy that may have been in force allowed it.
+    /// True if any policy version that may have been in force allowed the write.
     pub(super) may_be_allowed: bool,
     /// The highest quota of locks that may have been in force; [`u32::MAX`] = unlimited.
     pub(super) locks_max: u32,
-    /// Whether the replica was at a feature level that stores a session's principal.
+    /// True if the receiving replica's feature level was high enough to record which principal owns a session.
     pub(super) has_owners: bool,
 }
 
@@ -36,23 +36,27 @@ struct Session {
     owner: PrincipalId,
     /// The time until which a leader has guaranteed that the session stays alive.
     promised: Time,
-    /// A lease also ends when it owns nothing, whatever its TTL.
+    /// True for a lease. Unlike a session, a lease also ends as soon as it owns nothing, whatever its TTL.
     is_lease: bool,
 }
 
-/// The state of one shard.
+/// The checker's state for one shard.
 #[derive(Default)]
 struct ShardRegistry {
-    /// The arrivals of each write, by kind, session and sequence number.
+    /// The arrivals of each write, keyed by (request kind, session id, sequence number).
     arrivals: BTreeMap<(Kind, Id, u64), Vec<Arrival>>,
     live: BTreeMap<Id, Session>,
-    /// Every owner that an id has had. A lease's id can be used again after it has ended.
+    /// Maps a session or lease id to every principal that has owned it. There can be several, because a lease's id can
+    /// be reused after the lease ends.
     owners: BTreeMap<Id, BTreeSet<PrincipalId>>,
-    /// The holder's session that got each delivery, by message and delivery number.
+    /// Maps (message id, delivery number) to the session that received the delivery. Only sessions of the simulated
+    /// `Holder` clients are tracked.
     deliveries: BTreeMap<(u64, u32), Id>,
-    /// The holders' grants, by fencing token.
+    /// Maps a fencing token to the session that has the grant. Only sessions of the simulated `Holder` clients are
+    /// tracked.
     held: BTreeMap<u64, Id>,
-    /// The names of the locks that were granted without a wait, by principal and fencing token.
+    /// The grants that are counted against each principal's lock quota, as a map from fencing token to lock name. Only
+    /// grants that did not have to wait are included.
     counted: BTreeMap<PrincipalId, BTreeMap<u64, Vec<u8>>>,
 }
 
@@ -60,7 +64,7 @@ struct ShardRegistry {
 pub(super) struct Registry {
     pub(super) shadows: Shadows,
     shards: Vec<ShardRegistry>,
-    /// The principals that have named each session in a request.
+    /// For each session id, the principals that have used that id in a request.
     claimants: BTreeMap<Id, BTreeSet<PrincipalId>>,
 }
 
@@ -74,7 +78,9 @@ impl Registry {
         for session in sessions_of(request) {
             self.claimants.entry(session).or_default().insert(arrival.principal);
         }
-        // A client's own `SessionOpenFor` must not pass for the entry of its `SessionOpen`.
+        // Record the arrival, so that it can later be matched with its log entry. Skip `SessionOpenFor`: only the
+        // leader may create that entry, from a client's `SessionOpen`, so a client's own `SessionOpenFor` must never
+        // match one.
         if let Some(key) =
             key_of(request).filter(|_| request.facts().kind() != SessionOpenFor::KIND)
         {
@@ -82,20 +88,24 @@ impl Registry {
         }
     }
 
-    /// The principal of a live session, unless anybody may use it.
+    /// Returns the principal that owns a session. Returns `None` if the session is not alive, or is anonymous and so
+    /// open to any principal.
     pub(super) fn owner(&self, shard: u32, session: Id) -> Option<PrincipalId> {
         let owner = self.shards[shard as usize].live.get(&session)?.owner;
         (owner != PrincipalId::ANONYMOUS).then_some(owner)
     }
 
-    /// Whether a session is alive, and has only ever belonged to other principals.
+    /// Returns true if a session is alive and certainly belongs to a principal other than `caller`: its id has never
+    /// been anonymous or owned by `caller`.
     pub(super) fn is_foreign(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
         let is_others = |owner: &PrincipalId| ![caller, PrincipalId::ANONYMOUS].contains(owner);
         self.owner(shard, session).is_some()
             && self.shards[shard as usize].owners[&session].iter().all(is_others)
     }
 
-    /// Whether some replica may regard a session as another principal's.
+    /// Returns true if some replica may believe that a principal other than `caller` owns the session. The possible
+    /// owners of a live session are its past and present owners. Those of any other session are all principals that
+    /// have sent a request for it.
     pub(super) fn is_contested(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
         let registry = &self.shards[shard as usize];
         let known =
@@ -111,13 +121,15 @@ impl Registry {
         }
     }
 
-    /// The holder's session whose delivery a request acknowledges.
+    /// If `request` acks a delivery that went to a simulated `Holder` client, returns the session that received the
+    /// delivery.
     pub(super) fn recipient(&self, shard: u32, request: &Request<'_>) -> Option<Id> {
         let Request::Queue(QueueRequest::QueueAck(ack)) = request else { return None };
         self.shards[shard as usize].deliveries.get(&(ack.id, ack.delivery)).copied()
     }
 
-    /// Records that a leader confirmed a heartbeat that arrived at `heard`. The leader's clock may be 5 % fast.
+    /// Records that a leader confirmed a heartbeat that arrived at `heard`, which guarantees the session one more TTL.
+    /// The recorded guarantee is slightly shorter, because the leader's clock may run 5 % fast.
     pub(super) fn on_alive(&mut self, shard: u32, session: Id, heard: Time) {
         let ttl = self.shadows.machines()[shard as usize].session_ttl(SessionId(session));
         if let (Some(ttl), Some(it)) = (ttl, self.shards[shard as usize].live.get_mut(&session)) {
@@ -137,7 +149,8 @@ impl Registry {
         let request = Request::read(entry.header.kind, entry.payload).ok();
         let registry = &mut self.shards[shard as usize];
         let machine = &self.shadows.machines()[shard as usize];
-        // The entry first ends the sessions that are due.
+        // Applying an entry first expires overdue sessions, so a session counts as alive only if its deadline is after
+        // the entry's time.
         let survives = |id| machine.session_deadline(SessionId(id)) > Some(entry.header.time);
         let sender = match &request {
             Some(request) => registry.sender(request, survives)?,
@@ -160,7 +173,9 @@ impl Registry {
 }
 
 impl ShardRegistry {
-    /// Finds an arrival of a request that justifies an entry. There is none if the leader created the entry itself.
+    /// Matches a committed request with a recorded arrival from a client. Returns `None` if it never arrived, which
+    /// means that the leader created the entry itself. Fails if no sender was allowed to make the request and to use
+    /// its sessions.
     fn sender(
         &self,
         request: &Request<'_>,
@@ -188,8 +203,11 @@ impl ShardRegistry {
         Ok(left.into_iter().max_by_key(|it| it.locks_max))
     }
 
-    /// Forgets the sessions that have ended. A holder's session must have lasted as long as promised, unless a request
-    /// ended it.
+    /// Forgets the sessions that have ended, and checks that no session of a simulated `Holder` client expired before
+    /// its guaranteed time.
+    ///
+    /// `named` lists the sessions that the entry's request refers to. They are exempt from the check, because the
+    /// request may have closed them. `due` lists the sessions whose deadline had passed at the entry's time.
     fn end_sessions(
         &mut self,
         now: Time,
@@ -198,7 +216,8 @@ impl ShardRegistry {
         due: &[Id],
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        // A lease that was due can be created again by the same entry.
+        // One entry can expire a lease and create it again. So a lease that was past its deadline (`due`) and that the
+        // request refers to (`named`) counts as ended, even if its id still exists.
         let is_over = |id: &Id| {
             machine.session_ttl(SessionId(*id)).is_none() || due.contains(id) && named.contains(id)
         };
@@ -235,7 +254,8 @@ impl ShardRegistry {
         }
     }
 
-    /// Checks the quota of locks. The tenant that has one never waits for a lock.
+    /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a wait need no check,
+    /// because the simulated tenant that has a lock quota never waits.
     fn count_grant(
         &mut self,
         machine: &Machine,
@@ -263,7 +283,8 @@ impl ShardRegistry {
         Ok(())
     }
 
-    /// Checks that a holder's grant ends only with its session, or by a request in that session.
+    /// Updates `held` from the state machine. Checks that a simulated `Holder` client lost a grant only if its session
+    /// ended, or if the entry's request refers to that session (`named`).
     fn follow_grants(
         &mut self,
         machine: &Machine,
@@ -285,7 +306,7 @@ impl ShardRegistry {
     }
 }
 
-/// The identity that a write has both as a request and as an entry.
+/// The (kind, session, sequence number) by which a write request is matched with its log entry.
 fn key_of(request: &Request<'_>) -> Option<(Kind, Id, u64)> {
     let kind = match request.facts().kind() {
         Heartbeat::KIND | LockWatch::KIND => return None,

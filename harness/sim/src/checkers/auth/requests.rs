@@ -16,9 +16,10 @@ use wire::frames::Frame;
 use wire::message::*;
 use wire::{Code, HEADER_BYTES, Header, Request};
 
-/// The errors that say that a request was not permitted.
+/// The error codes that mean that access was denied.
 const DENIALS: [Code; 2] = [Code::NotAllowed, Code::CredentialMissing];
-/// The errors that may precede the check of permissions, and reveal nothing about a name.
+/// The errors that are accepted whatever the caller's permissions. The engine may return them before it checks
+/// permissions, and they reveal nothing about the requested lock, queue or key.
 const NEUTRAL: [Code; 5] =
     [Code::Busy, Code::NotLeader, Code::Unavailable, Code::LevelTooLow, Code::BadMessage];
 /// The principal of a connection that has no valid credential.
@@ -31,7 +32,7 @@ pub(super) struct Refusal {
     is_quota: bool,
 }
 
-/// The error in a frame, if it is one.
+/// Decodes the error from an error frame. Returns `None` for any other frame.
 pub(super) fn refusal_of(frame: &Frame<'_>) -> Result<Option<Refusal>, String> {
     let error = match frame.header.kind {
         Error::KIND => Error::decode(frame.body).map(DetailedError::from),
@@ -50,16 +51,17 @@ pub(super) struct Received {
     body: Vec<u8>,
     arrived: Time,
     has_owners: bool,
-    /// The last acknowledged version of the policy when the request arrived.
+    /// The newest version of the access policy that had been acknowledged when the request arrived.
     acknowledged: u64,
-    /// The caller. This field and the following ones are set at the end of the iteration.
+    /// The caller. This field and the following ones are set at the end of the engine's event loop iteration.
     principal: PrincipalId,
     first_version: u64,
     may_be_allowed: bool,
-    /// The sessions of other principals that the request named, each with its shard.
+    /// The sessions that the request named but that belong to other principals, each with its shard.
     foreign: Vec<(u32, Id)>,
     is_contested: bool,
-    /// The rate quota that may have been used up.
+    /// The name of the rate quota ("requests" or "bytes") that may have been exhausted when the request arrived, if
+    /// any.
     exhausted: Option<&'static str>,
 }
 
@@ -70,7 +72,8 @@ impl Received {
 }
 
 impl AuthChecker {
-    /// An engine is about to get a tenant's request. Returns whether it certainly comes from the owner of its session.
+    /// Records a tenant's request before the engine receives it. Returns true if it certainly comes from the owner of
+    /// its session.
     pub(crate) fn on_request(
         &mut self,
         now: Time,
@@ -164,7 +167,8 @@ impl Scope<'_> {
         asked.exhausted = rates.exhausted();
     }
 
-    /// Checks the rates of the requests that this iteration has admitted, and has not answered yet.
+    /// Charges this loop iteration's still unanswered requests to their principals' rate quotas, and fails if a quota
+    /// is exceeded. The engine did not refuse these requests, so they count as admitted.
     pub(super) fn charge_admitted(&mut self) -> Result<(), String> {
         for id in std::mem::take(&mut self.engine.arrived) {
             if let Some(asked) = self.engine.asked.remove(&id) {
@@ -177,7 +181,8 @@ impl Scope<'_> {
 
     fn charge(&mut self, asked: &Received) -> Result<(), String> {
         let (first, last) = self.engine.window.versions.clone().into_inner();
-        // The quota may have changed in the middle of this iteration.
+        // Skip requests that do not count against the quota. Also skip iterations in which the policy changed, because
+        // the quota that applied is then unknown.
         if is_reserved(asked.request().facts()) || first < last {
             return Ok(());
         }
@@ -212,7 +217,8 @@ impl Scope<'_> {
             .map_err(|why| format!("\"{request}\" of principal {principal} gets {answer}: {why}"))
     }
 
-    /// Whether the caller meets a condition under some version that the engine has had since the request arrived.
+    /// Returns true if `test` holds for the request's principal under any policy version that the engine has had since
+    /// the request arrived.
     fn ever(&self, asked: &Received, test: impl Fn(Subject<'_>) -> bool) -> bool {
         let versions = asked.first_version..=*self.engine.window.versions.end();
         self.policies.subjects(versions, asked.principal).any(test)
@@ -317,7 +323,7 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Checks the results that depend on the principal or on the policy.
+    /// Checks a reply whose content depends on the caller's principal or on the access policy.
     fn check_result(
         &mut self,
         asked: &Received,

@@ -15,11 +15,11 @@ const USE_QUEUE: &[Verb] = &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]
 const ANY_QUEUE: &[Verb] =
     &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect];
 const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage];
-/// The permissions that come with the one to run scripts.
+/// The permissions that are implied by the permission to run scripts.
 const SCRIPT_STORAGE: &[(Verb, &[u8])] =
     &[(Verb::CacheRead, b"redis-scripts/"), (Verb::CacheWrite, b"redis-scripts/")];
 
-/// The principal of a credential and the time at which the credential expires, if the policy knows it.
+/// Returns a credential's principal and expiry time, or `None` if the policy does not know the credential.
 pub(super) fn identify(policy: &Policy, credential: &Credential) -> Option<(PrincipalId, u64)> {
     let mut principals = policy.principals.iter();
     match credential {
@@ -79,7 +79,7 @@ impl<'p> Subject<'p> {
         earlier.permissions().any(|(verb, prefix)| !self.may(&[verb], prefix))
     }
 
-    /// Whether the subject may make a request, apart from the sessions that it names.
+    /// Returns true if the principal's permissions allow the request. Session ownership is checked separately.
     pub(super) fn allows(self, request: &Request<'_>) -> bool {
         use {CacheRequest as C, LockRequest as L, QueueRequest as Q};
         let (kind, verbs) = (request.facts().kind(), verbs_of(request));
@@ -138,7 +138,8 @@ impl<'p> Subject<'p> {
         }
     }
 
-    /// Whether the reply to a request may show a name, or a namespace if the request lists those.
+    /// Returns true if the reply to `request` may reveal `name` to this principal. If the request lists cache
+    /// namespaces, `name` is a namespace.
     pub(super) fn sees(self, request: &Request<'_>, name: &[u8]) -> bool {
         match request.facts().family {
             _ if lists_namespaces(request) => {
@@ -155,7 +156,7 @@ fn lists_namespaces(request: &Request<'_>) -> bool {
     request.facts().answer == CachePolicies::KIND
 }
 
-/// The verbs of which a request needs one; none = it needs no permission.
+/// The verbs that permit a request; any one of them is enough. Empty if the request needs no permission.
 fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
     let facts = request.facts();
     match (facts.family, facts.kind()) {
@@ -197,7 +198,8 @@ fn only_opens(request: &Request<'_>) -> bool {
     matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == PolicyAction::Open)
 }
 
-/// The names of the workload that occur in a reply. Searching the bytes finds a name in any row, detail or text.
+/// Returns the workload's lock, queue, key or namespace names that occur in a reply. It searches the raw bytes, so that
+/// a leaked name is found in any field, including error texts.
 pub(super) fn names_shown(
     request: &Request<'_>,
     shard: u32,
@@ -209,7 +211,8 @@ pub(super) fn names_shown(
         let listed = TENANTS.into_iter().filter(|tenant| contains(reply, &row(tenant)));
         return listed.map(Vec::from).collect();
     }
-    // A near cache is told about the keys that it has read, whatever its rights are by then.
+    // Exempt `CacheFollow`: a near cache receives invalidations for keys that it has read, even if it has since lost
+    // the right to read them.
     if request.facts().kind() == CacheFollow::KIND || !contains(reply, b"}/") {
         return Vec::new();
     }

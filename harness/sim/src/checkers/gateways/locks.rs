@@ -1,13 +1,16 @@
 //! Checks the locks that callers take through gateways.
 //!
-//! A *claim* is one acquire with all its retries, and an *attempt* is one request for it at one gateway. A claim's number is the
-//! note of its requests, which identifies its wait and its grant in the shadow state machine.
+//! A *claim* is one acquire with all its retries. An *attempt* is one request for a claim at one gateway. Each request
+//! carries its claim's number in the `note` field, so the checker can find the claim's wait and grant in the shadow
+//! state machine.
 //!
-//! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as promised.
+//! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as
+//!   promised.
 //! - Retries count as one acquire, and one release ends the grant.
-//! - A wait ends with its last attempt, plus the time for which it keeps its place. It keeps that place while it is polled.
-//! - A grant with which no call was answered ends when its wait would have.
-//! - A live gateway releases an unkeyed grant whose caller has hung up.
+//! - A claim keeps its position in the wait queue while its caller polls. After the last attempt ends, the claim stays
+//!   queued only for that attempt's `keep` time.
+//! - A grant that was never reported in a reply ends when the claim would have left the wait queue.
+//! - If a caller without an idempotency key disconnects, a live gateway releases that caller's grant.
 
 use crate::workload::coverage::Coverage;
 use crate::workload::gateways::{PERMITS, lock_names};
@@ -17,60 +20,61 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::locks::{Party, read_parties};
 use wire::message::{LockMode, LockShow, LockState};
 
-/// The time after a gateway's death within which its waits end, while their shard has a leader.
+/// The time limit for a dead gateway's lock waits to end. Time in which their shard has no leader does not count.
 const AFTER_DEATH: Duration = Duration::from_secs(3);
-/// The time without any fault within which a live gateway cleans up after a caller.
+/// The time limit for a live gateway to cancel the wait or release the grant of a caller that has disconnected. It
+/// restarts after each fault.
 const AFTER_HANG_UP: Duration = Duration::from_secs(1);
 
-/// The number of a claim.
+/// The index of a *claim*: one lock acquire with all of its retries.
 pub(crate) type ClaimId = usize;
 
 pub(crate) struct LockChecker {
     locks: Vec<Lock>,
     claims: Vec<Claim>,
-    /// The claims of the attempts that a live gateway has yet to finish, by gateway and exchange.
+    /// Maps (gateway, exchange number) to the claim, for each attempt that a live gateway has yet to finish.
     unfinished: BTreeMap<(u32, u64), ClaimId>,
     holds: Vec<Hold>,
     /// For each shard, the total time for which it could commit nothing.
     unavailable: Vec<Duration>,
-    /// The last time at which a shard, a node or a gateway was held up.
+    /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood was running.
     disturbed_at: Time,
     /// The last time at which a split renewed the sessions of a shard.
     resumed_at: Option<Time>,
-    /// The allowance for this run's slow disks and late messages.
+    /// The extra time that deadlines allow for this run's slow disks and delayed messages.
     grace: Duration,
 }
 
-/// A lock as the shadow last showed it.
+/// A lock's state, as last read from the shadow state machine.
 struct Lock {
     name: Vec<u8>,
     shard: u32,
-    /// False if the shadow had work due, and so showed nothing after the last entry.
+    /// False if the lock could not be read after the last entry, because the shadow state machine had work due.
     is_current: bool,
     /// The claims that hold the lock, by fencing token.
     grants: BTreeMap<u64, ClaimId>,
     /// The claims that wait for the lock, by ticket.
     waits: BTreeMap<u64, ClaimId>,
-    /// The end of each past grant.
+    /// Maps the fencing token of each past grant to the time at which it ended.
     ended: BTreeMap<u64, Time>,
-    /// The fencing tokens with which its shard has answered a call.
+    /// The fencing tokens that the lock's shard has returned in replies.
     announced: BTreeSet<u64>,
 }
 
 struct Claim {
     lock: usize,
-    /// The attempts, by exchange number.
+    /// The attempts to acquire the lock, keyed by the number of the caller's exchange with the gateway.
     attempts: BTreeMap<u64, Attempt>,
     was_granted: bool,
-    /// The end of the time for which its wait certainly keeps its place.
+    /// The time until which the claim is guaranteed to keep its position in the wait queue.
     keeps_place_until: Time,
 }
 
-/// One request for a claim at one gateway.
+/// One attempt to acquire a claim's lock, sent through one gateway.
 #[derive(Debug)]
 struct Attempt {
     keep: Duration,
-    /// Whether the gateway must release a grant that the caller no longer waits for.
+    /// True if the gateway must release a grant that arrives after it has abandoned this attempt.
     is_undone: bool,
     state: State,
 }
@@ -78,27 +82,29 @@ struct Attempt {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Open,
-    /// The gateway gave its call up at this time, because the caller hung up or the deadline passed.
+    /// The gateway abandoned its call at this time, because the caller disconnected or the deadline passed.
     Dropped(Time),
-    /// The call has ended by `at`, plus any later unavailability of the shard. `unavailable` is the shard's total so
-    /// far.
+    /// The call has ended, or must end by `at`. That deadline is extended by any time for which the shard is
+    /// unavailable later. To compute the extension, `unavailable` stores the shard's total unavailable time when this
+    /// state was set.
     Over {
         at: Time,
         unavailable: Duration,
     },
 }
 
-/// A time in which a caller relied on a lock.
+/// An interval during which a caller believed that it held a lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
     pub(crate) lock: usize,
     pub(crate) fence: u64,
     pub(crate) mode: LockMode,
     pub(crate) weight: u32,
-    /// The start of the first attempt.
+    /// The time at which the caller began its first attempt to acquire the lock.
     pub(crate) asked: Time,
     pub(crate) from: Time,
-    /// The end of the promised time, or the moment at which the caller gave the grant up.
+    /// The end of the interval: the time until which the grant was guaranteed, or the time at which the caller gave it
+    /// up.
     pub(crate) until: Time,
 }
 
@@ -141,7 +147,7 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Records that a poll has timed out. Its wait must stay in the wait queue until `until`.
+    /// Records that a poll has timed out. The claim must keep its place in the lock's wait queue until `until`.
     pub(crate) fn on_polled(&mut self, now: Time, id: ClaimId, until: Time) -> Result<(), String> {
         let claim = &mut self.claims[id];
         let lock = &self.locks[claim.lock];
@@ -155,12 +161,13 @@ impl LockChecker {
         Ok(())
     }
 
-    /// The caller polls no more, and may close the session that waits.
+    /// Stops requiring a claim to stay in the wait queue, because its caller has stopped polling and may close the
+    /// waiting session.
     pub(crate) fn give_up_place(&mut self, id: ClaimId) {
         self.claims[id].keeps_place_until = Time(0);
     }
 
-    /// Checks that a claim neither waits nor holds after its cancellation was confirmed.
+    /// Checks that a claim neither waits for its lock nor holds it after the claim's cancellation was confirmed.
     pub(crate) fn on_cancelled(&self, id: ClaimId) -> Result<(), String> {
         let lock = &self.locks[self.claims[id].lock];
         let mut parties = lock.waits.values().chain(lock.grants.values());
@@ -183,19 +190,20 @@ impl LockChecker {
         self.unfinished.insert(at, id);
     }
 
-    /// Records that a gateway has abandoned the call of an exchange. Exchanges other than lock attempts are ignored.
+    /// Records that a gateway has abandoned its call for the request `at` (gateway, exchange number). Does nothing if
+    /// that request is not an unfinished lock attempt.
     pub(crate) fn on_dropped(&mut self, now: Time, at: (u32, u64)) {
         if let Some(id) = self.unfinished.get(&at) {
             self.claims[*id].attempt(at.1).state = State::Dropped(now);
         }
     }
 
-    /// Whether the claim of an unfinished attempt has ever had the lock.
+    /// True if the attempt `at` is unfinished, and its claim was granted the lock at some time.
     pub(crate) fn was_granted(&self, at: (u32, u64)) -> bool {
         self.unfinished.get(&at).is_some_and(|id| self.claims[*id].was_granted)
     }
 
-    /// The shard has answered an attempt's last lock request.
+    /// Ends an attempt, because the shard has answered its last lock request.
     pub(crate) fn on_answered(&mut self, now: Time, at: (u32, u64)) {
         self.end_attempt(now, at);
     }
@@ -217,7 +225,7 @@ impl LockChecker {
 
     // ---- The committed state ----
 
-    /// Moves the locks that the cut of a shard gives to its child.
+    /// Reassigns the locks that a split moves from `parent` to its child.
     pub(super) fn fork(&mut self, parent: u32, layout: wire::layout::Layout, cells: &mut Coverage) {
         self.unavailable.push(self.unavailable[parent as usize]);
         for lock in self.locks.iter_mut().filter(|it| it.shard != layout.shard(&it.name)) {
@@ -235,7 +243,7 @@ impl LockChecker {
         self.resumed_at = Some(now);
     }
 
-    /// A shard has answered a call that may have been granted a lock.
+    /// Records the token in a shard's reply, in case it is the fencing token of a grant.
     pub(super) fn on_outcome(&mut self, shard: u32, outcome: &Outcome) {
         let Outcome::Done { token } = outcome else { return };
         for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
@@ -243,7 +251,8 @@ impl LockChecker {
         }
     }
 
-    /// Reads a shard's locks after an entry.
+    /// Updates the grants and waits of a shard's locks from the shadow state machine, after it has applied an entry.
+    /// Fails if a retry was counted as a second acquire, or if a claim lost its queue position between polls.
     pub(super) fn on_state(
         &mut self,
         now: Time,
@@ -303,7 +312,7 @@ impl LockChecker {
             self.disturbed_at = now;
         }
         for lock in self.locks.iter().filter(|lock| lock.is_current) {
-            // The shard's clock, which counts `keep`, may be 5 % slow.
+            // Scale `keep` by 20/19, because the shard measures it on a clock that may run 5 % slow.
             let is_overdue = |it: &Attempt| match it.state {
                 State::Open => false,
                 State::Dropped(at) => {
@@ -338,7 +347,8 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Checks all holds, once every grant has ended.
+    /// Checks the intervals in which callers believed that they held a lock: no grant ended early, fencing tokens
+    /// increased, and concurrent holders were compatible. Called after every grant has ended.
     pub(super) fn check_history(&self) -> Result<(), String> {
         for hold in &self.holds {
             let ended = self.locks[hold.lock].ended.get(&hold.fence);
@@ -372,7 +382,7 @@ impl Claim {
         self.attempts.get_mut(&exchange).expect("an unfinished attempt has begun")
     }
 
-    /// Why its wait has just ended without a grant, for the coverage table.
+    /// The reason why the claim's wait has just ended without a grant, for the coverage table.
     fn ending(&self, now: Time) -> &'static str {
         let last = self.attempts.values().next_back().expect("a wait has an attempt");
         match last.state {

@@ -1,8 +1,12 @@
-//! Checks a run with gateways, in true time.
+//! Checks a run with gateways. All times are the simulator's true time, not a node's clock.
 //!
-//! The reference model does not know a gateway's requests. In its place, a *shadow* state machine for each shard applies every
-//! committed entry. Replicas must equal it, and it shows which waits and grants really exist. [`locks`] compares those with what
-//! callers and gateways saw. This file checks keyed writes and deliveries, and that nothing is left at the end.
+//! The reference model does not implement the requests that gateways send. Instead, the checker applies every committed
+//! entry to its own copy of each shard's state machine, called the *shadow*. Replicas must have the same state as the
+//! shadow.
+//!
+//! [`locks`] compares the shadow's waits and grants with what callers and gateways saw. This file checks writes with
+//! idempotency keys and message deliveries. It also checks that no leases, locks, waiters or messages remain at the
+//! end.
 
 pub(crate) mod locks;
 
@@ -16,11 +20,11 @@ use std::collections::BTreeMap;
 use wire::message::{LockAcquireAs, LockConvertAs};
 use wire::queues::Receipt;
 
-/// Everything that gateways and their callers have reported, and the shadows.
+/// Checks a run with gateways, by comparing what gateways and their callers report with the shadow state machines.
 pub(crate) struct GatewayChecker {
     pub(crate) shadows: Shadows,
     pub(crate) locks: LockChecker,
-    /// The first answer to each keyed write, by the counters that it increments.
+    /// The first reply to each write with an idempotency key, by the name of the counter that the write increments.
     writes: BTreeMap<Vec<u8>, Option<u64>>,
     /// The deliveries, by shard, message id and delivery number.
     deliveries: BTreeMap<(u32, u64, u32), Delivery>,
@@ -31,7 +35,7 @@ pub(crate) struct GatewayChecker {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delivery {
     pub(crate) received: Time,
-    /// The end of the time for which the message was certainly hidden.
+    /// The time until which the message was guaranteed not to be delivered again.
     pub(crate) hidden_until: Time,
     /// Whether the caller's ack was confirmed.
     pub(crate) is_acked: bool,
@@ -66,13 +70,14 @@ impl GatewayChecker {
         self.locks.on_state(now, shard, &self.shadows.machines()[shard as usize], &mut self.cells)
     }
 
-    /// Follows the cut of a shard, which leads to `layout`.
+    /// Updates the checker for a split of `parent` that results in `layout`.
     pub(crate) fn fork(&mut self, parent: u32, layout: wire::layout::Layout) {
         self.shadows.fork(parent);
         self.locks.fork(parent, layout, &mut self.cells);
     }
 
-    /// Notes an attempt at a keyed write that increments a counter which nothing else writes, and its answer if it got one.
+    /// Records an attempt at a write with an idempotency key, and its reply if it got one. The write increments
+    /// `counter`, which nothing else writes.
     pub(crate) fn on_write(&mut self, counter: &[u8], answer: Option<u64>) -> Result<(), String> {
         let first = self.writes.entry(counter.to_vec()).or_default();
         if let (Some(first), Some(answer)) = (*first, answer) {
@@ -100,7 +105,7 @@ impl GatewayChecker {
         all.map(|it| it.messages_ready + it.messages_in_flight + it.messages_delayed).sum()
     }
 
-    /// Describes what a shard still has of leases, locks, waiters and messages, if anything.
+    /// Describes the first shard that still has leases, locks, waiters or messages. Returns `None` if no shard has any.
     pub(crate) fn leftovers(&self) -> Option<String> {
         self.shadows.machines().iter().enumerate().find_map(|(shard, machine)| {
             let (it, leases) = (machine.status(), machine.leases() as u64);

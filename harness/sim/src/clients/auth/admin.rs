@@ -1,4 +1,4 @@
-//! The administrator, which reads the policy, changes it and writes it back, again and again.
+//! The simulated administrator, which repeatedly reads the access policy, changes it and writes it back.
 
 use super::Shared;
 use super::links::Route;
@@ -12,7 +12,7 @@ use wire::{Code, Request};
 /// The administrator's number among the actors.
 pub(super) const ACTOR: usize = 0;
 const CREDENTIAL: Credential = Credential::Initial(TokenHash([0xad; 32]));
-/// The role that gives the intruder rights on the names of others.
+/// The role that gives the intruder permissions on other tenants' names.
 const CROSS_TENANT: &str = "guest";
 const FAMILIES: [[Verb; 3]; 3] = [
     [Verb::LockUse, Verb::LockInspect, Verb::LockForce],
@@ -26,7 +26,8 @@ const AMPLE: Quota =
 pub(super) struct Admin {
     read_at: Time,
     change_at: Time,
-    /// A second write for the version that the last one replaced. It is repeated until the leader decides it.
+    /// A second policy document that competes with the last write: both are based on the same policy version. It is
+    /// resent whenever a policy write is refused as `Busy`.
     rival: Option<Vec<u8>>,
 }
 
@@ -84,10 +85,11 @@ fn send(shared: &mut Shared, request: Request<'_>) {
     }
 }
 
-/// Makes one random change. Then it creates the missing principals, and replaces some tokens that are no longer valid.
+/// Makes one random change to the policy, creates any missing principals, and replaces some tokens that are no longer
+/// valid.
 fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
     let tenant = [RED, RED, INTRUDER, GREEDY][shared.rng.usize(..4)];
-    // A suspension of the intruder soon ends.
+    // If the intruder has lost all of its permissions, restore them soon.
     if policy.role(INTRUDER).is_some_and(|it| it.permissions.is_empty()) && shared.one_in(2) {
         policy.set_role(INTRUDER, own_permissions(INTRUDER, None));
     }
@@ -126,7 +128,7 @@ fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
             principal.tokens.push(new_token(shared));
         }
     }
-    // This makes every write distinct.
+    // A role with a random prefix makes every written policy distinct.
     policy.set_role("stamp", vec![Permission::new(Verb::CacheRead, shared.rng.id())]);
     policy
 }
@@ -140,7 +142,7 @@ fn change_principal(shared: &mut Shared, principal: &mut Principal, change: u32)
             let expires = shared.cluster.unix_ms + shared.rng.u64(100..1_500);
             tokens.iter_mut().for_each(|token| token.expires_unix_ms = expires);
         }
-        // A rotation adds a token, and a later change revokes the earlier ones.
+        // A token rotation takes two changes: one adds a token, and a later one revokes the older tokens.
         _ if tokens.len() > 1 => drop(tokens.drain(..tokens.len() - 1)),
         _ => tokens.push(new_token(shared)),
     }
@@ -155,7 +157,7 @@ fn own_permissions(tenant: &str, lacks: Option<&[Verb; 3]>) -> Vec<Permission> {
     verbs.map(|verb| Permission::new(*verb, format!("{tenant}/"))).collect()
 }
 
-/// A few rights on the names of others. None of them allows taking a holder's lock away.
+/// Generates a few permissions on other tenants' names. None of them allows revoking a holder's lock.
 fn cross_tenant_permissions(shared: &mut Shared) -> Vec<Permission> {
     let mut permissions = Vec::new();
     let verbs = FAMILIES.into_iter().flatten().chain([Verb::QueueInspect]);

@@ -20,7 +20,7 @@ pub(super) enum Identity {
     Gateway,
 }
 
-/// A tenant's process.
+/// A simulated client process of one tenant.
 pub(super) struct Caller {
     pub(super) actor: usize,
     pub(super) tenant: &'static str,
@@ -30,12 +30,13 @@ pub(super) struct Caller {
     refresh_at: Time,
     /// The session's id; all zeros = no session.
     pub(super) session: Id,
-    /// Whether its sessions are marked as a holder's.
+    /// True if this caller's session ids carry `HOLDER_MARK`, by which the checker recognizes a `Holder`.
     pub(super) is_holder: bool,
     /// The shards that have confirmed the session.
     opened: BTreeSet<u32>,
     heartbeat_at: Time,
-    /// The id of the last request that was sent in an earlier session.
+    /// The id of the last request sent before the previous session was abandoned. `step` discards the answers to that
+    /// request and all earlier ones.
     earlier: u64,
 }
 
@@ -79,7 +80,7 @@ impl Caller {
                 self.credential.take_if(|_| self.identity == Identity::Certificate);
             }
             _ if answer.request <= self.earlier => {}
-            // The intruder's errors are mostly about the sessions of others.
+            // The intruder ignores the session errors below, because they mostly concern other tenants' sessions.
             (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.shard)),
             (_, Err(Some(Code::SessionUnknown))) if self.tenant == INTRUDER => {}
             (SessionOpen::KIND, Err(Some(Code::NotAllowed))) if self.tenant == INTRUDER => {}
@@ -91,7 +92,7 @@ impl Caller {
         }
     }
 
-    /// Takes the tenant's newest credential. A revoked one is kept until there is another.
+    /// Switches to the tenant's newest credential. A revoked credential stays in use until a replacement exists.
     fn refresh(&mut self, shared: &mut Shared) {
         let expires_unix_ms = shared.cluster.unix_ms + shared.rng.u64(1_000..4_000);
         let Some(principal) = shared.policy.named(self.tenant) else { return };
@@ -128,14 +129,14 @@ impl Caller {
         self.heartbeat_at = shared.soon(if is_complete { 120..250 } else { 30..80 });
     }
 
-    /// A new id for a session or a lease.
+    /// Generates a new id for a session or a lease.
     pub(super) fn new_id(&self, shared: &mut Shared) -> Id {
         let mut id = shared.rng.id();
         id[15] = if self.is_holder { HOLDER_MARK } else { !HOLDER_MARK };
         id
     }
 
-    /// Stops renewing the session, like a process that has crashed. The next step opens another.
+    /// Stops renewing the session, as a crashed process would. The next call to `step` opens a new session.
     pub(super) fn abandon_session(&mut self, shared: &Shared) {
         (self.session, self.earlier, self.heartbeat_at) = ([0; 16], shared.links.requests, Time(0));
         self.opened.clear();
@@ -145,7 +146,8 @@ impl Caller {
         self.opened.contains(&shard)
     }
 
-    /// The identity of a new call. Earlier calls may still wait.
+    /// Allocates the sequence number of a new call. `answered_below` trails it by 200, because earlier calls may still
+    /// be waiting.
     pub(super) fn call(&self, shared: &mut Shared) -> Call {
         shared.sequence += 1;
         let sequence = shared.sequence;
@@ -156,7 +158,7 @@ impl Caller {
         }
     }
 
-    /// Sends a request to a leader of a shard. Returns its id if it was sent.
+    /// Sends a request to a leader of a shard. Returns the request's id, or `None` if nothing was sent.
     pub(super) fn send<'a>(
         &self,
         shared: &mut Shared,

@@ -1,4 +1,5 @@
-//! Generates a request of any kind from its declaration, with valid enclosed requests that may touch other tenants' names.
+//! Generates random requests of any kind, from the message declarations. If a request wraps other requests, those are
+//! valid, but may use other tenants' names.
 
 use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, SCRIPTS, body_of};
 use crate::workload::lists::push;
@@ -9,7 +10,7 @@ use wire::random::Random;
 use wire::request::Draw;
 use wire::{Call, Kind, Request};
 
-/// The longest time in a request beyond the shortest that is valid, in milliseconds.
+/// The maximum amount by which a generated duration exceeds its field's minimum, in milliseconds.
 const MILLIS_MAX: u64 = 300;
 /// The writes that a lock can guard. A batch can contain them too.
 const GUARDED: [Kind; 4] = [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND];
@@ -17,7 +18,7 @@ const BATCHED: [Kind; 5] =
     [CachePut::KIND, CacheCheck::KIND, QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND];
 const KEYED: [Kind; 4] = [CachePut::KIND, CacheAppend::KIND, CacheBatch::KIND, LockGuarded::KIND];
 
-/// The values that a request is made of.
+/// The inputs from which a random request is generated.
 pub(super) struct Recipe<'a> {
     pub(super) shard: u32,
     pub(super) call: Call,
@@ -31,7 +32,7 @@ pub(super) struct Recipe<'a> {
 }
 
 impl Recipe<'_> {
-    /// Returns the body of a request, which is usually valid.
+    /// Generates the body of a random request of this kind. The body is usually valid.
     pub(super) fn draw(&self, kind: Kind, names: &Names, rng: &mut Random) -> Vec<u8> {
         let name = self.name(names, rng);
         self.draw_for(&name, kind, names, rng)
@@ -68,7 +69,8 @@ impl Recipe<'_> {
                 wire::batch::put(CachePut::KIND, &put, &mut rows);
                 wire::batch::put(inner, &self.draw_for(&other, inner, names, rng), &mut rows);
             }
-            // The enclosed request of the other kinds should have the same name, and sometimes does not.
+            // Except in `LockGuarded`, an enclosed request must use the outer request's name. One in four breaks that
+            // rule on purpose.
             _ if inner != Kind(0) => {
                 let differs = kind == LockGuarded::KIND || rng.u32(..4) == 0;
                 rows = self.draw_for(if differs { &other } else { name }, inner, names, rng);
@@ -89,7 +91,7 @@ impl Recipe<'_> {
     }
 }
 
-/// The source of one request's fields.
+/// Generates random values for the fields of one request.
 struct Fields<'a, 'r> {
     recipe: &'r Recipe<'r>,
     rng: &'r mut Random,

@@ -10,9 +10,9 @@ use wire::message::*;
 pub(super) struct Greedy {
     caller: Caller,
     next_at: Time,
-    /// The end of the current flood, and the start of the next.
+    /// The time at which the current flood of requests ends, and the time at which the next one starts.
     flood: (Time, Time),
-    /// The name of each unanswered acquire, by request id.
+    /// The lock name of each unanswered acquire, by request id.
     acquires: BTreeMap<u64, Vec<u8>>,
     /// The shard, name and fencing token of each grant.
     held: Vec<(u32, Vec<u8>, u64)>,
@@ -64,7 +64,7 @@ impl Greedy {
         }
     }
 
-    /// Acquires a lock with a new name, because no quota refuses a reentrant acquire.
+    /// Acquires a lock under a new name each time, because quotas do not apply to reentrant acquires.
     fn acquire(&mut self, shared: &mut Shared, shard: u32) {
         let (call, mode) = (self.caller.call(shared), LockMode::Exclusive);
         let name = shared.names.name(self.caller.tenant, shard, &call.sequence.to_string());
@@ -87,7 +87,7 @@ impl Greedy {
         }
     }
 
-    /// Replaces the tenant's extra connections to a leader.
+    /// Closes the tenant's extra connections to the shard's leader, and reopens a random subset of them.
     fn connect(&self, shared: &mut Shared, shard: u32) {
         let (Some(to), Some(credential)) = (shared.leader(shard + 1), &self.caller.credential)
         else {

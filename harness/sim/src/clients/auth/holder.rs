@@ -1,4 +1,5 @@
-//! A well-behaved tenant, which holds a lock for a while, whatever happens to its credential meanwhile.
+//! A simulated well-behaved tenant. It holds a lock for a while, and keeps holding it even if the tenant's credential
+//! changes meanwhile.
 
 use super::caller::{Caller, Identity};
 use super::{Leak, Shared};
@@ -12,7 +13,7 @@ use wire::{Call, Code};
 
 /// The longest wait for the lock, in milliseconds.
 const WAIT_MS: u32 = 200;
-/// The time for which all principals use the same idempotency key, in nanoseconds.
+/// All holders use the same idempotency key, and switch to a new one at this interval, in nanoseconds.
 const KEY_PERIOD: u64 = 500_000_000;
 
 pub(super) struct Holder {
@@ -26,10 +27,10 @@ struct Claim {
     shard: u32,
     /// The call's identity, which a retry of the acquire repeats.
     call: Call,
-    /// The lease that holds the lock if a gateway calls, otherwise the session.
+    /// The id of the lock's owner: a lease if the caller is a gateway, otherwise the caller's session.
     owner: Id,
     grant: Option<Grant>,
-    /// The id of the last acquire or release, and the time of the next attempt.
+    /// The request id of the last acquire or release, and the time of the next attempt.
     asked: (Option<u64>, Time),
 }
 
@@ -106,7 +107,7 @@ impl Holder {
         self.claim = Some(claim);
     }
 
-    /// Sends the acquire, or the release if the lock is held.
+    /// Sends the claim's next request: a release if the lock has been granted, and otherwise an acquire.
     fn ask(&self, shared: &mut Shared, claim: &Claim) -> Option<u64> {
         let (caller, &Claim { shard, owner, call, .. }) = (&self.caller, claim);
         let name = &shared.names.name(caller.tenant, shard, HELD)[..];
@@ -139,7 +140,8 @@ impl Holder {
         }
     }
 
-    /// Renews the lease, and makes a write, receives a message, or uses the common idempotency key.
+    /// Does some work while the lock is held. Renews the lease, if there is one. Then, at random, appends to a key,
+    /// pushes and pops a message, or increments a key under the idempotency key that all holders share.
     fn work(&self, shared: &mut Shared, &Claim { shard, owner, .. }: &Claim) {
         let caller = &self.caller;
         if owner != caller.session {
@@ -153,7 +155,7 @@ impl Holder {
             1 => {
                 let name = &shared.names.name(caller.tenant, shard, HELD)[..];
                 caller.send(shared, shard, QueuePush { call, priority: 0, name, payload: b"m" });
-                // The delivery lasts as long as the session.
+                // Use a long visibility timeout, so that the delivery lasts as long as the session.
                 let call = caller.call(shared);
                 caller.send(
                     shared,

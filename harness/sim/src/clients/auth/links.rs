@@ -1,4 +1,5 @@
-//! The tenants' connections. They send frames without a client core, so that they can also send what no client would.
+//! The simulated tenants' connections. They bypass the client core, so that they can also send frames that a real
+//! client never would.
 
 use crate::layout::EngineId;
 use engine::ids::ConnId;
@@ -9,24 +10,25 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{DetailedError, Error, Hello};
 use wire::{Code, Header, Kind, Request};
 
-/// The connection indexes of tenants. Each engine uses them in turn, so that it reuses its slots.
+/// The connection indexes reserved for tenants. New connections to an engine cycle through this range, so that the
+/// engine has to reuse its connection slots.
 pub(crate) const TENANT_CONNECTIONS: Range<u32> = 600..648;
 /// The maximum number of unanswered requests on a connection.
 const UNANSWERED_MAX: usize = 128;
 
-/// An input for an engine.
+/// An output of the simulated connections, which the simulator delivers to an engine.
 pub(crate) enum Output {
     Open { conn: ConnId, request: u64, credential: Credential },
     Frame(ConnId, Vec<u8>),
     Close(ConnId),
 }
 
-/// The result of a request, or of a connection if its kind is [`Hello`].
+/// The result of a request. If `kind` is that of [`Hello`], it is the result of opening a connection.
 pub(super) struct Answer {
     pub(super) request: u64,
     pub(super) kind: Kind,
     pub(super) shard: u32,
-    /// The reply's body, or the error's code; none = the connection ended first.
+    /// The reply's body, or the error code. `Err(None)` if the connection ended before the reply.
     pub(super) result: Result<Vec<u8>, Option<Code>>,
 }
 
@@ -48,11 +50,11 @@ struct Link {
     hello: u64,
 }
 
-/// All connections.
+/// The connections of all actors to the engines.
 #[derive(Default)]
 pub(crate) struct Links {
     links: Vec<Link>,
-    /// The number of connections that each engine has had.
+    /// The number of connections opened to each engine so far.
     opened: BTreeMap<EngineId, u32>,
     /// The last request id. All connections share the numbering.
     pub(crate) requests: u64,
@@ -62,7 +64,8 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Sends a request, on a new connection if the credential has changed. Returns its id, unless the connection is congested.
+    /// Sends a request, on a new connection if the credential has changed. Returns the request id, or `None` if the
+    /// connection already has `UNANSWERED_MAX` unanswered requests.
     pub(super) fn send(
         &mut self,
         route: Route,
@@ -108,7 +111,8 @@ impl Links {
         self.links.len() - 1
     }
 
-    /// Closes a connection if the engine has answered its hello and all but its waiting requests.
+    /// Closes a connection if all its unanswered requests are of kinds that can wait, such as acquires. Does nothing
+    /// while its `Hello` or any other request is unanswered.
     pub(super) fn close(&mut self, route: Route) {
         let waits = |kind| Request::facts_of(kind).is_some_and(|it| it.grants || it.apart);
         let is_idle = |link: &Link| link.asked.values().all(|(kind, _)| waits(*kind));

@@ -25,12 +25,13 @@ use wire::auth::Policy;
 use wire::queues::Receipt;
 use wire::random::Random;
 
-/// The state of the cluster at one step of the actors.
+/// The cluster state that the simulated administrator and tenants see when they run.
 pub(crate) struct ClusterView {
     pub(crate) now: Time,
     /// The wall clock of the first node.
     pub(crate) unix_ms: u64,
-    /// The engines that believe that they lead, by group. Deposed leaders are among them.
+    /// For each Raft group, the engines that consider themselves its leader. This includes deposed leaders that have
+    /// not noticed yet.
     pub(crate) leaders: Vec<Vec<EngineId>>,
     /// The engines that are running.
     pub(crate) engines: Vec<EngineId>,
@@ -40,13 +41,13 @@ pub(crate) struct ClusterView {
 #[derive(Clone, Copy)]
 struct Leak {
     session: Id,
-    /// The number of its last call.
+    /// The sequence number of the session's last call.
     sequence: u64,
-    /// The fencing token of its last grant.
+    /// The fencing token of the session's last grant.
     fence: u64,
 }
 
-/// The state that all actors use.
+/// The state shared by all simulated actors in the access control scenario.
 pub(crate) struct Shared {
     pub(crate) links: Links,
     pub(crate) cells: Coverage,
@@ -55,11 +56,11 @@ pub(crate) struct Shared {
     names: Names,
     /// The last policy that the administrator has read. Tenants get their tokens from it.
     policy: Policy,
-    /// The latest leaked session of each actor.
+    /// For each actor, the latest session whose id the intruder has learned.
     leaks: BTreeMap<usize, Leak>,
-    /// The last delivery to a holder, with its tenant and shard.
+    /// The receipt of the last message delivered to a simulated `Holder` client, with the tenant and the shard.
     receipt: Option<(&'static str, u32, Receipt)>,
-    /// The last sequence number. All sessions share the numbering, so that a call identifies its sender.
+    /// The last sequence number used. All sessions share this counter, so that a call's number identifies its sender.
     sequence: u64,
 }
 
@@ -68,7 +69,7 @@ impl Shared {
         self.rng.u32(..times) == 0
     }
 
-    /// A random time whose distance from now, in milliseconds, is in this range.
+    /// Returns a random time that is between `millis.start` and `millis.end` milliseconds from now.
     fn soon(&mut self, millis: std::ops::Range<u64>) -> Time {
         self.cluster.now + Duration::from_millis(self.rng.u64(millis))
     }
@@ -82,7 +83,7 @@ impl Shared {
     }
 }
 
-/// All actors.
+/// All actors of a run with authentication: the administrator and the tenants.
 pub(crate) struct Tenants {
     pub(crate) shared: Shared,
     admin: Admin,

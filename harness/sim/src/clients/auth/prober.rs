@@ -1,4 +1,5 @@
-//! A tenant that sends generated requests of every kind. The intruder uses any name and session, and the others only their own.
+//! A tenant that sends generated requests of every kind. The intruder tenant uses any tenant's names and sessions. The
+//! other tenants use only their own.
 
 use super::caller::Caller;
 use super::drawn::Recipe;
@@ -12,7 +13,8 @@ use wire::message::*;
 use wire::queues::Receipt;
 use wire::{Call, Kind, Request};
 
-/// The kinds that are drawn more often, because they enclose other requests, list names or create what is listed.
+/// The request kinds that are generated more often: those that enclose other requests, those that list names, and those
+/// that create the locks, keys and queues for such listings.
 const FAVOURED: [Kind; 14] = [
     CacheApply::KIND,
     CacheFetch::KIND,
@@ -29,7 +31,7 @@ const FAVOURED: [Kind; 14] = [
     QueuePush::KIND,
     OwnerRenew::KIND,
 ];
-/// The number of the others' sessions that the intruder remembers. Some have been abandoned, or have ended.
+/// The maximum number of other tenants' sessions that the intruder remembers, including abandoned and ended ones.
 const KNOWN_MAX: usize = 12;
 
 pub(super) struct Prober {
@@ -79,7 +81,8 @@ impl Prober {
         }
     }
 
-    /// Learns the other tenants' sessions, and makes a call in each new one right after the request that opens it.
+    /// Adds the other tenants' leaked sessions to `known`. Sends a `CallCancel` in each new session at once, so that it
+    /// closely follows the owner's `SessionOpen`.
     fn learn_sessions(&mut self, shared: &mut Shared) {
         for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
             match self.known.iter_mut().find(|it| it.session == leak.session) {
@@ -95,7 +98,7 @@ impl Prober {
         self.known.drain(..self.known.len().saturating_sub(KNOWN_MAX));
     }
 
-    /// Tries to renew, close or reopen another's session.
+    /// Tries to renew, close or reopen another principal's session.
     fn use_session(&self, shared: &mut Shared) {
         let Some(&Leak { session, .. }) = shared.rng.choice(&self.known) else { return };
         let shard = shared.any_shard();
@@ -114,7 +117,7 @@ impl Prober {
         }
     }
 
-    /// Connects to any engine with an earlier token, an unknown one or none, and asks for the policy.
+    /// Requests the access policy from a random engine, using an outdated token, an unknown token or no credential.
     fn use_other_credential(&self, shared: &mut Shared) {
         let Some(&to) = shared.rng.choice(&shared.cluster.engines) else { return };
         let credential = match shared.rng.choice(&self.stale) {
@@ -146,11 +149,12 @@ impl Prober {
         let leak = shared.rng.choice(&self.known).copied();
         let mut call = self.caller.call(shared);
         if let Some(leak) = leak.filter(|_| shared.one_in(8)) {
-            // A repeated sequence number would get the reply that the shard remembers.
+            // Half of the time, reuse the victim's sequence number, to check that the shard does not return the
+            // victim's stored reply.
             let sequence = if shared.rng.bool() { leak.sequence } else { call.sequence };
             call = Call { session: leak.session, sequence, answered_below: sequence };
         }
-        // A near cache belongs to one principal, as a token does.
+        // Derive the near cache's id from the token, because two principals must not share a near cache.
         let Some(Credential::Token(token)) = self.caller.credential else { return };
         let own = [self.caller.tenant];
         let recipe = Recipe {

@@ -14,9 +14,9 @@ use std::task::Poll;
 use wire::message::{OwnerRenew, SessionClose, SessionOpen};
 use wire::{Call, Code, Request};
 
-/// While faults last, a caller hangs up early on 1 request in this many.
+/// While faults are being injected, a caller hangs up early on one in this many requests.
 const IMPATIENT_ONE_IN: u32 = 6;
-/// The time that a patient caller allows beyond a request's wait, in milliseconds.
+/// The time that a caller normally waits for a reply, beyond the request's own wait time, in milliseconds.
 const TIMEOUT_MS: u32 = 1_500;
 
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub(super) struct Caller {
 pub(super) struct Session {
     pub(super) id: [u8; 16],
     ttl_ms: u32,
-    /// The time until which the session certainly lasts.
+    /// The time until which the session is guaranteed to be alive.
     until: Time,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-/// The least true time that a shard, whose clock may be 5 % fast, counts as this many milliseconds.
+/// The shortest true duration that a shard can measure as `ms` milliseconds, given that its clock may be 5 % fast.
 pub(super) fn at_least(ms: u32) -> Duration {
     millis(ms) * 20 / 21
 }
@@ -58,7 +58,7 @@ impl Caller {
         self.front.borrow().now
     }
 
-    /// True while the caller should begin new jobs, which is during the fault phase.
+    /// True during the run's fault phase. The caller begins new jobs only in that phase.
     pub(super) fn works(&self) -> bool {
         self.front.borrow().is_faulty
     }
@@ -79,7 +79,7 @@ impl Caller {
         to(&mut self.front.borrow().checker())
     }
 
-    /// Counts a cell of the coverage table.
+    /// Increments the coverage counter for this operation and outcome.
     pub(super) fn count(&self, what: &str, outcome: &str) {
         self.front.borrow().count(what, outcome);
     }
@@ -129,7 +129,7 @@ impl Caller {
         Response { sent, gateway, answer: answer.await }
     }
 
-    /// Sends a request up to 4 times, until it has an answer. `sent` is that of the last attempt.
+    /// Sends a request up to 4 times, until it is answered. `Response::sent` is the time of the last attempt.
     pub(super) async fn send_with_retries(&self, order: &Order) -> Response {
         for _ in 1..4 {
             let response = self.send(order).await;
@@ -141,7 +141,7 @@ impl Caller {
         self.send(order).await
     }
 
-    /// An order for one call in the shard of `name`.
+    /// Builds a gateway request for one call in the shard that owns `name`.
     pub(super) fn call<'a>(
         &self,
         name: &[u8],
@@ -157,7 +157,7 @@ impl Caller {
 
     // ---- Sessions ----
 
-    /// Returns the id of its session, which it opens if it has none.
+    /// Returns the id of the caller's session, opening one first if necessary.
     pub(super) async fn open_session(&self) -> Option<[u8; 16]> {
         if self.session.get().is_none_or(|it| it.until < self.now()) {
             let (id, ttl_ms) = (self.new_id(), self.draw(1_000..3_000));
@@ -172,7 +172,7 @@ impl Caller {
         self.session.get().map(|it| it.id)
     }
 
-    /// The time until which its session certainly lasts.
+    /// The time until which the caller's session is guaranteed to be alive.
     pub(super) fn session_until(&self) -> Time {
         self.session.get().map_or(Time(0), |it| it.until)
     }

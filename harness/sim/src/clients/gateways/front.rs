@@ -11,17 +11,17 @@ use std::rc::Rc;
 use wire::Code;
 use wire::random::Random;
 
-/// While faults last, 1 answer in this many is lost.
+/// While faults are being injected, one answer in this many is lost.
 const LOST_ONE_IN: u32 = 12;
-/// A gateway learns late of 1 hang-up in this many.
+/// For 1 in this many callers that hang up, the gateway is notified only after an extra delay.
 const LATE_ONE_IN: u32 = 3;
 
-/// A caller's request.
+/// A request that a simulated caller sends to a gateway.
 #[derive(Clone)]
 pub(super) enum Order {
-    /// An acquire or a conversion.
+    /// A request to acquire a lock or to convert its mode.
     Lock { claim: ClaimId, order: LockOrder, ask: Encoded },
-    /// A call in the shard of a name, or else the same call in all shards.
+    /// A call in the shard that owns `name`, or in every shard if `name` is `None`.
     Calls { ask: Encoded, behalf: Option<Behalf>, name: Option<Vec<u8>> },
 }
 
@@ -50,7 +50,8 @@ struct Pending {
     answer: Option<(Time, Answer)>,
 }
 
-/// The state that callers and gateways share. An *exchange* is the number of one request and its answer.
+/// The state that callers and gateways share. An *exchange* is one request with its answer, and is identified by a
+/// number.
 pub(super) struct Front {
     pub(super) now: Time,
     pub(super) is_faulty: bool,
@@ -61,7 +62,7 @@ pub(super) struct Front {
     pub(super) alarms: Vec<Time>,
     checker: Rc<RefCell<GatewayChecker>>,
     pub(super) exchanges: u64,
-    /// The inputs in flight, by gateway, arrival time and exchange.
+    /// The inputs on their way to gateways, keyed by gateway id, arrival time and request number.
     inputs: BTreeMap<(u32, Time, u64), Input>,
     pending: BTreeMap<u64, Pending>,
 }
@@ -77,7 +78,7 @@ impl Front {
         self.checker.borrow_mut()
     }
 
-    /// Counts a cell of the coverage table.
+    /// Increments the coverage count for a combination of event and outcome.
     pub(super) fn count(&self, what: &str, outcome: &str) {
         self.checker().cells.add(what, outcome);
     }
@@ -88,7 +89,7 @@ impl Front {
 
     // ---- The callers' side ----
 
-    /// Passes a request to any live gateway. Returns its exchange and that gateway.
+    /// Passes a request to a random live gateway. Returns the request's exchange number and the gateway's id.
     pub(super) fn send(&mut self, caller: usize, order: Order) -> (u64, Option<u32>) {
         self.exchanges += 1;
         let (exchange, arrives) = (self.exchanges, self.after_delay());
@@ -103,7 +104,8 @@ impl Front {
         (exchange, gateway)
     }
 
-    /// Takes an exchange's answer if it has arrived. Otherwise returns the time of its arrival, as far as that is known.
+    /// Takes an exchange's answer if it has arrived. Otherwise returns `Err` with its arrival time, which is
+    /// `Time::MAX` if the gateway has not answered yet.
     pub(super) fn receive(&mut self, exchange: u64) -> Result<Answer, Time> {
         match self.pending[&exchange].answer.clone() {
             Some((at, answer)) if at <= self.now => {
@@ -135,7 +137,8 @@ impl Front {
         self.next_input(gateway).map_or(Time::MAX, |(_, at, _)| at)
     }
 
-    /// Takes the next input that has arrived at a gateway, with its exchange.
+    /// Takes the next input that has arrived at a gateway. Returns it with its exchange number, which identifies the
+    /// request.
     pub(super) fn take_input(&mut self, gateway: u32) -> Option<(u64, Input)> {
         let key = self.next_input(gateway).filter(|(_, at, _)| *at <= self.now)?;
         Some((key.2, self.inputs.remove(&key)?))
@@ -150,7 +153,7 @@ impl Front {
         }
     }
 
-    /// A gateway has died, which resets the connections of its callers.
+    /// Handles a gateway's death by resetting the connections of its callers.
     pub(super) fn on_death(&mut self, gateway: u32) {
         self.live.retain(|it| *it != gateway);
         self.inputs.retain(|key, _| key.0 != gateway);

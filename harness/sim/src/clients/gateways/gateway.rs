@@ -20,14 +20,14 @@ use wire::limits::{FRAME_BYTES_MAX, SESSION_TTL_MS_MAX};
 use wire::message::{LockRequest, OwnerRenew, Welcome};
 use wire::{Code, Request};
 
-/// The time that a call may take beyond its wait.
+/// The time that a call may take beyond the wait time that it requests.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Gateway {
-    /// The index of its connections. A restarted gateway has another.
+    /// The gateway's id, which is also its connection index at each engine. A restarted gateway gets a new one.
     pub(crate) id: u32,
     pub(crate) conns: Connections,
-    /// The arrival of its last frame. Later ones do not overtake it.
+    /// The arrival time of the gateway's last frame. Later frames are scheduled after it, to keep them in order.
     pub(crate) last_arrival: Time,
     pub(super) paused_until: Time,
     pub(super) is_alive: bool,
@@ -36,18 +36,19 @@ pub(crate) struct Gateway {
     is_ready: bool,
     /// Whether the core may have outputs that were not taken yet.
     has_output: bool,
-    /// The frames that it has not read yet, each with the generation of its connection.
+    /// The frames that the gateway has not read yet, each with the generation of its connection.
     unread: Vec<(u32, Vec<u8>)>,
     exchanges: BTreeMap<u64, Exchange>,
-    /// The exchange of each open call.
+    /// Maps each open call to the number of the caller's request that it serves.
     calls: BTreeMap<CallId, u64>,
 }
 
 /// A request in progress.
 enum Exchange {
-    /// An acquisition, and a time until which its wait certainly lasts, however fast the clocks are.
+    /// A lock acquisition, and the earliest true time at which its wait can time out, allowing for fast clocks.
     Lock(Acquisition, Time),
-    /// Parallel calls: their combined answer so far, and if they are for all shards, the number that were asked.
+    /// A request that makes one call, or one call per shard. The first field combines the answers so far. The second is
+    /// the number of shards called so far, or `None` if the request is for a single shard.
     Calls(Option<Answer>, Option<u32>),
 }
 
@@ -96,7 +97,7 @@ impl Gateway {
         self.core.calls() == 0
     }
 
-    /// The true time at which the gateway next has work.
+    /// Returns when the gateway next has work, on the simulator's clock rather than the gateway's local clock.
     pub(super) fn wake_at(&self, front: &Front) -> Time {
         let input = if self.is_ready { front.next_input_at(self.id) } else { Time::MAX };
         let frames = if self.unread.is_empty() && !self.has_output { Time::MAX } else { Time(0) };
@@ -110,7 +111,7 @@ impl Gateway {
         }
     }
 
-    /// A node has crashed or restarted, and its connections are gone.
+    /// Drops the connections to a node that has crashed or restarted.
     pub(crate) fn forget(&mut self, now: Time, node: u32) {
         for at in self.conns.all().into_iter().filter(|at| at.node == node) {
             if let Some(link) = self.conns.forget(at).filter(|_| self.is_alive) {
@@ -164,7 +165,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Takes the core's outputs.
+    /// Handles the finished calls and other pending outputs of the gateway's client core.
     fn drain_core(&mut self, front: &mut Front) -> Result<(), String> {
         while let Some(finished) = self.core.next_finished() {
             self.on_finished(&finished, front)?;
@@ -230,7 +231,7 @@ impl Gateway {
         self.call_in(now, exchange, Encoded::of(acquisition.request()), acquisition.name());
     }
 
-    /// Makes a call in the shard of a name.
+    /// Submits a call to the shard that `name` maps to.
     fn call_in(&mut self, now: Time, exchange: u64, ask: Encoded, name: &[u8]) {
         let call = self.core.submit_for(self.local(now), submission(ask, None), name);
         self.calls.insert(call, exchange);
@@ -284,9 +285,9 @@ impl Gateway {
                 }
             }
             Exchange::Calls(earlier, asked) => {
-                // The children of the splits that the core has learned of meanwhile are asked too.
+                // Also call any shards that the client core has learned of since the request began.
                 let asked = asked.map(|first| self.call_from(front.now, exchange, &it.ask, first));
-                // As in the real gateway, the owner's end is reported before any other failure.
+                // As in the real gateway, `OwnerUnknown` takes precedence over any other failure.
                 let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
                 let failed = earlier.filter(|it| !is_ended && !matches!(it, Answer::Done(_)));
                 let answer = failed.unwrap_or(answer);

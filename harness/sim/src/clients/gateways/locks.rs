@@ -1,4 +1,4 @@
-//! The callers that take locks: with a lease, in a session, or several in a transaction.
+//! Simulated gateway callers that acquire locks: one lock under a lease, one in a session, or several in a transaction.
 
 use super::caller::{Caller, Response, at_least, millis};
 use super::front::{Answer, Order};
@@ -14,24 +14,24 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// A caller vanishes instead of releasing 1 lock in this many.
+/// For one of every `CRASHES_ONE_IN` locks, the caller crashes instead of releasing it.
 const CRASHES_ONE_IN: u32 = 12;
 
-/// An acquire, which is the same in each retry.
+/// The parameters of an acquire, which all of its retries share.
 #[derive(Clone)]
 struct Acquire {
     claim: ClaimId,
     lock: usize,
     name: Vec<u8>,
     order: LockOrder,
-    /// The number and the start time of its transaction, or zeros.
+    /// The number and start time of the acquire's transaction, or zeros if it has no transaction.
     transaction: (u64, u64),
     mode: LockMode,
     weight: u32,
     wait_ms: u32,
 }
 
-/// A grant. For a lease, `hold.until` is the end of the promised time.
+/// A lock grant that a caller holds. For a lease, `hold.until` is the time until which the grant is guaranteed.
 struct Held {
     want: Acquire,
     hold: Hold,
@@ -65,7 +65,7 @@ impl Acquire {
         self.transaction.1 == 0
     }
 
-    /// Its row in the coverage table.
+    /// The name of this acquire's row in the coverage table.
     fn kind(&self) -> &'static str {
         match (self.is_lease(), self.is_single(), self.order.key.is_some()) {
             _ if self.order.keep_ms > 0 => "poll",
@@ -107,7 +107,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Draws an acquire of a lock.
+    /// Builds an acquire request for `lock`, with random options.
     fn want(&self, lock: usize, owner: [u8; 16], ttl_ms: u32, transaction: (u64, u64)) -> Acquire {
         let key = self.one_in(2).then(|| self.new_id());
         let polls = key.is_some() && transaction.1 == 0 && self.one_in(2);
@@ -153,7 +153,7 @@ impl Caller {
         self.release(&held).await
     }
 
-    /// Acquires several locks in any order, which may deadlock.
+    /// Acquires two locks in random order within one transaction, so concurrent callers may deadlock.
     async fn use_transaction(&self, owner: [u8; 16]) -> Result<(), String> {
         let transaction = (self.draw(1..u32::MAX).into(), 1 + self.now().0 / 1_000_000);
         let (mut locks, mut all) = (Vec::from_iter(TRANSACTION_LOCKS), Vec::new());
@@ -174,7 +174,10 @@ impl Caller {
         Ok(())
     }
 
-    /// Sends an acquire. With a key, it usually retries after a lost answer, and polls if the wait keeps its place.
+    /// Sends an acquire. Returns the grant, or `None` if the acquire is refused or the caller gives up.
+    ///
+    /// An acquire with an idempotency key is usually retried after a lost answer. If `keep_ms` is set, the acquire
+    /// keeps its position in the wait queue after a timeout, so it is usually repeated then too.
     async fn acquire(&self, want: Acquire) -> Result<Option<Held>, String> {
         let (asked, request, keep_ms) = (self.now(), want.request(), want.order.keep_ms);
         loop {
@@ -197,7 +200,8 @@ impl Caller {
                     let until =
                         if want.is_lease() { until } else { until.min(self.session_until()) };
                     self.report(|it| it.locks.on_polled(now, want.claim, until))?;
-                    // Some polls come too late for their place, or for their provisional grant.
+                    // Delay some polls until their position in the wait queue, or their provisional grant, may have
+                    // expired.
                     let pause_ms = if self.one_in(8) { keep_ms * 2 } else { keep_ms / 2 };
                     self.sleep(0..pause_ms).await;
                 }
@@ -224,7 +228,8 @@ impl Caller {
         }
     }
 
-    /// Abandons an acquire that has not succeeded, or sometimes cancels it.
+    /// Gives up on an acquire that has not succeeded. If the acquire has an idempotency key, sometimes also sends a
+    /// cancel request.
     async fn give_up(&self, want: &Acquire) -> Result<(), String> {
         self.report(|it| it.locks.give_up_place(want.claim));
         let Some(key) = want.order.key.filter(|_| self.one_in(3)) else { return Ok(()) };
@@ -245,7 +250,7 @@ impl Caller {
         }
     }
 
-    /// Sometimes repeats a keyed acquire that has succeeded, which must give the same grant.
+    /// Sometimes repeats a successful acquire with the same idempotency key. The repeat must return the same grant.
     async fn acquire_again(&self, held: &Held) -> Result<(), String> {
         if held.want.order.key.is_none() || !self.one_in(3) {
             return Ok(());
@@ -259,18 +264,20 @@ impl Caller {
         Ok(())
     }
 
-    /// The time until which a grant certainly lasts.
+    /// Returns the time until which a lock grant is guaranteed to last.
     fn promised(&self, held: &Held) -> Time {
         if held.want.is_lease() { held.hold.until } else { self.session_until() }
     }
 
-    /// Reports that the caller relies on a grant until `end` at most.
+    /// Reports a hold to the checker. The hold lasts until `end` or until the grant's guarantee runs out, whichever is
+    /// earlier.
     fn end_hold(&self, held: &Held, end: Time) {
         let until = self.promised(held).min(end);
         self.report(|it| it.locks.on_hold(Hold { until, ..held.hold }));
     }
 
-    /// Renews a lease and checks the grant, as the HTTP API does. A session's grant must instead be in the session's list.
+    /// For a grant with a lease: renews the lease and confirms that the grant still exists, as the HTTP API does. For a
+    /// grant in a session: only checks that `LockListOwned` lists it.
     async fn renew(&self, held: &mut Held) -> Result<(), String> {
         let (LockOrder { owner, ttl_ms, .. }, name, fence) =
             (held.want.order, &held.want.name, held.hold.fence);
@@ -298,7 +305,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Tries to make a shared grant exclusive. Only a keyed upgrade is retried.
+    /// Tries to make a shared grant exclusive. The request is retried only if it has an idempotency key.
     async fn upgrade(&self, held: &mut Held) {
         let Held { want: Acquire { claim, order, ref name, .. }, hold } = *held;
         let order = LockOrder {
@@ -321,7 +328,8 @@ impl Caller {
                 self.end_hold(held, asked);
                 held.hold = Hold { fence, mode, asked, from: self.now(), ..hold };
             }
-            // The grant is unchanged only if the one attempt was refused. Otherwise it may have another token by now.
+            // A refusal of the first attempt changed nothing, so the hold continues. In any other case an attempt may
+            // have changed the fencing token, so end the hold and forget the token.
             Answer::Refused(_) if response.sent == asked => {}
             _ => {
                 self.end_hold(held, asked);
@@ -353,7 +361,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Sends a copy of a finished keyed acquire, as a stalled gateway would. It must be refused.
+    /// Resends a finished acquire with its idempotency key, as a stalled gateway would. The duplicate must be refused.
     async fn acquire_late(&self, want: &Acquire, what: &str) -> Result<(), String> {
         let answer = self.send(&want.request()).await.answer;
         self.count_answer(what, &answer);
@@ -380,7 +388,7 @@ impl Caller {
         Ok(response)
     }
 
-    /// Lists an owner's grants in the shard of a name, as locks and fencing tokens.
+    /// Lists an owner's grants in the shard that has `name`, as pairs of lock index and fencing token.
     async fn list(
         &self,
         owner: [u8; 16],
@@ -394,7 +402,8 @@ impl Caller {
         Ok(Some(rows.iter().map(|row| (lock(row.name), row.party.number)).collect()))
     }
 
-    /// Releases the session's grants whose answers were lost. The caller knows of none at this point.
+    /// Lists the session's grants and releases them. The caller believes that it holds no lock at this point, so any
+    /// listed grant is one whose answer was lost.
     async fn release_lost_grants(&self) -> Result<(), String> {
         let Some(session) = self.session.get() else { return Ok(()) };
         for name in &lock_names(self.shards)[..2] {

@@ -1,9 +1,9 @@
 //! The gateways and their callers, which replace the ordinary clients in a run with
 //! [`Shape::Gateways`](crate::Shape::Gateways).
 //!
-//! Each initial node has a [`Gateway`]. A gateway dies with or without its node, is paused, and restarts empty with
-//! another clock. Callers reach any live gateway through [`front`]. [`locks`], [`writes`] and [`queues`] define their
-//! jobs.
+//! Each initial node has a [`Gateway`]. A fault can pause a gateway, or kill it alone or together with its node. A
+//! killed gateway restarts with no state and a new clock origin. Callers reach any live gateway through the load
+//! balancer in [`front`]. [`locks`], [`writes`] and [`queues`] define what the callers do.
 
 mod caller;
 mod front;
@@ -25,30 +25,31 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use wire::random::Random;
 
-/// The connection index of the first gateway. Each later one gets the next.
+/// The connection index of the first gateway. Later gateways get consecutive indexes.
 pub(crate) const FIRST_GATEWAY: u32 = 920;
 /// The maximum error of a gateway's clock rate, in parts per million.
 const CLOCKS_OFF_MAX: i32 = 50_000;
-/// A gateway dies with 1 crash of its node in this many. Its node's engines crash too often for it to get any work done otherwise.
+/// 1 node crash in this many also kills the node's gateway. Nodes crash so often that a gateway that always died with
+/// its node would get no work done.
 const DIES_WITH_NODE_ONE_IN: u32 = 2;
 
 type Work = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 struct Task {
-    /// `None` once the task has finished.
+    /// The task's future, or `None` once the task has finished.
     future: Option<Work>,
     /// True if the run must wait for this task to finish.
     is_awaited: bool,
 }
 
 pub(crate) struct Gateways {
-    /// Every gateway so far, by id. A dead one's last frames may still arrive.
+    /// Every gateway started so far, by id. Dead gateways are kept because their last frames may still arrive.
     pub(crate) all: Vec<Gateway>,
-    /// Each node's gateway, or the time at which it restarts.
+    /// For each node: the index of its gateway in `all`, or `Err` with the time at which the gateway restarts.
     places: Vec<Result<usize, Time>>,
     clocks: Vec<Clock>,
     next_fault: Time,
-    /// The longest time between two faults of gateways, in milliseconds.
+    /// The maximum interval between two injected gateway faults, in milliseconds.
     fault_every_ms: u64,
     rng: Random,
     front: Rc<RefCell<Front>>,
@@ -170,7 +171,7 @@ impl Gateways {
         front.live.push(id);
     }
 
-    /// Kills or pauses a gateway. A long pause costs it its wait sessions.
+    /// Kills or pauses a gateway. During a long pause, the sessions in which the gateway waits for locks expire.
     fn inject_fault(&mut self, front: &mut Front) {
         if !front.is_faulty {
             self.next_fault = Time::MAX;
@@ -201,7 +202,8 @@ impl Gateways {
         }
     }
 
-    /// A node has lost its power. If its gateway dies too, the other nodes are not told that its connections are gone.
+    /// Handles a node's power failure. If its gateway dies too, the other nodes are not told that the gateway's
+    /// connections are gone.
     pub(crate) fn on_crash(&mut self, now: Time, node: u32) {
         let is_running = self.places.get(node as usize).is_some_and(Result::is_ok);
         if is_running && self.rng.u32(..DIES_WITH_NODE_ONE_IN) == 0 {

@@ -1,4 +1,4 @@
-//! The callers that push to a queue, and those that receive from it with a lease or in a session.
+//! Simulated gateway callers that push to a queue, or that receive messages from it under a lease or in a session.
 
 use super::caller::{Caller, Response, at_least};
 use super::front::Answer;
@@ -11,7 +11,7 @@ use wire::message::{QueuePush, QueueReceive, QueueSettle};
 use wire::queues::{Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Code};
 
-/// While faults last, a consumer vanishes with 1 batch in this many.
+/// While faults last, a consumer abandons 1 received batch in this many, as if it had crashed.
 const CRASHES_ONE_IN: u32 = 8;
 
 impl Caller {
@@ -35,7 +35,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Consumes forever, and so empties the queue after the faults. All its batches use one lease id, as a gateway's do.
+    /// Consumes messages forever, so that the queue is emptied after fault injection ends. Like a gateway, it uses one
+    /// lease id for all batches.
     pub(super) async fn consume_with_lease(self) -> Result<(), String> {
         let lease = self.new_id();
         loop {
@@ -99,7 +100,7 @@ impl Caller {
             .try_for_each(|receipt| self.report(|it| it.on_delivery(shard, *receipt, delivery)))
     }
 
-    /// Acks or nacks deliveries. The first attempt must succeed while they are hidden.
+    /// Acks or nacks deliveries. The first attempt must succeed if their visibility timeout has not passed.
     async fn ack_or_nack(
         &self,
         behalf: Behalf,

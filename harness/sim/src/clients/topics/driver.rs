@@ -23,7 +23,7 @@ use wire::message::Welcome;
 use wire::random::Random;
 
 const SESSION_TTL: Duration = Duration::from_secs(1);
-/// The deadline of a call.
+/// The timeout of a call.
 const CALL_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct TopicClient {
@@ -35,7 +35,7 @@ pub(crate) struct TopicClient {
     pub conns: Connections,
     pub rng: Random,
     pub now: Time,
-    /// Frames of a connection don't overtake each other.
+    /// The arrival time of the client's last frame. Later frames are scheduled after it, to keep them in order.
     pub last_arrival: Time,
     pub open: Vec<CallId>,
     /// The unanswered attempts, by connection generation and request id. Each has its shard's commit index at the time
@@ -84,7 +84,7 @@ impl TopicClient {
             return false;
         }
         while let Some(link) = self.conns.take_timed_out(now) {
-            self.core.on_closed(moment(now), link, ConnectionError::world("no welcome"));
+            self.core.on_closed(moment(now), link, ConnectionError::io("no welcome"));
         }
         self.core.tick(moment(now));
         self.drain_core();
@@ -94,7 +94,7 @@ impl TopicClient {
             (1..8, Role::Consumer) | (1..3, _) => self.core.renew_session(moment(now), SESSION),
             (8..40, _) => {
                 if let Some(call) = self.rng.choice(&self.open) {
-                    self.core.ask_again(moment(now), *call);
+                    self.core.resend(moment(now), *call);
                 }
             }
             _ => {}
@@ -105,7 +105,7 @@ impl TopicClient {
     /// Drops the connection to an engine that is down.
     pub fn forget(&mut self, now: Time, at: EngineId) {
         if let Some(link) = self.conns.forget(at) {
-            self.core.on_closed(moment(now), link, ConnectionError::world("the node is gone"));
+            self.core.on_closed(moment(now), link, ConnectionError::io("the node is gone"));
         }
     }
 
@@ -113,7 +113,7 @@ impl TopicClient {
         self.ask_in(None, request);
     }
 
-    /// Submits a request to the given shard, or else to the shard of its name.
+    /// Submits a request to `shard`, or if that is `None`, to the shard that the request's name hashes to.
     pub fn ask_in<'a>(&mut self, shard: Option<u32>, request: impl Into<Request<'a>>) {
         if self.is_ready {
             let (ask, caller) = (Encoded::of(request), Caller::Waits);

@@ -16,10 +16,11 @@ pub(crate) struct Parameters {
     padding_bytes_max: usize,
     /// The percentage of deliveries that consumers do not ack.
     pub failing_percent: u32,
-    /// The length of a phase. First consumers pause, then all work, then producers pause. This creates both backlogs
-    /// and waiting consumers.
+    /// The length of each workload phase. In the first phase consumers pause, in the second all clients work, and in
+    /// the third producers pause. This creates both backlogs and waiting consumers.
     pub phase_millis: u64,
-    /// The topic that is sometimes deleted. It has no schedule, because a plain queue reports no transitions.
+    /// The index of the topic that the operator sometimes deletes, if any. That topic never gets a schedule, because
+    /// once deleted it is a plain queue, which reports no message transitions to the model.
     pub deleted_topic: Option<usize>,
 }
 
@@ -40,7 +41,7 @@ impl Parameters {
     }
 }
 
-/// Draws a policy with the same partitions as `of`.
+/// Generates a random policy with the same number of partitions as `of`.
 pub(crate) fn policy(rng: &mut Random, of: &Policy) -> Policy {
     Policy {
         deliveries_max: one_of(rng, &[0, 1, 2, 3]),
@@ -67,7 +68,8 @@ pub(crate) fn policy(rng: &mut Random, of: &Policy) -> Policy {
     }
 }
 
-/// A policy under which everything drains.
+/// Returns the default policy, but with the same partitions as `of`. The returned policy lets consumers receive every
+/// message.
 pub(crate) fn open_policy(of: &Policy) -> Policy {
     Policy { partitions: of.partitions, settled: of.settled, ..Policy::DEFAULT }
 }
@@ -77,14 +79,14 @@ impl TopicClient {
         one_of(&mut self.rng, all)
     }
 
-    /// A unique payload that names its producer.
+    /// Generates a unique payload that identifies its producer.
     pub fn payload(&mut self) -> Vec<u8> {
         self.state.made += 1;
         let word = format!("{}.{};", self.id, self.state.made);
         word.repeat(1 + self.rng.usize(..self.parameters.padding_bytes_max) / word.len()).into()
     }
 
-    /// The bytes of a [`Draft`].
+    /// Generates a random message, encoded as a [`Draft`].
     pub fn draft(&mut self) -> Vec<u8> {
         let payload = &self.payload();
         let dedup = format!("{}.{}", self.id, self.state.made);

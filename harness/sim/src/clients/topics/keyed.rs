@@ -1,4 +1,5 @@
-//! Keyed batches: a producer sends and repeats them, and follows them when their topic grows.
+//! Keyed batches: a simulated producer sends and retries them, and resends them to their new partition when the topic
+//! grows.
 
 use super::driver::TopicClient;
 use crate::workload::topics::{Place, rows};
@@ -6,7 +7,7 @@ use wire::Call;
 use wire::message::{QueueSend, QueueSendKeyed};
 use wire::queues::{Draft, Policy, Receipt, Row, SendStatus, partition};
 
-/// Ungrouped messages whose deduplication ids have a common prefix.
+/// A batch of messages that belong to no message group, and whose deduplication ids have a common prefix.
 #[derive(Clone)]
 pub(crate) struct KeyedBatch {
     prefix: Vec<u8>,
@@ -14,7 +15,8 @@ pub(crate) struct KeyedBatch {
 }
 
 impl TopicClient {
-    /// Sends a new batch or repeats the last one. Some new ones are spread, as below feature level 15.
+    /// Sends a new batch or repeats the last one. Some new batches are sent message by message to separate partitions,
+    /// as clients do below feature level 15.
     pub fn produce_keyed(&mut self, topic: usize, version: u64, policy: Policy) {
         let last = self.state.batches[topic].clone().filter(|_| self.rng.bool());
         let spreads = last.is_none() && self.rng.u32(..3) == 0;
@@ -40,7 +42,7 @@ impl TopicClient {
         KeyedBatch { prefix: prefix.into(), drafts }
     }
 
-    /// Sends each message to the partition of its own deduplication id.
+    /// Sends each message to the partition that the message's deduplication id maps to.
     fn spread(&mut self, topic: usize, version: u64, policy: Policy, all: &[Draft<'_>]) {
         for draft in all {
             let name = &Place(topic, partition::first(draft.key(), &policy)).name();
@@ -48,7 +50,7 @@ impl TopicClient {
         }
     }
 
-    /// Sends the messages again that a partition reported as moved.
+    /// Resends the messages that a partition reported as moved.
     pub fn follow_moved_batch(
         &mut self,
         Place(topic, from): Place,

@@ -14,7 +14,8 @@ use driver::TopicClient;
 use roles::Role::{self, Consumer, Operator, Producer};
 use wire::random::Random;
 
-/// The connection index of the first topic client, beyond those of ordinary clients. The other topic clients follow it.
+/// The connection index of the first topic client. It is above the indexes of ordinary clients, and further topic
+/// clients count up from it.
 pub(crate) const FIRST_TOPIC_CLIENT: u32 = 910;
 const ROLES: [Role; 6] = [Operator, Producer, Producer, Consumer, Consumer, Consumer];
 

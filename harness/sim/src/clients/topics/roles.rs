@@ -19,15 +19,15 @@ use wire::queues::{
 };
 use wire::{Call, Code, Request, batch};
 
-/// A placeholder. The core fills in the session and the sequence number.
+/// A placeholder call identity. The client core fills in the session and the sequence number.
 const CALL: Call = Call::NONE;
-/// The number of open calls at which a topic client begins no more.
+/// The maximum number of open calls. A topic client that has this many starts no new call.
 const OPEN_MAX: usize = 4;
 /// The maximum number of partitions of a topic.
 const PARTITIONS_MAX: u32 = 4;
-/// The number of recent messages with a deduplication id from which a duplicate is drawn.
+/// The number of recent messages with a deduplication id that are kept, so that one can be resent as a duplicate.
 const RESENT_MAX: usize = 12;
-/// The credit of a receive, at most.
+/// The maximum number of messages that one receive asks for.
 const CREDIT_MAX: u32 = 8;
 /// The maximum number of messages that one call purges.
 const PURGED_MAX: u32 = 256;
@@ -39,25 +39,26 @@ pub(crate) enum Role {
     Operator,
 }
 
-/// A topic client's knowledge of the topics, and its deliveries.
+/// A topic client's state: what it knows about the topics, and the deliveries that it holds.
 #[derive(Default)]
 pub(crate) struct ClientState {
     /// The number of payloads generated.
     pub made: u64,
     /// The last known version and policy of each topic.
     pub known: [Option<(u64, Policy)>; TOPICS.len()],
-    /// The sent messages that have a deduplication id, regardless of their outcome.
+    /// For each topic, recent messages that were sent with a deduplication id, whether or not the send succeeded.
     sent: [Vec<Vec<u8>>; TOPICS.len()],
-    /// The last keyed batch of each topic, regardless of its outcome.
+    /// The last keyed batch that was sent to each topic, whether or not the send succeeded.
     pub batches: [Option<KeyedBatch>; TOPICS.len()],
-    /// Deliveries, each with the time at which it is acked or nacked. They stay here after the session has ended.
+    /// The deliveries that this client holds, each with the time at which it will be acked or nacked. They are kept
+    /// even after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
     /// The partitions that reported no unmigrated keys, each with the policy version of that report.
     clean: BTreeSet<(Place, u64)>,
 }
 
 impl TopicClient {
-    /// Begins the client's next call. Quotas are set in the first `shards` shards.
+    /// Begins the client's next call. A call that sets a quota goes to one of the first `shards` shards.
     pub fn work(&mut self, shards: u32) {
         while let Some(due) = self.state.held.iter().position(|(at, ..)| *at <= self.now) {
             let (_, place, receipts) = self.state.held.remove(due);
@@ -103,7 +104,8 @@ impl TopicClient {
                 None => self.show(Place(place.0, 0)),
             }
         } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
-            // A dead letter has the backoff of a plain queue, which is longer than a run.
+            // Redrive delayed dead letters now. They use a plain queue's backoff, so their delay would outlast the
+            // simulation run.
             let (action, states, name) =
                 (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
@@ -215,7 +217,7 @@ impl TopicClient {
         self.ask(QueueSettle { call: CALL, time_ms, how, name: &place.name(), receipts });
     }
 
-    /// Acknowledges a message and sends another one, in one entry.
+    /// Acknowledges a message and sends another one atomically, in a single log entry.
     fn ack_and_send(&mut self, place: Place, Receipt { id, number: delivery }: Receipt) {
         let (name, first) = (&place.name()[..], TOPICS[place.0]);
         let to = if wire::name::tag(name) == wire::name::tag(first) { first } else { name };
@@ -308,7 +310,7 @@ impl TopicClient {
         });
     }
 
-    /// Draws a filter by message group or by tag. Usually both are empty.
+    /// Returns a random (message group, tag) filter. Usually both parts are empty.
     fn filter(&mut self) -> (&'static [u8], &'static [u8]) {
         match self.rng.u32(..5) {
             0 => (self.one_of(&GROUPS).0, b""),
@@ -403,7 +405,8 @@ impl TopicClient {
     }
 
     fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
-        // Another version may belong to a recreated topic, in which a key's routing starts over.
+        // Resend only if the known policy version equals `send.version`. Another version may belong to a recreated
+        // topic, in which a key's routing starts over.
         let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
@@ -434,7 +437,8 @@ impl TopicClient {
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.state.known[place.0] = Some((it.version, it.policy)),
-            // Released clients send this request. It only waits until the servers have spread the policy.
+            // The partition's policy is behind, so send `PolicyAction::Adopt`, as released clients do. That request
+            // only waits until the servers have spread the policy.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }
@@ -443,7 +447,7 @@ impl TopicClient {
     }
 }
 
-/// A receive of a single message, which is the only way to get a suspected poison message.
+/// Builds a request to receive a single message. Only such a request can receive a suspected poison message.
 fn receive_one(name: &[u8]) -> QueueReceive<'_> {
     QueueReceive {
         call: CALL,

@@ -1,14 +1,16 @@
-//! The nodes' memory and disk limits: a queue may grow only while it uses less than 8 times the free space.
+//! The model of the nodes' memory and disk limits: a queue may grow only while it uses less than 8 times the free
+//! space.
 //!
-//! The figures are the shadow's, taken after an entry's timers and before its call. `Machine::verify` checks their accounting.
+//! Usage and free space come from the shadow state machine, after due timers fire and before the entry's request is
+//! applied. `Machine::verify` checks that the state machine counts them correctly.
 
 use engine::machine::Machine;
 use wire::Code;
 
-/// A queue may grow while it uses less than this multiple of the free space.
+/// A queue may grow while its usage is below its shard's free space multiplied by this factor.
 const SHARE_OF_FREE: u64 = 8;
 
-/// The bytes that a schedule is charged.
+/// The number of bytes that one schedule counts against its queue's memory limit.
 const SCHEDULE_BYTES: u64 = 5 << 10;
 
 /// A queue's usage and its shard's free space, in bytes.
@@ -34,7 +36,7 @@ impl Room {
         self.rows.0 > 0
     }
 
-    /// The room for a tick, which does not count its own schedule.
+    /// Returns the room available to a message that a schedule pushes. The schedule's own memory counts as free.
     pub fn of_tick(self) -> Room {
         Room {
             rows: (self.rows.0 - SCHEDULE_BYTES, self.rows.1 + i128::from(SCHEDULE_BYTES)),
@@ -42,13 +44,13 @@ impl Room {
         }
     }
 
-    /// The error for adding rows, if the queue is at its memory limit.
+    /// Returns the error code if the queue's memory limit allows no more rows.
     pub fn refuses_rows(&self) -> Option<Code> {
         (i128::from(self.rows.0) >= self.rows.1 * i128::from(SHARE_OF_FREE))
             .then_some(Code::QueueMemory)
     }
 
-    /// The error for adding messages with bodies of `bytes` in total, if the queue is at a limit.
+    /// Returns the error code if the queue's limits do not allow more messages with `bytes` of bodies in total.
     pub fn refuses(&self, bytes: u64) -> Option<Code> {
         let free = self.bodies.1.saturating_sub(bytes);
         let is_full = self.bodies.0 >= free.saturating_mul(SHARE_OF_FREE);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
 use wire::queues::{Policy, Row, SubQueue};
 
-/// A control message for a partition, read by the format in `engine/src/machine/queues/topics/control.rs`.
+/// A control message for a partition. Its format is defined in `engine/src/machine/queues/topics/control.rs`.
 #[derive(Clone, Copy)]
 pub(crate) enum Control {
     Reserve,
@@ -18,7 +18,8 @@ pub(crate) enum Control {
 }
 
 impl Control {
-    /// Decodes a cross-shard message. `None` if it is for partition 0, or not about the workload's topics.
+    /// Decodes a cross-shard message. Returns `None` if the message is for partition 0, or for a topic outside the
+    /// workload.
     pub fn read(message: &[u8]) -> Option<(Place, Control)> {
         let from = &mut Reader::new(message);
         let (kind, topic, number) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
@@ -63,7 +64,7 @@ impl Partition {
         }
     }
 
-    /// Deduplication ids and the reader's position end with the topic.
+    /// Resets the partition after its topic is deleted, including its deduplication ids and the reader's position.
     pub fn end_topic(&mut self) {
         self.take_policy(0, 0, Policy::PLAIN);
         self.seen.clear();

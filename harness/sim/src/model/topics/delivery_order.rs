@@ -24,14 +24,14 @@ impl Partition {
         heads.into_iter().map(|(_, it)| it).filter(|it| it.state == State::Ready).collect()
     }
 
-    /// The first queued message of a group, unless the group is pausing between deliveries.
+    /// Returns the first queued message of a message group, or `None` while the group is paused between deliveries.
     fn head_of<'a>(&'a self, name: &'a [u8]) -> Option<&'a Message> {
         self.of_group(name)
             .find(|it| it.blocks_group())
             .filter(|_| self.groups[name].paused_until.is_none())
     }
 
-    /// True if a message can be delivered to this receive.
+    /// True if the partition has a message to deliver for the receive request `ask`.
     pub fn serves(&self, ask: &QueueReceive<'_>) -> bool {
         let is_enough =
             ask.overflow == 0 || self.count(MessageState::Ready) >= self.policy.overflow_min.into();
@@ -39,14 +39,15 @@ impl Partition {
             && !self.heads(ask.side).is_empty()
     }
 
-    /// The id of the message that must be delivered next. It is that of `message` if the order is right.
+    /// Returns the id of the message that must be delivered next from the sub-queue of `message`. The caller compares
+    /// it with `message`, which the state machine has delivered.
     fn next_to_deliver(&self, message: &Message) -> Option<u64> {
         let mut heads = self.heads(message.sub_queue);
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
         if step > 0 && message.sub_queue == SubQueue::Live {
-            // A group's pause may end at an unknown point within a log entry. The heads of other priorities are then
-            // unknown.
+            // If a group's pause ends during this log entry, the model cannot tell exactly when. It then does not know
+            // the next message of the other priorities, so it checks the order only within this message's priority.
             let wakes =
                 self.groups.values().any(|it| it.paused_until.is_some_and(|at| at <= self.now));
             heads.retain(|it| !wakes || it.priority == message.priority);
@@ -115,8 +116,8 @@ impl Partition {
         group.paused_until = (gap > 0).then_some(self.now + gap);
     }
 
-    /// Ends a group's pause if that is due. By then, all messages that follow the group's dead letter must be
-    /// dead-lettered.
+    /// Ends a group's pause if its time is up. Fails if the group still queues a message that should have followed a
+    /// failed one into the dead-letter queue (see `Group::dead_up_to`).
     pub fn wake_group(&mut self, name: &[u8]) -> Result<(), String> {
         let first = self.of_group(name).find(|it| it.blocks_group()).map(|it| it.id);
         if let Some(group) = self.groups.get_mut(name)

@@ -1,8 +1,12 @@
-//! The reference model of a shard's topics, which checks the guarantees of docs/guide/queues.md entry by entry.
+//! The reference model of a shard's topics, which checks the guarantees of docs/guide/queues.md. For each committed
+//! entry:
 //!
-//! A *shadow* state machine, which has no snapshots and no disk, applies each committed entry and reports its message transitions.
-//! The model replays them on its own lists, where each must be legal. Afterwards no transition may be overdue, and both must have
-//! the same messages. Replicas and replies ([`replies`]) are compared with the shadow.
+//! 1. A *shadow* state machine applies the entry, and reports each message's transitions, such as a delivery or an ack.
+//!    The shadow is the production `Machine`, run without snapshots or a disk.
+//! 2. The model replays those transitions on its own message lists, and checks that each is legal.
+//! 3. The model checks that no transition is overdue, and that it has the same messages as the shadow.
+//!
+//! Replicas and replies ([`replies`]) are then compared with the shadow.
 
 pub(crate) mod capacity;
 pub(crate) mod control;
@@ -40,24 +44,25 @@ pub struct TopicModel {
     config: MachineConfig,
     /// The range of names that the shard owns.
     range: Range,
-    /// The pages that are in use, each with the index that sealed it.
+    /// The pages of message bodies that the shadow uses, each with the index of the log entry that sealed it.
     pub pages: BTreeMap<u64, Index>,
-    /// The coverage cells that were reached.
+    /// The cases that this run has reached, recorded to measure coverage.
     pub cells: BTreeSet<(&'static str, String)>,
     pub(crate) partitions: BTreeMap<Place, Partition>,
     /// The outcome of each call, by session and sequence number.
     pub(crate) outcomes: BTreeMap<(Id, u64), Applied>,
-    /// The waits that the current log entry's timers have ended.
+    /// The waiting calls that were woken by timers which fired at the current log entry.
     wakes: Vec<Wake>,
     /// The deadline of each session that was alive before the current log entry.
     deadlines: BTreeMap<Id, u64>,
-    /// For each message id so far: the log index that created it, and the message's body.
+    /// Maps the id of every message created so far to the index of the log entry that created it, and to its body.
     pub(crate) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
-    /// True if a wall clock jumps, so that a cron schedule may miss a tick. No run is long enough for that otherwise.
+    /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump, no run lasts long
+    /// enough to miss one.
     may_miss_ticks: bool,
 }
 
-/// An entry that the shadow has applied.
+/// A log entry that the shadow state machine (`TopicModel::shadow`) has applied.
 struct Step<'a> {
     /// The requests of a topic client's call, each with its partition. Empty for a duplicate call.
     writes: Vec<(Place, QueueRequest<'a>)>,
@@ -66,7 +71,7 @@ struct Step<'a> {
     tick: Option<ScheduleTick>,
     may_miss_ticks: bool,
     applied: Applied,
-    /// The token that the entry created.
+    /// The token, such as a message id, that applying the log entry created.
     made: u64,
 }
 
@@ -96,7 +101,7 @@ impl TopicModel {
         }
     }
 
-    /// The number of live messages in a state.
+    /// Counts the live messages whose state is `stage`, over all partitions.
     pub fn count(&self, stage: MessageState) -> usize {
         self.partitions.values().map(|it| it.count(stage) as usize).sum()
     }
@@ -106,8 +111,8 @@ impl TopicModel {
         is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
     }
 
-    /// Fires a log entry's timers, and records the capacity that its call will find. `sessions` were alive before the
-    /// entry.
+    /// Begins a log entry: fires the shadow's due timers, and records each partition's capacity before the entry's
+    /// request is applied. `sessions` lists the sessions that were alive before the entry.
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
@@ -120,20 +125,21 @@ impl TopicModel {
         }
         for (place, it) in &mut self.partitions {
             (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());
-            // Read the transitions now, because deleting the topic discards them.
+            // Read the partition's transitions first: this entry may delete the topic, which discards them.
             if matches!(entry.header.kind, QueueConfigure::KIND | kind::OUTBOX_DELIVER) {
                 read_transitions(&self.shadow, it);
             }
         }
     }
 
-    /// Applies and checks the rest of the entry after [`TopicModel::begin`]. `lives` says whether a session survives
-    /// the entry.
+    /// Applies and checks the part of a log entry that [`TopicModel::begin`] did not apply. `lives` returns true for a
+    /// session that survives the entry.
     pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
         if entry.header.kind != kind::SPLIT {
             return self.check(entry, lives);
         }
-        // A frozen shadow shows nothing, so the timers of a cut are judged before it.
+        // A `SPLIT` entry freezes the shadow state machine, which then answers no query. So first check the timers that
+        // the entry fires, by applying a separate tick.
         let header = EntryHeader { kind: kind::TICK, ..entry.header };
         self.check(&Entry { header, payload: &[], ..*entry }, lives)?;
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
@@ -195,7 +201,7 @@ impl TopicModel {
         Ok(())
     }
 
-    /// The request of an entry, if it is for a partition of this shard.
+    /// Decodes the request in a log entry. Returns `None` unless it is for a topic partition of this shard.
     fn own_request<'a>(&self, entry: &Entry<'a>) -> Option<Request<'a>> {
         let request = Request::decode(entry.header.kind, entry.payload).ok();
         request.filter(|it| {
@@ -210,8 +216,8 @@ impl TopicModel {
         }
     }
 
-    /// Gives each partition the quota that the others leave. Their counts come from the shadow, and are checked
-    /// afterwards.
+    /// Sets each partition's quota to the namespace's message quota minus the number of messages in the shard's other
+    /// partitions. The message counts come from the shadow, and `Partition::compare` checks them afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
         let Some(any) = self.partitions.keys().next() else { return };
@@ -269,7 +275,8 @@ impl TopicModel {
         step
     }
 
-    /// Updates the waiting receives, and checks that they are served in order. Returns those that got deliveries.
+    /// Updates the waiting receive calls, and checks that they are served in order. Returns the calls that got
+    /// deliveries.
     fn serve(
         &mut self,
         step: &Step<'_>,
@@ -336,13 +343,14 @@ impl Step<'_> {
     }
 
     /// Replays a partition's transitions: first those of timers, then those of the entry itself. Returns true if the
-    /// partition justifies the call's refusal.
+    /// call was refused, and the model of this partition allows that error.
     fn check(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
         let is_own = |claim: &Transition| match (claim.event, &self.applied) {
             (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
                 !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
             }
-            // The entry caused this if it closed the session, or if a timer has only just delivered the message.
+            // The entry, rather than a timer, orphaned the message in two cases: the entry closed the consumer's
+            // session, or a timer has only just delivered the message.
             (Event::Orphaned, _) => {
                 it.find(claim.id).is_none_or(|at| match it.messages[at].state {
                     State::InFlight { session, .. } => {
@@ -357,7 +365,8 @@ impl Step<'_> {
         if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
             || !self.orders.is_empty()
         {
-            // A policy change reports no transition, so it may have taken effect before any of them.
+            // A policy change reports no transition, so its order relative to the timers' transitions is unknown. Try
+            // each possible position.
             let fits = (0..=timers)
                 .rev()
                 .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
@@ -399,8 +408,9 @@ impl Step<'_> {
     }
 }
 
-/// Applies the control messages of one entry, each followed by the transitions that it caused. Causes are not reported,
-/// so any division of the transitions that passes is accepted.
+/// Applies the control messages of one entry, each followed by the transitions that it caused. The shadow does not
+/// report which message caused which transition. So this tries each way to divide the transitions among the messages,
+/// and succeeds if one is legal.
 fn apply_control(
     it: &mut Partition,
     orders: &[Control],
@@ -426,7 +436,7 @@ fn apply_control(
     Err(why)
 }
 
-/// The queue requests within a request of the topic workload, each with its partition.
+/// Extracts the queue requests from a request or batch of the topic workload, each with its target partition.
 fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
     let all = match request {
         _ if !is_topic_workload(&request) => Vec::new(),

@@ -38,7 +38,7 @@ pub(crate) struct Message {
     pub has_expired: bool,
     pub group: Vec<u8>,
     pub tag: Vec<u8>,
-    /// The bytes of its `Body`.
+    /// The message's encoded `Body`.
     pub body: Rc<[u8]>,
 }
 
@@ -50,9 +50,10 @@ pub(crate) struct Group {
     pub weight: u8,
     pub in_flight_max: u32,
     pub is_unique: bool,
-    /// The id that was pushed last.
+    /// The id of the last message that was pushed to this group.
     pub last: u64,
-    /// The group's queued messages up to this id must follow a failed message into the dead-letter queue.
+    /// The group's queued messages up to this id must be dead-lettered, because another message of the group failed and
+    /// was dead-lettered.
     pub dead_up_to: u64,
     pub paused_until: Option<u64>,
 }
@@ -74,7 +75,7 @@ pub(crate) struct Schedule {
     pub payload: Vec<u8>,
 }
 
-/// A receive, by its session and sequence.
+/// A receive request, with the session id and the sequence number of its call.
 pub(crate) type Receive = ((Id, u64), QueueReceive<'static>);
 
 #[derive(Clone)]
@@ -84,7 +85,7 @@ pub(crate) struct Partition {
     pub level: Level,
     pub incarnation: u64,
     pub version: u64,
-    /// True while a change of the topic is in progress, during which the partition accepts no message.
+    /// True while the topic is being changed. The partition accepts no messages during the change.
     pub is_held: bool,
     pub policy: Policy,
     /// The messages of all sub-queues, ordered by id.
@@ -100,11 +101,12 @@ pub(crate) struct Partition {
     /// The waiting receives in arrival order, each with its deadline.
     pub waiters: Vec<(Receive, u64)>,
     pub schedule: Option<Schedule>,
-    /// The reader's offset, and the time until which it is certainly remembered.
+    /// The reader's stored offset, and the time until which the partition is guaranteed to keep that offset.
     pub position: (u64, u64),
-    /// The number of messages that the namespace's quota allows here, given the shard's other partitions.
+    /// The number of messages that the namespace's quota leaves for this partition, after the shard's other partitions
+    /// are counted.
     pub quota: u64,
-    /// The capacity that the nodes' memory and disk limits leave.
+    /// The capacity that is still available under the nodes' memory and disk limits.
     pub room: Room,
     /// The cursor for reading further transitions.
     pub cursor: u64,
@@ -195,12 +197,13 @@ impl Partition {
         self.is_unmigrated(key) && !self.groups_kept().any(|group| group == key)
     }
 
-    /// A group stays while it has live messages or dead letters.
+    /// The message groups that remain in this partition, because they have live messages or dead letters.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept).map(|it| &it.group)
     }
 
-    /// Whether the dead letters that expired, or the others, are at their limit.
+    /// True if the number of dead letters whose `has_expired` equals `expired` has reached the policy's `dead_max`.
+    /// Expired and failed messages are counted separately.
     pub fn is_dead_full(&self, expired: bool) -> bool {
         let dead = self.on(SubQueue::Dead).filter(|it| it.has_expired == expired);
         dead.count() as u64 >= self.policy.dead_max
@@ -227,7 +230,7 @@ impl Partition {
         }
     }
 
-    /// The state of a message that is ready after a delay from now.
+    /// Returns the state for a message that becomes ready `delay_ms` from now.
     pub fn after(&self, delay_ms: u32) -> State {
         let blocks = self.policy.on_failure != OnFailure::Skip;
         if delay_ms == 0 {
@@ -237,7 +240,9 @@ impl Partition {
         }
     }
 
-    /// Requeues a message. If its group was dead-lettered meanwhile, the message must follow.
+    /// Requeues a message. If its group was dead-lettered while the message was in flight, the message must be
+    /// dead-lettered too. In that case the group gets a pause that expires immediately, so that `wake_group` runs and
+    /// checks this.
     pub fn requeue(&mut self, at: usize, delay_ms: u32) {
         self.messages[at].state = self.after(delay_ms);
         let it = &self.messages[at];
@@ -290,7 +295,7 @@ impl Partition {
         })
     }
 
-    /// Checks that the state machine reports the same counts and policy as the model has.
+    /// Checks that the counts and the policy that the state machine reports match those of the model.
     pub fn compare(&self, it: &QueueState<'_>) -> Result<(), String> {
         let [ready, in_flight, delayed] =
             [MessageState::Ready, MessageState::InFlight, MessageState::Delayed]
@@ -310,7 +315,7 @@ impl Partition {
         let mut keys = self.groups_kept().chain(self.seen.values().map(|(_, key, _)| key));
         hold!(
             it.has_strays || !keys.any(|key| self.is_unmigrated(key)),
-            "it has a stray, and does not say so"
+            "it has an unmigrated key, and does not say so"
         );
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Checks the topic clients' replies against the shadow's outcomes and the bytes that were sent.
+//! Checks the replies that topic clients receive against the shadow state machine's outcomes and the message bodies
+//! that were sent.
 
 use super::TopicModel;
 use crate::workload::topics::{Place, receipt, rows};

@@ -1,4 +1,4 @@
-//! The required effect of each request on a partition, and its required reply.
+//! The model of a partition's requests: the effect that each must have, and the reply that it must get.
 
 use super::capacity::Room;
 use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
@@ -19,10 +19,11 @@ use wire::queues::{
 const POSITION_SLACK_MS: u32 = 1_000;
 const DONE: Outcome = Outcome::Done { token: 0 };
 
-/// A message that is sent, and the key that decides its partition.
+/// A message being sent, with the routing key that selects its partition.
 struct Routed<'a> {
     draft: Draft<'a>,
-    /// None: an earlier attempt of its keyed batch sent it by its own id, so it must be sent that way again.
+    /// The routing key. `None` if an earlier attempt of the keyed batch routed this message by its own deduplication
+    /// id, so that it must be routed that way again.
     key: Option<&'a [u8]>,
 }
 
@@ -74,7 +75,8 @@ impl Partition {
         }
     }
 
-    /// True if the state of other partitions may justify this error. `check_topics` catches a refusal that is missing.
+    /// True if a `QueueConfigure` may be refused with `code` because of the topic's other partitions, which this
+    /// partition cannot see. If such a request is wrongly accepted, `check_topics` catches the resulting inconsistency.
     pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
         let QueueRequest::QueueConfigure(it) = request else { return false };
         let partitions = self.policy.partitions;
@@ -88,13 +90,14 @@ impl Partition {
         }
     }
 
-    /// Whether a version is that of a topic that was deleted before this one was created.
+    /// True if `version` belongs to an earlier topic of the same name, which was deleted before the current topic was
+    /// created.
     fn is_newer_than(&self, version: u64) -> bool {
         0 < version && version < self.incarnation
     }
 
-    /// Executes a request that was not refused. Returns its outcome, or `None` for a receive. `made` is the token that
-    /// the entry created.
+    /// Executes a request that was not refused. Returns its outcome, or `None` for a receive. `made` is the token, such
+    /// as a message id, that applying the log entry created.
     pub fn request(
         &mut self,
         request: &QueueRequest<'_>,
@@ -127,7 +130,8 @@ impl Partition {
         }))
     }
 
-    /// False for an empty plain queue. A request to change such a queue does nothing, and needs no capacity.
+    /// False for a plain queue that has no messages and no waiting consumers. A `QueueChange` on such a queue does
+    /// nothing, so it needs no capacity.
     fn exists(&self) -> bool {
         let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == SubQueue::Live);
         self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
@@ -180,7 +184,8 @@ impl Partition {
         self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
     }
 
-    /// The send status of a message, and the id of the existing message that it duplicates or conflicts with.
+    /// Returns the status that sending a message must report, and the id of any existing message that it duplicates or
+    /// conflicts with.
     fn send_status(&self, Routed { draft, key }: &Routed<'_>) -> (SendStatus, Option<u64>) {
         let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
         let queued = last
@@ -249,7 +254,7 @@ impl Partition {
         Ok(id)
     }
 
-    /// Finds the message of a delivery that is still in flight.
+    /// Returns the position of message `id` in `messages`, provided that the given delivery of it is still in flight.
     pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
         let at = self.find(id).filter(|at| self.messages[*at].sub_queue != SubQueue::Kept);
         let at = at.ok_or(Code::MessageUnknown)?;
@@ -347,7 +352,7 @@ impl Partition {
         Ok(receipt)
     }
 
-    /// Gives a message a new delay. The rest of its TTL starts when that delay ends.
+    /// Gives a message a new delay. Its remaining TTL starts to count down when that delay ends.
     fn reschedule(&mut self, at: usize, delay_ms: u32) {
         let it = &mut self.messages[at];
         if it.expires != NEVER {
@@ -367,7 +372,8 @@ impl Partition {
                 let policy = Policy::only(it.policy).expect("a client wrote it");
                 self.take_policy(incarnation, made, policy);
             }
-            // The other partitions get their policy only through control messages.
+            // These requests change nothing, because partitions other than 0 get their policy only through control
+            // messages.
             PolicyAction::Open | PolicyAction::Adopt => {}
         }
         Ok(Outcome::Done { token: self.version })
@@ -387,7 +393,7 @@ impl Partition {
         DONE
     }
 
-    /// Applies a schedule's tick that the leader has proposed. Each tick pushes at most one message.
+    /// Applies a tick of a schedule, as proposed by the leader. Each tick pushes at most one message.
     pub fn fire(
         &mut self,
         tick: ScheduleTick,

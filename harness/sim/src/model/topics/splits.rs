@@ -1,4 +1,4 @@
-//! The topic model's part in a split.
+//! How the topic model follows a shard split.
 
 use super::TopicModel;
 use super::partition::{Partition, State};
@@ -6,7 +6,8 @@ use engine::entry::Entry;
 use engine::machine::Machine;
 use wire::layout::Range;
 
-/// The copy's shadow is restored from a snapshot, which has no transitions.
+/// Clones the model. Its shadow state machine is copied through a snapshot, which omits the recorded message
+/// transitions.
 impl Clone for TopicModel {
     fn clone(&self) -> TopicModel {
         let mut bytes = Vec::new();
@@ -25,20 +26,20 @@ impl Clone for TopicModel {
 }
 
 impl TopicModel {
-    /// Forgets the partitions of the other half.
+    /// Narrows the model to `range` after a split, and drops the partitions outside that range.
     pub fn retain_range(&mut self, range: Range) {
         self.range = range;
         self.partitions.retain(|place, _| range.contains(&place.name()));
     }
 
-    /// Applies an entry while the shard is paused. No message makes a transition.
+    /// Applies a log entry while the shard is paused for a split. No message changes its state during the pause.
     pub fn step_paused(&mut self, entry: &Entry<'_>) {
         let header = entry.header;
         self.shadow.apply(header.time, header.kind, entry.payload, &mut self.wakes);
         self.note_pages(header.index);
     }
 
-    /// The kinds of state that topics can have, and whether this shard has each.
+    /// Returns a label for each kind of topic state, paired with true if this shard currently has such state.
     pub fn kinds_of_state(&self) -> [(&'static str, bool); 8] {
         let any = |is: &dyn Fn(&Partition) -> bool| self.partitions.values().any(is);
         let is_in_flight = |state| matches!(state, State::InFlight { .. });

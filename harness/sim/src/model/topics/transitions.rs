@@ -1,26 +1,28 @@
-//! Checks the message transitions that the shadow reports for an entry. Each must be legal, and none that is due may be missing.
+//! Checks the message state transitions that the shadow state machine reports for a log entry. Each must be legal, and
+//! every transition that is due must be reported.
 
 use super::partition::{Breaker, Partition, Receive, State, millis};
 use crate::model::Id;
 use std::collections::BTreeMap;
 use wire::queues::{Event, OnFailure, Receipt, SubQueue, Transition};
 
-/// The allowed delay in expiring a retained message, in milliseconds.
+/// The tolerance, in milliseconds, for a retained message expiring later than its deadline.
 const KEPT_LATE_MS: u32 = 100;
 
-/// The transitions that one log entry caused in one partition.
+/// The message state transitions that one log entry caused in one partition.
 #[derive(Clone, Copy)]
 pub(crate) struct Claims<'a> {
-    /// The transitions that are not checked yet.
+    /// The reported message transitions that the model has not checked yet.
     pub rest: &'a [Transition],
-    /// The receives that the entry answered, each with its deliveries.
+    /// The receive requests that the log entry answered, each with the deliveries that it got.
     pub served: &'a [(Receive, Vec<Receipt>)],
-    /// The sessions that the entry ended, each with its deadline.
+    /// Maps each session that expired or closed in this log entry to its deadline.
     pub ended: &'a BTreeMap<Id, u64>,
 }
 
 impl Claims<'_> {
-    /// Finds the receive that got a delivery. Also returns all its deliveries, and this one's position among them.
+    /// Finds the receive request that got a delivery. Also returns all of that request's deliveries, and this
+    /// delivery's position among them.
     pub fn receiver(&self, id: u64, number: u32) -> Option<(Receive, &[Receipt], usize)> {
         self.served.iter().find_map(|(by, rows)| {
             Some((*by, &rows[..], rows.iter().position(|it| *it == Receipt { id, number })?))
@@ -40,7 +42,7 @@ impl Claims<'_> {
 }
 
 impl Partition {
-    /// Replays transitions up to the first one that only a request can cause.
+    /// Checks and applies the reported transitions, stopping before the first one that only a request can cause.
     pub fn follow(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         while let Some(&claim) = claims.rest.first().filter(|it| !is_asked_for(it.event)) {
             claims.rest = &claims.rest[1..];
@@ -121,7 +123,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Checks at the end of a log entry that no transition is unexplained or missing.
+    /// Checks, after a log entry is applied, that the model explains every reported message transition and expects no
+    /// others.
     pub fn end_entry(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         self.follow(claims)?;
         hold!(
@@ -149,7 +152,7 @@ impl Partition {
         }
     }
 
-    /// Counts the end of a delivery. Says whether the breaker is open.
+    /// Counts a finished delivery towards the circuit breaker's failure rate. Returns true if the breaker is open.
     pub fn count_for_breaker(&mut self, has_failed: bool) -> bool {
         let (it, policy) = (&mut self.breaker, &self.policy);
         if policy.breaker_percent > 0 && !it.is_open {
@@ -210,7 +213,7 @@ impl Partition {
     }
 }
 
-/// True if only a request or a schedule's tick can cause this event.
+/// Returns true if the event can only result from a client request or a scheduled send.
 pub(crate) fn is_asked_for(event: Event) -> bool {
     use Event::{Buried, Delivered, Due, Expired, Followed, Orphaned, TimedOut};
     !matches!(event, Buried | Delivered | Due | Expired | Followed | Orphaned | TimedOut)

@@ -1,8 +1,11 @@
 //! Takes backups under load and faults, and restores each into a new cluster.
 //!
-//! It asks nodes that believe that they lead, including deposed leaders, and other nodes too. A backup must be complete, and must
-//! include everything that was acknowledged before it was requested. The restored cluster must never issue a number that the
-//! original issued, whether before or after the backup.
+//! The actor usually asks a node that believes that it leads, which may be a deposed leader. Sometimes it asks a random
+//! node. It checks that:
+//!
+//! - A backup is complete, and includes every write that was acknowledged before the backup was requested.
+//! - The restored cluster never reuses a fencing token, id or version that the original cluster issued, even after the
+//!   backup.
 
 use crate::layout::{CLUSTER, EngineId};
 use crate::world::World;
@@ -21,7 +24,7 @@ use wire::{Call, Header, Kind};
 
 /// The connection index of the backup actor, which no client uses.
 pub(in crate::world) const BACKUP_CLIENT: u32 = 901;
-/// Backups are taken in 1 seed of this many.
+/// One seed in this many takes backups.
 const BACKUPS_ONE_IN: u64 = 4;
 const BACKUP: [u8; 16] = [0xbb; 16];
 
@@ -33,7 +36,7 @@ pub(in crate::world) struct Backups {
     pub(in crate::world) taken: u64,
 }
 
-/// A group's snapshot that was asked for.
+/// A backup of one Raft group that is in progress.
 struct Asked {
     at: EngineId,
     incarnation: u64,
@@ -56,7 +59,8 @@ impl Backups {
         seed % BACKUPS_ONE_IN == BACKUPS_ONE_IN - 1
     }
 
-    /// The generation of the backup connection, if it is to this incarnation of this engine.
+    /// Returns the generation of the backup connection, or `None` unless it is connected to the given engine and
+    /// incarnation.
     pub(in crate::world) fn connected(&self, at: EngineId, incarnation: u64) -> Option<u32> {
         let asked =
             self.asked.as_ref().filter(|asked| (asked.at, asked.incarnation) == (at, incarnation));
@@ -209,7 +213,7 @@ impl World {
         let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
         let origin = origin.map(|it| Machine::restore(self.restore_plan(CLUSTER).machine(), it));
         let origin = origin.transpose().map_err(named)?;
-        // The new cluster has the fewest shards that the restored shard's range and number allow.
+        // Double the new cluster's shard count until it covers both the shard's number and its range's modulus.
         let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;
@@ -249,7 +253,8 @@ impl World {
     }
 }
 
-/// A restore makes messages in flight ready, and fails none of them. A state with unfinished work may still dead-letter some.
+/// Checks that a restore makes all in-flight messages ready, and dead-letters none. The check is skipped if the
+/// backed-up state has timers that are already due, because those may still dead-letter messages.
 fn check_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
     let (before, after) = (origin.status(), restored.status());
     let is_unfinished = origin.next_deadline().is_some_and(|due| due <= origin.clock());

@@ -1,7 +1,8 @@
 //! Overloads a shard, by writing to its leader in every loop iteration until the leader refuses.
 //!
-//! The writes use an unknown session, so they enter the log but change nothing. Client entries then fill their limit, or the WAL,
-//! most of the time, and the leader's own entries must still find space.
+//! The writes use an unknown session, so they enter the log but change no state. Most of the time they use up the log
+//! space that is allowed for client entries, or fill the WAL. This tests that the leader can still append its internal
+//! entries.
 
 use crate::Shape;
 use crate::workload::calls::{Action, Stamp};
@@ -15,30 +16,32 @@ use wire::Header;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 
-/// The connection index of the flooding actor, which no client uses.
+/// The connection index of the flooding actor. No simulated client uses this index.
 const FLOODER: u32 = 902;
-/// A shard is flooded in 1 seed of this many.
+/// One in this many seeds floods a shard with writes.
 const FLOODS_ONE_IN: u64 = 4;
-/// The value sizes, in bytes. A few large writes nearly reach the smallest WAL's limit, and small ones fill the rest.
+/// The value sizes of the large and the small writes, in bytes. A few large writes nearly reach the limit of the
+/// smallest simulated WAL, and small ones then use up the remaining space.
 const VALUE_BYTES: [usize; 2] = [4 << 10, 0];
 /// The maximum number of writes of each size in a loop iteration.
 const WRITES_PER_TURN_MAX: u32 = 60;
-/// The number of floods in a run.
+/// The number of write floods in a run.
 const FLOODS: u32 = 2;
 
-/// A flood in progress.
+/// A write flood in progress: an actor sends writes to a shard's leader until its log stops growing.
 pub(in crate::world) struct Flood {
     group: GroupId,
     /// The encoded writes, which are sent repeatedly.
     frames: [Vec<u8>; 2],
-    /// The flood's number within the run. It forms the upper half of its connections' generations.
+    /// The flood's ordinal within the run. It forms the upper half of the generation in each of the flood's connection
+    /// ids.
     number: u32,
-    /// The nodes that the flood is connected to, each with its incarnation.
+    /// The id and incarnation of each node that the flooding actor is connected to.
     connected: Vec<(u32, u64)>,
 }
 
 impl Flood {
-    /// Sends writes to an engine that leads the shard, until it appends no more.
+    /// If `engine` leads the flooded shard, sends it writes until its log stops growing.
     pub(in crate::world) fn send_writes(
         &mut self,
         now: Time,
@@ -78,7 +81,7 @@ impl Flood {
 }
 
 impl World {
-    /// Schedules the floods, if this seed has any.
+    /// Schedules the write floods, if this simulation seed has any.
     pub(in crate::world) fn schedule_floods(&mut self) {
         let calm = self.options.shape != Shape::Drawn || self.options.splits;
         if calm || self.options.seed % FLOODS_ONE_IN != FLOODS_ONE_IN - 2 {
@@ -94,7 +97,7 @@ impl World {
         }
     }
 
-    /// Stops the current flood, and starts one on `shard` if that is given.
+    /// Stops the current write flood. If `shard` is `Some`, starts a new flood on that shard.
     pub(in crate::world) fn flood(&mut self, shard: Option<u32>) {
         let before = self.flood.take();
         for (flood, (node, incarnation)) in

@@ -25,31 +25,33 @@ use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
 use wire::{Call, Code, Header, Kind, Request};
 
-/// The connection index of the fuzzer, which no client uses.
+/// The connection index reserved for the fuzzer. No simulated client uses it.
 pub(in crate::world) const FUZZER: u32 = 904;
-/// The fuzzer runs in 1 seed of this many.
+/// The fuzzer is enabled in one in this many simulation runs.
 const FUZZED_ONE_IN: u64 = 4;
 /// The longest pause between two requests, in milliseconds.
 const PAUSE_MILLIS_MAX: u64 = 90;
-/// The fuzzer moves to another engine after 1 request in this many.
+/// On average, the fuzzer switches to another engine once in this many requests.
 const MOVES_ONE_IN: u32 = 12;
-/// 1 call in this many is sent again.
+/// On average, the fuzzer resends one in this many calls.
 const REPEATS_ONE_IN: u32 = 8;
 /// The number of sessions that the fuzzer uses.
 const SESSIONS: u8 = 3;
 /// The id of the fuzzer's first session is this byte, repeated.
 const FIRST_SESSION: u8 = 0xe0;
-/// Numbers from this one on are not a node id, a shard count or a group of the cluster.
+/// A number that is higher than any node id, shard count or group id in the simulated cluster.
 const NOWHERE: u64 = 50;
-/// The most by which a generated duration exceeds its field's minimum, in milliseconds.
+/// The maximum amount by which a generated duration exceeds its field's minimum, in milliseconds.
 const MILLIS_MAX: u64 = 600;
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
-/// The names for topic requests. They are separate because the model knows only plain queues.
+/// The names for topic requests. They differ from the queue names, because the reference model supports only plain
+/// queues.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
-/// Lists of operations: for one key, for keys of any shards, too long, and cut short.
+/// Four encoded operation lists: one for a single key, one that may span shards, one that is too long, and one that is
+/// truncated.
 static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     let list = |keys: &[&[u8]]| {
         let ops = [Op::Add(1), Op::Put(&b"7"[..], Ttl::Ms(MILLIS_MAX), When::Absent), Op::Ttl];
@@ -67,9 +69,10 @@ static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
 /// The reply that a request must get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Expected {
-    /// Exactly this error.
+    /// The request must be refused with exactly this error code.
     Refusal(Code),
-    /// The reply that the request's kind declares, or an error of its family.
+    /// The reply type declared for the request's kind, or an error that the request's family (such as locks or queues)
+    /// can return.
     Answer,
 }
 
@@ -77,26 +80,27 @@ enum Expected {
 struct Asked {
     facts: Option<&'static Facts>,
     expected: Expected,
-    /// True if the request is well formed and names the right shard, although its kind may be refused.
+    /// True if the request is well formed and names the right shard. The engine may still refuse requests of its kind.
     is_valid: bool,
     /// True if the call was sent again, so this attempt may get no reply.
     is_replaced: bool,
     /// True if the request has a deadline.
     has_deadline: bool,
-    /// True if the body was truncated. The rest may still decode here, although a node rejects it.
+    /// True if the body was truncated. `BadMessage` is then an acceptable reply, even if the fuzzer itself can still
+    /// decode the shortened body.
     is_cut: bool,
     /// True for a confirmed subscription. Notifications arrive under its request id.
     subscribes: bool,
     call: Option<Call>,
 }
 
-/// The actor that sends requests which no real client would.
+/// A simulated client that sends random requests, including ones that no real client would send.
 pub(in crate::world) struct Fuzzer {
     rng: Random,
-    /// The connected engine, its node's incarnation, and the connection.
+    /// The fuzzer's current connection: the engine, the incarnation of that engine's node, and the connection id.
     at: Option<(EngineId, u64, ConnId)>,
     generation: u32,
-    /// The id of the last request. `before` is the last id of the previous connection.
+    /// The id of the last request sent. `before` is the id of the last request sent on the previous connection.
     request: u64,
     before: u64,
     sequence: u64,
@@ -116,7 +120,7 @@ impl Fuzzer {
         Fuzzer { rng, at, generation, request, before, sequence, asked, last_call, answered }
     }
 
-    /// True if the fuzzer runs in this seed.
+    /// True if the simulation with this seed includes the fuzzer.
     pub(in crate::world) fn runs_in(seed: u64) -> bool {
         seed.is_multiple_of(FUZZED_ONE_IN)
     }
@@ -277,13 +281,13 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
     let of_calls = facts.is_call && matches!(code, SessionUnknown | SequenceStale | StateFull);
     let led = matches!(code, NotLeader | Unavailable | Busy | LevelTooLow);
     match facts.family {
-        // The fuzzer names no owner that exists, and encloses no valid request.
+        // The fuzzer's gateway requests never name an existing owner or wrap a valid request.
         _ if gateways::KINDS.contains(&facts.kind()) => {
             led || of_calls || matches!(code, OwnerUnknown | BadMessage | UnknownKind)
         }
-        // The request names no subscription.
+        // A generated `PushesRead` is refused because it does not name an existing subscription.
         Family::Connection => facts.kind() == PushesRead::KIND && code == BadMessage,
-        // Only a leader may make this request.
+        // Only a leader may create a `SessionOpenFor`, so one from a client is a bad message.
         _ if facts.kind() == SessionOpenFor::KIND => led || code == BadMessage,
         Family::Session => led || matches!(code, SessionUnknown | StateFull),
         Family::Lock => {
@@ -303,7 +307,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || matches!(code, WeightTooLarge | Taken | NotWaiting)
         }
         Family::Queue if facts.level == topics::LEVEL => {
-            // The generated bytes are not valid rows or schedules.
+            // Randomly generated bytes may be invalid as rows or schedules, so these errors are expected.
             let loose = matches!(code, BadMessage | PolicyUnfit | BadSchedule | ScheduleUnknown);
             led || of_calls || loose || matches!(code, QueueEmpty | TopicUnknown | TopicChanged)
         }
@@ -313,7 +317,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         }
         Family::Cache => {
             let of_cache = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
-            // The generated bytes are not valid writes, key lists or namespaces.
+            // Randomly generated bytes may be invalid as writes, key lists or namespaces.
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
@@ -334,7 +338,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
     }
 }
 
-/// Draws a request's fields.
+/// Generates random values for a request's fields.
 struct Fields<'c> {
     rng: &'c mut Random,
     kind: Kind,
@@ -359,7 +363,8 @@ impl<'a> Draw<'a> for Fields<'_> {
             // Admin requests get impossible values, so that they do not change the cluster.
             "node" | "shards" => self.rng.u64(NOWHERE..NOWHERE + 10),
             "engines" => u64::from(engine::limits::ENGINES_MAX) + self.rng.u64(1..11),
-            // The model does not know the fencing tokens that only the fuzzer received.
+            // Always use 0, because the model does not learn the fuzzer's fencing tokens and so could not tell whether
+            // another value matches.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
             "group" => self.rng.u64(0..u64::from(self.shards) + 2),
@@ -395,7 +400,7 @@ impl<'a> Draw<'a> for Fields<'_> {
 }
 
 impl World {
-    /// The fuzzer sends the next request.
+    /// Sends the fuzzer's next request.
     pub(in crate::world) fn step_fuzzer(&mut self) {
         if !self.is_faulty() {
             return;

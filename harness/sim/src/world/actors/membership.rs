@@ -1,8 +1,11 @@
 //! Membership changes, made by an operator and by an adversary.
 //!
-//! The operator adds, drains and forgets nodes, as `tercet cluster` does, and the shards follow automatically. The adversary asks
-//! leaders for unwanted changes, from which the shards must recover. It obeys the engine's rule for callers: an incarnation is
-//! given to only one replica.
+//! The operator adds, drains and forgets nodes, as `tercet cluster` does. The cluster then moves the shards' replicas
+//! by itself.
+//!
+//! The adversary asks Raft leaders directly to add, promote or remove members, regardless of the placement, and the
+//! shards must recover from that. It never gives the same incarnation to two replicas, because the engine relies on its
+//! callers for that.
 
 use crate::Failure;
 use crate::layout::{EngineId, INITIAL_MEMBERS};
@@ -17,11 +20,11 @@ use engine::time::Duration;
 use wire::Header;
 use wire::message::{NodeAdd, NodeDrain, NodeForget};
 
-/// The connection index of the operator, which no client uses.
+/// The operator's connection index. No client uses this index.
 const OPERATOR: u32 = 900;
-/// In 1 promotion of a learner in this many, the leader is partitioned at that moment.
+/// The leader is partitioned during a learner's promotion with a probability of 1 in this number.
 const PROMOTIONS_CUT_ONE_IN: u32 = 4;
-/// The length of that partition, which is enough to elect another leader.
+/// The duration of a targeted network partition of the leader. It is long enough to elect another leader.
 const CUT_OFF: Duration = Duration::from_millis(500);
 
 impl World {
@@ -36,7 +39,7 @@ impl World {
             let id = self.membership.u32(..self.nodes.len() as u32);
             self.operate(id);
         }
-        // Changes are rarer in a run with splits, because a shard is not cut while its members change.
+        // Changes are rarer in a run with splits, because a shard cannot split while its members change.
         let slowness = if self.options.splits { 5 } else { 1 };
         let next = Duration::from_millis(slowness * self.membership.u64(10..120));
         self.schedule(next, Event::ChangeMembers);
@@ -105,7 +108,7 @@ impl World {
             return;
         };
         let members = shard.raft().configuration().clone();
-        // Usually wait until the previous change is committed.
+        // In 7 of 8 cases, wait until the previous membership change is committed.
         if shard.raft().change_in_flight().is_some() && self.membership.u32(..8) > 0 {
             return;
         }
@@ -161,7 +164,8 @@ impl World {
         let mut slots = self.nodes.iter().flat_map(|node| &node.slots);
         let asked = slots.any(|slot| slot.inbox.iter().any(is_change));
         let down = self.all().any(|node| !self.is_up(node));
-        // A cut may still name the lost replica of a child, and then the child cannot lose another.
+        // Destroy no further disk if the child of a pending split has already lost a replica. The `SPLIT` entry may
+        // still list that replica, and the child would then not survive a second loss.
         let child = GroupId::of_shard(self.invariants.splits.layout.count());
         let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
         if asked
@@ -176,7 +180,8 @@ impl World {
         self.crash(id);
         let engine = self.layout.draw_engine(id, &mut self.membership);
         let at = EngineId { node: id, engine };
-        // Small damage is enough: if it matters, the node detects it at startup.
+        // Either corrupt one engine's disk slightly, or replace all of the node's disks. If the corruption affects
+        // durable data, the engine must detect it at startup.
         if self.membership.bool() && self.slot_mut(at).disk.corrupt() {
             let layout = self.layout;
             let of_engine =
@@ -200,9 +205,9 @@ impl World {
 }
 
 impl World {
-    /// True if a group tolerates the loss of a node's replica. In the committed configuration and in each replica's
-    /// newest one, at most one voter may be lost, and a majority must remain. The limit is one because a leader may
-    /// remove another voter before it learns of the loss.
+    /// True if a group tolerates the loss of a node's replica. At most one voter may be lost, and a majority must
+    /// remain. This applies to the committed configuration and to each replica's newest configuration. The limit is one
+    /// voter because a leader may remove another voter before it learns of the loss.
     fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
         let Some(committed) = self.invariants.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
@@ -214,7 +219,7 @@ impl World {
         })
     }
 
-    /// Cuts every link of a node but that to `spared`, for a while.
+    /// Temporarily cuts all of a node's links, except its link to `spared`.
     fn cut_off(&mut self, isolated: u32, spared: Option<u32>) {
         let others = self.all().filter(|other| *other != isolated && Some(*other) != spared);
         let blocked = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
@@ -222,8 +227,14 @@ impl World {
         self.schedule(CUT_OFF, Event::Cut { blocked: Vec::new(), buffers: false });
     }
 
-    /// Targets a new leader that lacks a promotion which another replica has. Only the learner gets the leader's first
-    /// entry, and then the leader loses its disk. The learner's log may then block the election of every voter.
+    /// Injects a targeted fault if a member is still a learner in the newly `elected` leader's log, but already a voter
+    /// in another replica's log:
+    ///
+    /// 1. The leader is cut off from every node except the learner's, so only the learner gets the leader's first
+    ///    entry.
+    /// 2. The leader loses its disk.
+    ///
+    /// The learner then has the newest log, which may block the election of every voter.
     pub(in crate::world) fn aim_at_promotion(&mut self, group: GroupId, elected: u32) {
         let configurations =
             || self.replicas(group).map(|(id, it)| (id, it.raft().configuration()));
@@ -245,9 +256,9 @@ impl World {
         self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
     }
 
-    /// Handles the result of opening a corrupted disk. If the engine detected damage, it gets an empty disk, as in the
-    /// server. Otherwise it must have all durable entries, and the corruption is undone. Returns true if the disk was
-    /// corrupted, and so must be opened again.
+    /// Handles the result of opening a corrupted disk. An engine that detected the damage gets an empty disk, as in the
+    /// server. An engine that opened successfully must have all durable entries, and the corruption is then undone.
+    /// Returns true if the disk was corrupted, and so must be opened again.
     pub(in crate::world) fn on_corrupted(
         &mut self,
         at: EngineId,

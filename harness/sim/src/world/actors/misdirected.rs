@@ -64,7 +64,7 @@ impl Misdirected {
             }
             let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
             let code = if error.node > 0 { Code::NotLeader } else { Code::Unavailable };
-            // The member list of the answering node may not have the named node's newest count.
+            // The answering node may not know the target node's latest engine count, and so may name the wrong engine.
             let is_right = error.engine == right
                 || error.node > 0 && error.node != node && layout.has_regrouped();
             if error.code != code.number() || !is_right {

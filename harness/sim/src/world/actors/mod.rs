@@ -1,4 +1,5 @@
-//! Actors other than the ordinary clients. Each takes part in some seeds only, and has its own random stream.
+//! Simulated actors other than the ordinary clients. Each is enabled only for some seeds, and has its own random number
+//! stream.
 
 pub(super) mod backups;
 pub(super) mod flood;

@@ -1,4 +1,5 @@
-//! Makes leaders send cross-shard messages and probes, in every other seed. [`crate::checkers::outbox`] checks their delivery.
+//! Makes leaders send cross-shard messages and probes, in a fraction of the simulation runs.
+//! [`crate::checkers::outbox`] checks their delivery.
 
 use crate::Shape;
 use crate::checkers::outbox::Outgoing;
@@ -9,9 +10,10 @@ use engine::time::Duration;
 use wire::bytes::Put;
 use wire::random::Random;
 
-/// Cross-shard messages are generated in 1 seed of this many.
+/// In one of this many seeds, cross-shard messages are generated.
 const WRITTEN_ONE_IN: u64 = 2;
-/// The limits for a message's padding, in bytes. With the largest, one iteration can overfill an outbox.
+/// The possible limits on a message's padding, in bytes. With the largest limit, one loop iteration can overfill an
+/// outbox.
 const BYTES_MAX: [usize; 3] = [0, 64, 12 << 10];
 /// The maximum number of messages that are sent at once.
 const AT_ONCE_MAX: u32 = 12;
@@ -35,7 +37,8 @@ impl World {
         for _ in 0..count {
             self.outbox_count += 1;
             let mut bytes = Vec::new();
-            // Leaders do not know tag 0, so they leave such a probe for the checker.
+            // Start with tag 0, which no real probe uses, so that the receiving leader leaves the probe for the
+            // checker.
             bytes.put_u8(0);
             bytes.put_u64(self.outbox_count);
             bytes.resize(bytes.len() + self.outbox_rng.usize(..most + 1), 7);
@@ -49,7 +52,7 @@ impl World {
         }
     }
 
-    /// The random stream for cross-shard messages.
+    /// Creates the random number generator for cross-shard messages.
     pub(in crate::world) fn outbox_rng_of(seed: u64) -> Random {
         Random::new(seed ^ 0x6c65_7474_6572_7300)
     }

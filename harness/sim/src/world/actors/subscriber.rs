@@ -1,13 +1,15 @@
-//! A slow subscriber to the topology, which moves from engine to engine. The engine that serves it is what is checked.
+//! Tests how engines serve topology subscriptions, with a slow subscriber that moves from engine to engine.
 //!
-//! The subscriber is a client core that makes no calls: it subscribes, returns credit, and reconnects when its connection breaks.
+//! The subscriber is a client core that makes no calls: it subscribes, returns credit, and reconnects when its
+//! connection breaks. Credit is the number of notifications that may be unread at once. These rules are checked:
 //!
-//! - After reading a notification, it knows what the engine knew when sending it.
-//! - It is notified promptly while it has credit, and never beyond its credit.
-//! - When it reconnects with its cursor, to any node, it receives what changed in the meantime. On the same engine, the
-//!   subscription resumes from that cursor.
-//! - Sometimes it stops reading. It must be dropped once it has read nothing for the protocol's timeout while notifications were
-//!   pending, and no earlier. It then gets nothing more until it has read its backlog.
+//! - After a notification, the subscriber's view of the topology equals the engine's view at the time of sending.
+//! - The engine notifies promptly while the subscriber has credit, and never exceeds that credit.
+//! - A subscriber that reconnects with its cursor, to any node, receives the changes that it missed. On the same
+//!   engine, the subscription resumes from that cursor.
+//! - If the subscriber reads nothing for `NOTIFICATION_READ_MS_MAX` while notifications are pending, the engine must
+//!   end the subscription. It must not do so earlier. The subscriber then gets nothing more until it has read its
+//!   backlog.
 
 use crate::Failure;
 use crate::clients::driver::moment;
@@ -30,17 +32,18 @@ use wire::message::{Error, PushesRead, TopologyPush, Watch, Watching, Welcome};
 use wire::random::Random;
 use wire::topology::{read_placement, write_placement};
 
-/// The connection index of the subscriber, which no client uses.
+/// The connection index reserved for the subscriber. No other client uses it.
 pub(in crate::world) const SUBSCRIBER: u32 = 903;
-/// The subscriber runs in 1 seed of this many.
+/// The subscriber runs in one of this many seeds.
 const WATCHED_ONE_IN: u64 = 8;
-/// The allowed delay of a loop iteration after the time that the engine asked for.
+/// The time by which a loop iteration may run later than the wake-up time that the engine requested.
 const TURN_LATE_MAX: Duration = Duration::from_millis(1);
-/// 1 new subscriber in this many reads nothing at first.
+/// One in this many new subscribers does not read from its connection at first.
 const STOPS_ONE_IN: u32 = 3;
-/// The time before the end of the faults at which the subscriber may stop reading.
+/// How long before the end of fault injection the subscriber may stop reading.
 const STOPS_BEFORE_END: Duration = Duration::from_millis(600);
-/// The subscriber stops reading at the end of the faults in half of its seeds.
+/// In one of this many seeds, the subscriber stops reading when the faults end. That is half of the seeds that have a
+/// subscriber.
 const STOPS_AT_END_ONE_IN: u64 = 2 * WATCHED_ONE_IN;
 
 /// A view of the topology: the encoded nodes, and each shard's placement.
@@ -72,27 +75,30 @@ impl View {
     }
 }
 
-/// A subscription, as the engine that serves it must see it.
+/// The checker's model of a subscription, built from the frames that the serving engine receives and sends.
 struct Subscription {
     at: EngineId,
     incarnation: u64,
     conn: ConnId,
-    /// The request that subscribed, and what it asked for.
+    /// The id of the subscribing request. `asked` is its body.
     request: u64,
     asked: Watch,
-    /// True from the engine's confirmation until it ends the subscription.
+    /// True from when the engine confirms the subscription until the engine ends it.
     is_active: bool,
     /// The subscriber's view once it has read all notifications sent so far.
     view: View,
     sent: u64,
     unread: VecDeque<u64>,
-    /// The time since which a notification is due, by the node's clock.
+    /// The time at which the pending notification became due, by the node's clock.
     behind_since: Option<Time>,
-    /// The time at which a notification first waited for credit, by the node's clock. The next field restarts whenever
-    /// none is pending.
+    /// The time at which a notification first had to wait for credit, by the node's clock. It is used to check that the
+    /// engine does not end the subscription too early.
+    ///
+    /// `stuck_still_since` is used to check that the engine does not end it too late. That time is also reset when the
+    /// subscriber's view matches the engine's again.
     stuck_since: Option<Time>,
     stuck_still_since: Option<Time>,
-    /// The time of the first iteration by which the engine must have noticed the stall.
+    /// The time of the first loop iteration by which the engine must have noticed that the subscriber stopped reading.
     stuck_seen_by: Option<Time>,
 }
 
@@ -102,15 +108,17 @@ struct Connection {
     incarnation: u64,
     conn: ConnId,
     link: LinkId,
-    /// The arrival time of the last bytes. Later bytes do not overtake them.
+    /// The arrival time of the bytes most recently sent on this connection. Bytes sent later must not arrive before
+    /// this time.
     arrives: Time,
 }
 
-/// A client that makes no call.
+/// The subscriber's client core and its connections.
 struct Watcher {
     core: Core<ClientRequest>,
     connections: Vec<Connection>,
-    /// True if the client reads its notifications. Otherwise it begins once its subscription has ended with one unread.
+    /// True if the client reads its notifications. If false, the client ignores them until the engine ends the stalled
+    /// subscription, and then starts reading.
     reads: bool,
     /// The unread notification: its subscription and cursor.
     left: Option<(SubscriptionId, u64)>,
@@ -122,15 +130,16 @@ pub(in crate::world) struct Subscriber {
     watcher: Option<Watcher>,
     subscription: Option<Subscription>,
     generation: u32,
-    /// The view at each cursor, with the engine and the node incarnation that sent it.
+    /// For each cursor, the topology view that it stands for, and the engine and node incarnation that sent that view.
     known: BTreeMap<u64, (EngineId, u64, View)>,
     /// The cursor of the last notification received.
     cursor: u64,
-    /// The serving engine's view when it sent its output: at the end of the iteration, before its background work.
+    /// The serving engine's view of the topology when it produced its latest output. It is captured at the end of each
+    /// loop iteration, before the engine's background work.
     engine_view: View,
     /// The number of notifications sent.
     pub(in crate::world) notifications: u64,
-    /// The number of subscriptions that were ended for not reading.
+    /// The number of subscriptions that an engine ended because the subscriber was not reading.
     pub(in crate::world) cut_off: u64,
 }
 
@@ -150,14 +159,14 @@ impl Subscriber {
         }
     }
 
-    /// True if the subscriber runs in this seed.
+    /// True if the simulation with this seed includes the subscriber.
     pub(in crate::world) fn watches(seed: u64) -> bool {
         seed % WATCHED_ONE_IN == 2
     }
 
     /// Records a frame that an engine receives, if it is from the subscriber.
     pub(in crate::world) fn on_request(&mut self, at: EngineId, conn: ConnId, frame: &Frame<'_>) {
-        // The subscriber may have closed the connection meanwhile.
+        // Ignore the frame unless it came on a connection that the subscriber still has open.
         let connections = self.watcher.iter().flat_map(|watcher| &watcher.connections);
         let Some(connection) = connections.into_iter().find(|connection| connection.conn == conn)
         else {
@@ -297,8 +306,10 @@ impl Subscriber {
     }
 }
 
-/// Drops the output before the last welcome. A paused engine may see the subscriber's old connection close and its new
-/// one open in one iteration. A real node keeps their output separate, but here they share a buffer.
+/// Drops the bytes before the last `Welcome` frame, because they belong to an earlier connection.
+///
+/// A paused engine may see the subscriber's old connection close and its new one open in one iteration. A real node
+/// keeps the output of the two separate, but here they share a buffer.
 pub(in crate::world) fn drop_stale_output(bytes: &mut Vec<u8>) {
     let (mut at, mut last) = (0, 0);
     while let Ok(Some(frame)) = wire::split(&bytes[at..], FRAME_BYTES_MAX) {
@@ -353,8 +364,11 @@ impl Subscription {
         Ok(())
     }
 
-    /// True if the engine should have ended the subscription by now. The engine polls the topology, so it may miss a
-    /// change that is soon undone. Its timeout starts at that poll, which is late if the node is paused.
+    /// True if the engine should have ended the stalled subscription by now. `is_fine` means that the subscriber has
+    /// credit or is up to date.
+    ///
+    /// The engine polls the topology, so it may miss a change that is soon undone. The timeout is therefore counted
+    /// from the first iteration by which the engine must have polled. That iteration is late if the node is paused.
     fn is_stuck_too_long(&mut self, now: Time, is_fine: bool) -> bool {
         if !self.is_active {
             return false;
@@ -400,14 +414,14 @@ impl World {
             let now = moment(self.now);
             if !is_active && let Some((subscription, cursor)) = watcher.left.take() {
                 watcher.reads = true;
-                watcher.core.read_pushes(now, subscription, cursor);
+                watcher.core.ack_notifications(now, subscription, cursor);
             }
             watcher.core.tick(now);
         }
         self.drain_subscriber();
     }
 
-    /// Starts a new client from the last cursor, at the same engine or at another.
+    /// Starts a new subscribing client that resumes from the last cursor, at either the same engine or another one.
     fn begin_to_watch(&mut self, stops: bool) {
         self.break_subscriber_links(|_, _| true);
         let now = moment(self.now);
@@ -431,21 +445,24 @@ impl World {
             seed: subscriber.rng.id(),
         };
         let mut core = Core::new(now, settings);
-        // A feed moves between nodes. If engine counts change, only engine 0 always exists on all of them.
+        // The subscription keeps its engine index when it moves to another node. If engine counts change in this run,
+        // use engine 0, which every node has.
         let feed = Feed::Topology { engine: if self.regroups.is_some() { 0 } else { at.engine } };
         core.subscribe(now, feed, subscriber.cursor, credit);
         subscriber.watcher =
             Some(Watcher { core, connections: Vec::new(), reads: !stops, left: None });
     }
 
-    /// True if the subscriber should stop reading now, so that it is dropped after the faults.
+    /// True if the subscriber should stop reading now, so that the engine ends its subscription after fault injection
+    /// is over.
     fn subscriber_stops_at_end(&self) -> bool {
         let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty;
         let stops = self.options.seed % STOPS_AT_END_ONE_IN < WATCHED_ONE_IN;
         soon && stops && self.is_faulty()
     }
 
-    /// True while the subscriber waits to be dropped, or for its subscription to resume.
+    /// True while the subscriber waits for the engine to end its stalled subscription, or for the subscription to
+    /// resume.
     pub(in crate::world) fn subscriber_waits(&self) -> bool {
         let subscription = self.subscriber.subscription.as_ref();
         let current =
@@ -462,7 +479,7 @@ impl World {
                 watcher.core.on_closed(
                     moment(self.now),
                     connection.link,
-                    ConnectionError::world("it broke"),
+                    ConnectionError::io("it broke"),
                 );
             } else {
                 watcher.connections.push(connection);
@@ -487,7 +504,7 @@ impl World {
                 Happened::Connect { link, address, engine } => {
                     let at = engine_at(&address, engine);
                     if self.engine(at).is_none() {
-                        let why = ConnectionError::world("nobody is there");
+                        let why = ConnectionError::io("nobody is there");
                         watcher.core.on_closed(now, link, why);
                         continue;
                     }
@@ -508,7 +525,7 @@ impl World {
                 Happened::Pushed { subscription, cursor, .. } => {
                     self.subscriber.cursor = cursor;
                     if watcher.reads {
-                        watcher.core.read_pushes(now, subscription, cursor);
+                        watcher.core.ack_notifications(now, subscription, cursor);
                     } else {
                         let left = watcher.left.replace((subscription, cursor));
                         assert_eq!(left, None, "a reader is given more than it has credit for");
@@ -576,7 +593,7 @@ impl World {
 
 impl Watcher {
     fn on_bytes(&mut self, now: Moment, generation: u32, mut bytes: &[u8]) -> Result<(), String> {
-        // The connection may have broken meanwhile.
+        // Discard the bytes if their connection broke while they were in flight.
         let connection =
             self.connections.iter().find(|connection| connection.conn.generation == generation);
         let Some(link) = connection.map(|connection| connection.link) else { return Ok(()) };
@@ -600,7 +617,8 @@ mod tests {
 
     const REQUEST: u64 = 5;
 
-    /// A subscription with one unread notification and no credit, whose view is outdated from `since` on.
+    /// Builds a subscription with one unread notification and no credit. Its view of the topology has been outdated
+    /// since the time `since`.
     fn stuck(since: Time) -> Subscription {
         let conn = ConnId { index: SUBSCRIBER, generation: 1 };
         let asked = Watch { cursor: 0, credit: 1 };

@@ -1,4 +1,5 @@
-//! Tests of permanent page damage. They run on a separate small cluster, after the main run of some seeds.
+//! Tests of permanent damage to page files, which store the bodies of queued messages. They run on a separate small
+//! cluster, after the main run of some seeds.
 //!
 //! - *Bit rot*: a page is damaged on every node, or on all but one that is down. Consumers get all other messages. A message is
 //!   lost only if no intact copy remained, and the loss is then logged and counted.
@@ -24,7 +25,7 @@ use wire::message::{Delivery, Done, QueueAck, QueuePop, QueuePush};
 use wire::random::Random;
 use wire::{Call, Code};
 
-/// Each of the two tests runs in 1 seed of this many.
+/// Each of the two page damage tests runs for one of every `DRILL_ONE_IN` seeds.
 const DRILL_ONE_IN: u64 = 11;
 const QUEUES: [&[u8]; 2] = [b"first", b"second"];
 /// The maximum number of message bodies in a page in these tests.
@@ -52,7 +53,7 @@ impl World {
         done.map_err(|why| Failure::Safety(format!("a drill with damaged pages: {why}")))
     }
 
-    /// Nodes of the newest level that keep no sealed page in memory.
+    /// Builds the configurations of nodes that run the newest feature level and keep no sealed page in memory.
     fn drill_configs(&mut self, nodes: u32) -> Vec<EngineConfig> {
         let mut base = self.config(EngineId { node: 0, engine: 0 });
         base.initial_members.truncate(nodes as usize);
@@ -74,13 +75,14 @@ impl World {
     }
 }
 
-/// A push with a payload that no other has. All have one size, so that different logs fill pages alike.
+/// Builds a push with a unique payload. All payloads have the same size, so that diverging logs have the same page
+/// boundaries.
 fn push_of<'a>(rig: &mut Rig, payload: &'a mut Vec<u8>) -> QueuePush<'a> {
     *payload = format!("{:040}", rig.rng.u64(..)).into_bytes();
     QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.rng.usize(..2)], payload }
 }
 
-/// Pushes messages. Gives their payloads by id.
+/// Pushes `count` messages. Returns their payloads by message id.
 fn fill(rig: &mut Rig, count: u32) -> Result<BTreeMap<u64, Vec<u8>>, String> {
     let mut pushed = BTreeMap::new();
     for _ in 0..count {
@@ -92,7 +94,8 @@ fn fill(rig: &mut Rig, count: u32) -> Result<BTreeMap<u64, Vec<u8>>, String> {
     Ok(pushed)
 }
 
-/// Pops a message and acknowledges it. Gives its id and payload; none: there was none, or it ended while its page was awaited.
+/// Pops and acks a message, and returns its id and payload. `None` if the queue was empty, or if the delivery ended
+/// while its page was being loaded.
 fn consume(rig: &mut Rig, name: &[u8]) -> Result<Option<(u64, Vec<u8>)>, String> {
     let body =
         match rig.call(QueuePop { call: Call::NONE, wait_ms: 0, visibility_ms: 1_500, name })? {
@@ -134,8 +137,8 @@ fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
             rig.files(at).insert(name, file);
         }
     }
-    // The node with the only intact copy is down for longer than the timeout for declaring a page lost. Without such a
-    // node, a random one restarts.
+    // If one node has an intact copy, keep it down for longer than the timeout for declaring a page lost. Otherwise,
+    // restart a random node.
     let (away, after, lasts) = match spared {
         Some(spared) => (spared, 0, 8_000),
         None => (rig.rng.usize(..nodes), rig.rng.u64(..6_000), rig.rng.u64(20..1_500)),
@@ -175,14 +178,16 @@ fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
     Ok(())
 }
 
-/// A survivor: its state with all entries applied, and its page files by number.
+/// The data salvaged from a surviving node: its state with all entries applied, and its page files by number.
 struct Survivor {
     state: Salvaged,
     files: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Runs a cluster until it fails, and returns two survivors. One node falls behind; if it led, it accepts pushes that
-/// no other node gets.
+/// Runs a workload, and returns the salvaged states of two of the three nodes, as if the cluster had then died.
+///
+/// The first of the two is partitioned midway, so its log is outdated. If it was the leader, its log also has pushes
+/// that no other node got.
 fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
     let count = rig.rng.u32(10..40);
     fill(&mut rig, count)?;
@@ -193,7 +198,8 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
         let push = push_of(&mut rig, &mut payload);
         rig.post(behind, push);
     }
-    // Enough pops empty the open page, which is then filled again.
+    // Consume no, few or many messages. Many pops empty the unsealed page, which the pushes below then refill with
+    // different bodies.
     for _ in 0..[0, 4, 40][rig.rng.usize(..3)] {
         QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
     }

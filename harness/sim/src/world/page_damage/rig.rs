@@ -15,15 +15,15 @@ use wire::message::{Error, SessionOpen};
 use wire::random::Random;
 use wire::{Call, Code, Header, Kind, Request};
 
-/// The shard's group.
+/// The Raft group of the test cluster's only shard.
 pub(super) const GROUP: GroupId = GroupId(1);
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
 const SESSION: [u8; 16] = [0xd1; 16];
-/// The session outlives every drill without a heartbeat.
+/// A session TTL that is longer than any page damage test, so that no heartbeats are needed.
 const SESSION_TTL_MS: u32 = 300_000;
-/// Time passes in steps of this length. A frame takes one.
+/// The length of one simulation step, which is also the network delay.
 const STEP: Duration = Duration::from_millis(10);
-/// 1 frame in this many is lost.
+/// On average, the simulated network drops one in this many frames.
 const LOST_ONE_IN: u32 = 50;
 /// The number of steps after which the client resends an unanswered request.
 const ANSWER_STEPS_MAX: u32 = 300;
@@ -43,14 +43,14 @@ pub(super) struct Member {
     pub(super) start_at: Time,
 }
 
-/// The cluster.
+/// The small cluster on which the page damage tests run.
 pub(super) struct Rig {
     pub(super) members: Vec<Member>,
     pub(super) now: Time,
     pub(super) rng: Random,
-    /// The losses that leaders logged.
+    /// The reports of lost messages that leaders logged.
     pub(super) logged: Vec<LostMessages>,
-    /// Frames on their way: from, to and bytes.
+    /// The frames in transit, as `(sender, receiver, bytes)`.
     frames: Vec<(usize, usize, Vec<u8>)>,
     /// The replies, by request id.
     answers: BTreeMap<u64, (Kind, Vec<u8>)>,
@@ -85,13 +85,13 @@ impl Rig {
         Ok(rig)
     }
 
-    /// The replica of a node that is up.
+    /// Returns the replica on node `at`. The node must be running.
     pub(super) fn shard(&self, at: usize) -> &Shard {
         let mut shards = self.members[at].engine.iter().flat_map(|engine| engine.shards());
         shards.find(|shard| shard.group() == GROUP).expect("the node is up")
     }
 
-    /// The node that leads the shard, among those that are not cut off.
+    /// Returns the index of the shard's leader, ignoring nodes that are stopped or cut off from the network.
     pub(super) fn leader(&self) -> Option<usize> {
         let is_there =
             |at: &usize| self.members[*at].engine.is_some() && !self.members[*at].is_cut_off;
@@ -105,13 +105,13 @@ impl Rig {
         &mut self.members[at].disk.pages.files
     }
 
-    /// Sends a new call to a node, and does not wait.
+    /// Sends a new call to node `to`, without waiting for the reply.
     pub(super) fn post<'a>(&mut self, to: usize, request: impl Into<Request<'a>>) {
         let request = self.numbered(request.into());
         self.send(to, &request);
     }
 
-    /// Sends a call to the leader until it has an outcome: the answer's body, or the refusal.
+    /// Sends a call to the leader, retrying until the call has an outcome. Returns the reply's body, or the refusal.
     pub(super) fn call<'a>(
         &mut self,
         request: impl Into<Request<'a>>,
@@ -151,7 +151,7 @@ impl Rig {
         self.members[to].on(self.now, Input::Frame { conn: CONN, header, body: &body });
     }
 
-    /// Lets time pass.
+    /// Steps the simulation until `time` has elapsed.
     pub(super) fn pass(&mut self, time: Duration) -> Result<(), String> {
         let until = self.now + time;
         while self.now < until {
@@ -186,7 +186,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Starts a node on its disk. No write is in progress between steps.
+    /// Starts node `at` from the contents of its disk. No disk write is in progress between simulation steps.
     pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
         let (now, member) = (self.now, &mut self.members[at]);
         (member.start_at, member.effects) = (Time::MAX, Effects::default());
@@ -200,7 +200,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Takes what a node sends and logs.
+    /// Collects a node's outgoing frames, replies and notes.
     fn gather(&mut self, at: usize) {
         let effects = &mut self.members[at].effects;
         effects.peers.drain(|to, bytes| {

@@ -1,4 +1,4 @@
-//! Faults that are aimed at the steps of a split.
+//! Faults that are timed to hit specific steps of a shard split.
 
 use crate::checkers::splits::{Progress, Step};
 use crate::layout::EngineId;
@@ -9,15 +9,16 @@ use engine::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// The node that took the step loses its power for a moment.
+    /// The node that advanced the split loses power briefly.
     Crash,
     /// All nodes lose their power for a moment.
     Outage,
-    /// The node that took the step is cut off from its peers, but not from clients.
+    /// The node that advanced the split is cut off from its peers, but not from clients.
     Partition,
-    /// One engine of that node is not scheduled.
+    /// One engine is paused on the node that advanced the split.
     Stall,
-    /// Another node is down until the leaders have discarded the entries that it lacks.
+    /// A node other than the one that advanced the split stays down until the leaders have discarded the log entries
+    /// that it lacks.
     Absence,
     /// Some node loses its disk.
     DiskLoss,
@@ -25,14 +26,14 @@ enum Fault {
     Move,
 }
 
-/// The last two need the spare nodes of a run in which members change.
+/// All faults that can target a split. The last two need spare nodes, which exist only in runs with membership changes.
 const FAULTS: [Fault; 7] = {
     use Fault::*;
     [Crash, Outage, Partition, Stall, Absence, DiskLoss, Move]
 };
 
 impl World {
-    /// Aims faults at the steps that the last loop iteration took.
+    /// Injects faults in response to the split steps that occurred in the last loop iteration.
     pub(in crate::world) fn aim_at_splits(&mut self) {
         for progress in std::mem::take(&mut self.invariants.splits.new_steps) {
             if !self.is_faulty() {
@@ -50,7 +51,7 @@ impl World {
                 self.clients.list_at_once(self.now, shard);
                 self.client_at.iter_mut().for_each(|at| *at = self.now);
             }
-            // Few splits reach this step while there are faults.
+            // Target `Step::Live` more often, because few splits reach it during the fault phase.
             let one_in = if progress.step == Step::Live { 2 } else { self.growth.faults_one_in };
             if self.growth.rng.u32(..one_in) > 0 {
                 continue;
@@ -66,7 +67,7 @@ impl World {
         }
     }
 
-    /// Returns false if the cluster would not survive the fault.
+    /// Injects a fault at a step of a split. Returns false if it was skipped because the cluster would not survive it.
     fn inject(&mut self, fault: Fault, Progress { node, group, .. }: Progress) -> bool {
         let (nodes, rng) = (self.nodes.len() as u32, &mut self.growth.rng);
         let other = (node + rng.u32(1..nodes)) % nodes;
@@ -96,7 +97,11 @@ impl World {
         true
     }
 
-    /// The engine that a client cannot reach: the leader of the child from which it is cut off, unless that leads the parent too.
+    /// The engine that a client must not reach while a fault cuts it off from a split's child shard. This is the engine
+    /// that leads the child.
+    ///
+    /// Returns `None` if the client is not cut off, the child has no leader, the same engine also leads the parent, or
+    /// the fault phase is over.
     pub(in crate::world) fn out_of_reach(&self, client: u32) -> Option<EngineId> {
         let [parent, child] = self.clients.cut_off(client, self.now)?.map(|shard| {
             let group = GroupId::of_shard(shard);

@@ -1,6 +1,8 @@
-//! The operator of a run with splits. It doubles the shards once or twice, and in some seeds changes settings meanwhile.
+//! The simulated operator of a run with splits. It doubles the shard count once or twice. In some seeds it also changes
+//! cluster settings.
 //!
-//! It reads no reply. It repeats a split until the meta shard has recorded the target, and a change of settings a few times.
+//! The operator ignores replies, so it resends its requests. It sends a split request until the meta shard has recorded
+//! the target shard count, and a settings change `ATTEMPTS` times.
 
 mod faults;
 
@@ -19,27 +21,28 @@ use wire::layout::Layout;
 use wire::message::{ClusterConfigure, ClusterSplit};
 use wire::random::Random;
 
-/// Settings change in 1 seed of this many. The same share has zones.
+/// Settings change in 1 seed of this many. Nodes have zones with the same probability.
 const SETTINGS_ONE_IN: u32 = 3;
-/// Where members change, the last node is non-voting in 1 seed of this many.
+/// Among the seeds with membership changes, 1 in this many makes the last node non-voting.
 const OBSERVER_ONE_IN: u64 = 4;
 /// The zones of the nodes.
 const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
-/// The number of times that a change is sent. The meta leader answers `busy` while it reviews one.
+/// The number of times that a settings change is sent. Retries are needed because the meta shard's leader answers
+/// `busy` while it reviews a change.
 const ATTEMPTS: u32 = 4;
 
 pub(super) struct Growth {
     rng: Random,
-    /// One step of a split in this many gets a fault.
+    /// A fault is injected in 1 of this many steps of a split.
     faults_one_in: u32,
-    /// The earliest time of the next doubling.
+    /// The earliest time at which the operator next asks to double the shard count.
     split_at: Time,
-    /// True if two doublings are one request.
+    /// True if the operator asks for the final shard count at once, instead of one doubling at a time.
     is_one_request: bool,
     changes_settings: bool,
     has_zones: bool,
     has_observer: bool,
-    /// Whether the shards get five replicas before they split, if there are spare nodes.
+    /// True if each shard grows to five replicas before the split, provided that there are spare nodes.
     wants_five_replicas: bool,
     /// The change that is being sent, and its remaining attempts.
     change: Option<(Change, u32)>,
@@ -64,7 +67,7 @@ impl Growth {
         }
     }
 
-    /// The profile that a node announces.
+    /// The profile that a node announces, with its zone and whether it may vote.
     pub(super) fn profile(&self, node: u32) -> Profile {
         let zone = if self.has_zones { ZONES[node as usize] } else { "" };
         Profile { zone: zone.into(), is_voting: self.votes(NodeId(node + 1)), ..Profile::plain(1) }
@@ -77,7 +80,7 @@ impl Growth {
 }
 
 impl World {
-    /// Sends the operator's next requests.
+    /// Sends the simulated operator's next requests to split shards or change settings.
     pub(super) fn grow(&mut self) {
         let is_faulty = self.is_faulty();
         let known = self.newest_nodes().map(|it| (it.layout().count(), it.target_shards()));
@@ -101,7 +104,7 @@ impl World {
         }
     }
 
-    /// Adds the spare nodes, and then asks for five replicas. Returns false if there is nothing to do.
+    /// Adds the spare nodes, and then requests five replicas per shard. Returns false if there is nothing to do.
     fn raise_replicas(&mut self) -> bool {
         let has_five = self.newest_nodes().is_some_and(|it| it.settings().replicas == NODES_MAX);
         self.growth.wants_five_replicas &= self.conditions.members_change && !has_five;
@@ -128,9 +131,10 @@ impl World {
         self.growth.change = (attempts > 1).then(|| (change, attempts - 1));
     }
 
-    /// Draws a change of settings. The workload reaches none of the drawn limits.
+    /// Draws a random change of settings. Any limit that it sets is too high for the workload to reach.
     fn draw_change(&mut self) -> Change {
-        // A shard with one replica survives neither the loss of a disk nor a wrong wall clock.
+        // Use 5 replicas instead of 1 if this run can lose disks or has a wrong wall clock. A shard with one replica
+        // survives neither.
         let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
         let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
         match rng.u32(..8) {
@@ -153,7 +157,7 @@ impl World {
         self.send_as_operator(node, frame);
     }
 
-    /// Describes the part of the splits and settings that is still to happen, if any.
+    /// Describes any splits or setting changes that have not finished yet.
     pub(super) fn growth_left(&self) -> Option<String> {
         let (meta, goal) = (self.newest_nodes()?, Layout::even(self.layout.target));
         if meta.layout() != goal {
@@ -169,7 +173,8 @@ impl World {
         Some(format!("group {group} lacks version {version} of the settings"))
     }
 
-    /// Checks the final placement and states, and adds the coverage of the splits.
+    /// At the end of a run with splits, verifies each replica's state and each shard's spread over zones. Adds the
+    /// cases that the splits covered to `cells`.
     pub(super) fn check_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
         let Some(meta) = self.newest_nodes().filter(|_| self.options.splits) else { return Ok(()) };
         for group in self.groups().skip(1) {
@@ -195,7 +200,7 @@ impl World {
         members.filter(|node| self.growth.votes(*node))
     }
 
-    /// Whether the voting nodes are in three named zones.
+    /// True if zones are enabled and the voting nodes span exactly three zones.
     pub(super) fn has_three_zones(&self) -> bool {
         let zones = self.voting_nodes().map(|node| ZONES[node.0 as usize - 1]);
         self.growth.has_zones && BTreeSet::from_iter(zones).len() == 3

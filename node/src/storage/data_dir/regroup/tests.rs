@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 const SEGMENTS_MAX: u32 = 8;
 const GROUPS: u32 = 5;
 
-/// A member with 3 engines. Each group has a snapshot and a page.
+/// Creates the data directory of a member with 3 engines. Each group has a snapshot and a page file.
 fn directory(temp: &TempDir) -> (DataDir, Manifest) {
     let dir = DataDir::take(temp.path(), CODEC).unwrap();
     let manifest = Manifest {
@@ -36,7 +36,7 @@ fn directory(temp: &TempDir) -> (DataDir, Manifest) {
     (dir, manifest)
 }
 
-/// Every file below a directory.
+/// Lists all files in a directory, recursively.
 fn tree(root: &Path) -> BTreeSet<PathBuf> {
     let Ok(rows) = fs::read_dir(root) else { return [root.to_owned()].into() };
     rows.flat_map(|row| tree(&row.unwrap().path())).collect()
@@ -82,7 +82,8 @@ fn a_crash_before_the_commit_leaves_the_old_engines() {
 
 #[test]
 fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
-    // Each staged engine has two names to move. A power failure may keep any subset of the moves.
+    // Each staged engine needs two renames: its directory and its high-water mark. Any subset of the renames may
+    // survive a power failure.
     for moved in 0..1 << 4 {
         let temp = TempDir::new();
         let (dir, manifest) = directory(&temp);
@@ -90,7 +91,7 @@ fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
         let names = ["engine-00", "engine-00.witness", "engine-01", "engine-01.witness"];
         for (bit, name) in names.into_iter().enumerate() {
             if moved & 1 << bit == 0 {
-                // The removal of the old directory has begun.
+                // Simulate a crash before this rename, with the old directory partly removed.
                 remove(&dir.path().join(name).join("pages")).ok();
                 continue;
             }

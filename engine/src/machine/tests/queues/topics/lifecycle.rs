@@ -37,7 +37,7 @@ impl Kit {
         self.asks(1, QueueConfigure { call: Call::NONE, version, partition, how, name, policy })
     }
 
-    /// Configures a topic through partition 0, and retries after `busy`.
+    /// Configures a topic through partition 0, and retries if the reply is `Busy`.
     pub(super) fn configures(&mut self, name: &[u8], how: PolicyAction, policy: Policy) -> Applied {
         let mut applied = self.tries(name, how, 0, policy);
         if applied == refused(Code::Busy) {
@@ -191,7 +191,8 @@ fn a_group_stays_with_its_dead_letters_and_is_redriven_in_order() {
         kit.raise(Level::NEWEST);
         kit.deliver_control_messages();
         kit.restored();
-        // Below level 14 the group may have moved already: its dead letters keep their own order only.
+        // Messages that were dead-lettered below feature level 14 do not keep their group in this partition. They are
+        // still redriven in order, but the group's new message "a3" is reported as moved.
         let stays = level == Level::NEWEST;
         assert_eq!(kit.standing().has_strays, stays);
         kit.asks(1, QueueChange { action: Action::Redrive, side: SubQueue::Dead, ..PURGE });

@@ -49,7 +49,7 @@ const PEEK: QueuePeek<'static> = QueuePeek {
     name: NAME,
 };
 
-/// A message whose first character names its group: `a1` is in group `a`, and `-1` is in none.
+/// Builds a message whose first character names its group: `a1` is in group `a`, and `-1` has no group.
 fn draft(text: &str) -> Draft<'_> {
     Draft { group: text[..1].trim_matches('-').as_bytes(), ..Draft::of(text.as_bytes()) }
 }
@@ -63,7 +63,7 @@ fn rows(applied: Applied) -> Vec<Receipt> {
 }
 
 impl Kit {
-    /// A machine at a level, with four sessions.
+    /// Creates a state machine at the given feature level, with four open sessions.
     fn for_topics(level: Level) -> Kit {
         let mut kit = Kit::open_at(level, 4);
         kit.pass(1);
@@ -123,7 +123,7 @@ impl Kit {
         rows(self.asks(n, QueueReceive { most, ..RECEIVE }))
     }
 
-    /// Acks or nacks deliveries, and returns the error code of the first, if any.
+    /// Acks or nacks deliveries. Returns the first delivery's error code, if it has one.
     fn ack_or_nack(
         &mut self,
         n: u8,

@@ -1,4 +1,4 @@
-//! Random calls on topics, including bursts that make more work due than one entry does.
+//! Random calls on topics, including bursts of expiring messages that exceed one log entry's step budget.
 
 use super::*;
 use crate::machine::{Slice, SliceProgress};

@@ -27,57 +27,60 @@ use wire::cache::EPOCH_CLOSED;
 /// A near cache's id, as it appears in a log entry.
 type NearCacheId = [u8; 16];
 
-/// The only member of the list when there is no lease holder. A near cache with this id gets no lease.
+/// A placeholder id that is the only entry in the list of lease holders when there are none. A near cache with this id
+/// gets no lease.
 pub(super) const NOBODY: NearCacheId = *b"no lease holders";
 
-/// The leader's view of the logged list of lease holders, and its wait for those of earlier leaders.
+/// The leader's copy of the list of lease holders, and its [`RollCall`] if one is in progress.
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct LeaseHolders {
-    /// The last list in the log, sorted.
+    /// The most recent list of lease holders in the log, sorted.
     newest: Vec<NearCacheId>,
-    /// True if near caches came or went since that list was compared with the directory.
+    /// True if near caches have joined or left since `newest` was last compared with the directory.
     is_changed: bool,
     call: Option<RollCall>,
 }
 
-/// A new leader's wait for the lease holders of earlier leaders.
+/// The state of a new leader while it waits for the near caches that hold leases from earlier leaders.
 #[cfg_attr(test, derive(Clone, Hash))]
 struct RollCall {
     began: Time,
     /// The last index of the leader's log at its election.
     inherited: Index,
-    /// The lease holders that have not announced themselves. `None` if they are unknown.
+    /// The lease holders that have not yet announced that they dropped their cached entries. `None` if the lease
+    /// holders are unknown.
     missed: Option<BTreeSet<NearCacheId>>,
     /// The lease holders that have not been told of the new leader yet.
     unnotified: BTreeSet<NearCacheId>,
 }
 
 impl LeaseHolders {
-    /// The last list in the log.
+    /// The most recent list of lease holders in the log.
     pub fn newest(&self) -> &[NearCacheId] {
         &self.newest
     }
 
-    /// True if the logged list may name a near cache that has left.
+    /// True if the logged list of lease holders may name a near cache that has left.
     #[inline]
     pub fn is_outdated(&self) -> bool {
         self.is_changed && !self.newest.is_empty()
     }
 
-    /// Notes that a near cache came or went.
+    /// Records that the set of near caches has changed.
     pub fn note_change(&mut self) {
         self.is_changed = true;
     }
 
-    /// Notes that an entry with this list was proposed.
+    /// Records that a log entry with this list of lease holders was proposed.
     pub fn on_proposed(&mut self, near_caches: Vec<NearCacheId>) {
         assert!(near_caches.is_sorted(), "the list is sorted for binary search");
         assert!(near_caches.len() <= LEASE_HOLDERS_MAX, "an entry is bounded");
         self.newest = near_caches;
     }
 
-    /// True if every later leader would wait for this near cache. `applied` is the applied list.
+    /// True if this near cache is on both lists of lease holders: the applied list (`applied`) and the newest proposed
+    /// list. Every later leader will then wait for this near cache. An empty list stands for all near caches.
     pub fn lists(&self, applied: &[NearCacheId], near_cache: SessionId) -> bool {
         let names = |lease_holders: &[NearCacheId]| {
             lease_holders.is_empty() || lease_holders.binary_search(&near_cache.0).is_ok()
@@ -85,17 +88,19 @@ impl LeaseHolders {
         near_cache.0 != NOBODY && names(applied) && names(&self.newest)
     }
 
-    /// True, once, if the leader waits for this near cache, which must then be told of the new leader.
+    /// True if the leader is waiting for this near cache, and has not yet told it of the leader change. Marks the near
+    /// cache as told.
     pub fn must_notify(&mut self, near_cache: SessionId) -> bool {
         self.call.as_mut().is_some_and(|call| call.unnotified.remove(&near_cache.0))
     }
 
-    /// During the roll call: the last index that an earlier leader may have written.
+    /// The last log index that an earlier leader may have written. `None` unless the leader is waiting for earlier
+    /// lease holders.
     pub fn inherited(&self) -> Option<Index> {
         Some(self.call.as_ref()?.inherited)
     }
 
-    /// Ends the roll call, and returns its duration.
+    /// Ends the wait for the near caches that hold leases from earlier leaders, and returns how long the wait took.
     pub fn end_call(&mut self, now: Time) -> Duration {
         self.note_change();
         self.call.take().map_or(Duration::ZERO, |call| now.since(call.began))
@@ -103,7 +108,7 @@ impl LeaseHolders {
 }
 
 impl Directory {
-    /// Starts the roll call of a new leader, whose log ends at `inherited` and has this last list of lease holders.
+    /// Starts a new leader's wait for the lease holders that its log lists. `inherited` is the last index of that log.
     pub(super) fn begin_roll_call(
         &mut self,
         began: Time,
@@ -120,7 +125,7 @@ impl Directory {
         self.lease_holders = LeaseHolders { newest: near_caches.to_vec(), is_changed: true, call };
     }
 
-    /// Notes that a near cache has dropped all entries that earlier leaders granted.
+    /// Records that a near cache has dropped all entries that it cached under leases from earlier leaders.
     pub(super) fn on_announced(&mut self, now: Time, near_cache: SessionId) {
         let Some(RollCall { missed: Some(missed), .. }) = &mut self.lease_holders.call else {
             return;
@@ -132,7 +137,7 @@ impl Directory {
         }
     }
 
-    /// The near caches that may hold a lease of this leader.
+    /// The near caches that may hold a lease granted by this leader.
     pub(super) fn holders(&self) -> impl Iterator<Item = NearCacheId> {
         self.near_caches
             .iter()
@@ -140,20 +145,22 @@ impl Directory {
             .map(|(id, _)| id.0)
     }
 
-    /// True if there is a list to log or to update.
+    /// True if the log already has a list of lease holders, or if there is a lease holder to list.
     pub(super) fn has_holder_list(&self) -> bool {
         !self.lease_holders.newest.is_empty() || self.holders().next().is_some()
     }
 
-    /// The list of lease holders to log, if it differs from the last one in the log.
+    /// Returns the list of near-cache lease holders to append to the Raft log, or `None` if the log already has the
+    /// current list.
     pub(super) fn next_holder_list(&mut self) -> Option<Vec<NearCacheId>> {
         if !self.lease_holders.is_changed {
             return None;
         }
         let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
-        // One more than the limit is enough to detect that there are too many.
+        // Take at most one holder beyond the limit, which is enough to detect that the limit is exceeded.
         near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
-        // A lease holder that has not announced itself stays on the list, even if no other one is on it.
+        // Keep the earlier leaders' lease holders that have not announced themselves, because their leases may still be
+        // valid. If they are unknown, log an empty list, which stands for any client.
         let are_known = match &self.lease_holders.call {
             Some(RollCall { missed, .. }) => {
                 near_caches.extend(missed.iter().flatten());

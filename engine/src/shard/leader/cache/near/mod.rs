@@ -66,18 +66,21 @@ use wire::cache::EPOCH_CLOSED;
 use wire::cache::{near_cache_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
-/// The number of slots that record the last log entry to write a key. Keys that collide in a slot are treated as one.
+/// The size of the hash table `Directory::written`. Keys that collide in a slot are treated as one, so a write of one
+/// briefly prevents caching the others.
 const WRITTEN_SLOTS: usize = 1024;
-/// A lease's duration on the leader, from the near cache's last poll. The 10 % margin allows for clock drift.
+/// The duration of a near cache's lease as the leader counts it, starting at the near cache's last poll. The 10 %
+/// margin allows for clock drift.
 const LEASE: Duration = Duration::from_millis(NEAR_CACHE_LEASE_MS as u64 * 11 / 10);
 
-/// Invalidation for room starts when less than 1/`RESERVE_PART` of a limit is free. The reserve covers the entries
-/// whose invalidation is in flight.
+/// Once less than 1/`RESERVE_PART` of a limit on cached entries is free, each new entry invalidates an older one. The
+/// reserve is needed because an invalidated entry counts until its near cache acknowledges.
 const RESERVE_PART: usize = 8;
 
 type CacheKey = Arc<[u8]>;
 
-/// The leader's record of which near caches have which keys. Only the counters outlast the term.
+/// The leader's record of which near caches have which keys. When the leader's term ends, only the statistics counters
+/// are kept.
 #[cfg_attr(test, derive(Clone))]
 pub struct Directory {
     near_caches: BTreeMap<SessionId, NearCacheState>,
@@ -85,7 +88,8 @@ pub struct Directory {
     keys: BTreeMap<CacheKey, CachedKey>,
     /// The number of cached entries in all near caches.
     count: usize,
-    /// The round-robin cursor: the key that was last invalidated to stay within the total limit.
+    /// The last key invalidated to keep the total number of cached entries within its limit. Such keys are chosen
+    /// round-robin.
     cursor: Option<CacheKey>,
     /// Each near cache's timer, for the timeout of its poll or the expiry of its lease.
     timers: BTreeSet<(Time, SessionId)>,
@@ -97,35 +101,37 @@ pub struct Directory {
     orphaned_polls: Vec<Caller>,
     /// The last ticket issued. A ticket identifies the invalidation that staged writes wait for.
     ticket: u64,
-    /// For each slot, the last log entry that wrote one of its keys. Empty until the first near cache polls.
+    /// For each key hash slot, the log index of the last write to any of its keys. Empty until the first near cache
+    /// polls.
     written: Vec<Index>,
-    /// Log entries up to this index may have written any key.
+    /// No key may be cached until the log is applied up to this index, because `written` does not show which keys those
+    /// log entries affect.
     unseen: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if there are no such
     /// entries.
     closed_until: Option<Time>,
-    /// The last proposed log entry that records until when leases may exist.
+    /// The log index of the last proposed `NEAR_CACHE_LEASE` entry, which records until when leases may exist.
     leases_logged: Index,
-    /// No entry is granted before this time. Otherwise a waiting write of several keys might never find all of them
-    /// uncached.
+    /// No near cache may cache a new key before this time. The pause protects a waiting write of several keys, which
+    /// might otherwise never find all of them uncached at once.
     paused_until: Time,
     lease_holders: LeaseHolders,
-    /// The counters, including those of earlier terms.
+    /// The near cache statistics, including counts from earlier leader terms.
     counts: NearCacheStatus,
-    /// The hash key, which is secret because clients choose cache keys.
+    /// The seed of the hash function. It is secret so that clients cannot choose cache keys that collide.
     secret: Secret,
 }
 
 /// The leader's record of one near cache.
 #[cfg_attr(test, derive(Clone))]
 struct NearCacheState {
-    /// The principal that polled for it first. No other one may use its id.
+    /// The principal that sent this near cache's first poll. No other principal may use the near cache's id.
     principal: PrincipalId,
     epoch: u64,
-    /// The expiry of the lease.
+    /// The time at which the near cache's lease expires.
     until: Time,
     keys: BTreeSet<CacheKey>,
-    /// The round-robin cursor: the key that was last invalidated to stay within this near cache's limit.
+    /// The last key invalidated to keep this near cache within its entry limit. Such keys are chosen round-robin.
     cursor: Option<CacheKey>,
     /// The unacknowledged invalidations, each with its sequence number, key and start time.
     invalidations: VecDeque<(u64, CacheKey, Time)>,
@@ -134,7 +140,7 @@ struct NearCacheState {
     /// The keys that this near cache owns and other clients want. Recalls are not numbered, because no write waits for
     /// their acknowledgement.
     recalls: BTreeSet<CacheKey>,
-    /// True if the lease is not renewed again in this epoch.
+    /// True if the leader refuses to renew the near cache's lease for the rest of this epoch.
     is_cut_off: bool,
     /// The pending long poll.
     pending_poll: Option<PendingPoll>,
@@ -154,19 +160,19 @@ struct PendingPoll {
 struct CachedKey {
     holders: BTreeSet<SessionId>,
     content: CachedContent,
-    /// The ticket that writes of the key wait for; 0 if the key is not being invalidated.
+    /// The ticket that identifies the key's current invalidation, or 0 if there is none. Writes of the key wait for it.
     awaited: u64,
-    /// The start of the invalidation.
+    /// The time at which the key's invalidation began.
     since: Option<Time>,
 }
 
-/// The content of a key's cached entries. All holders of a key have the same.
+/// The kind of entry that near caches have for a key. All holders of a key have the same kind.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum CachedContent {
     /// The key's value.
     #[default]
     Value,
-    /// The fact that the key is missing.
+    /// A negative entry, which records that the key does not exist.
     Absence,
 }
 
@@ -222,13 +228,13 @@ impl Directory {
         self.keys.get(key).is_some_and(|record| record.content == CachedContent::Value)
     }
 
-    /// True if a write of the key waits for invalidations, or may be proposed and not applied.
+    /// True if a write of the key is waiting for invalidations, or may have been proposed but not yet applied.
     fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
         self.written.get(self.slot(key)).is_some_and(|index| applied < *index)
             || self.keys.get(key).is_some_and(|record| record.awaited > 0)
     }
 
-    /// The next time at which there is work without any input.
+    /// Returns the next time at which the directory has work to do even if no input arrives.
     #[inline]
     pub fn wake_at(&self) -> Time {
         if !(self.to_notify.is_empty()
@@ -241,7 +247,8 @@ impl Directory {
         self.closed_until.map_or(timer, |opens| timer.min(opens))
     }
 
-    /// Resets the directory for a new leader. Entries of earlier leaders may be served until `closed_until`.
+    /// Resets the directory for a new leader. Until `closed_until`, near caches may still serve entries that earlier
+    /// leaders granted, so writes must wait.
     fn begin(&mut self, closed_until: Option<Time>) {
         assert!(self.orphaned_polls.is_empty(), "whoever asked was answered");
         *self = Directory { closed_until, counts: self.counts, ..Directory::new(self.secret) };
@@ -284,12 +291,13 @@ impl Directory {
         Some(Awaited::Invalidation(self.ticket))
     }
 
-    /// Invalidates a key in all near caches, although no write waits for that.
+    /// Invalidates a key in all near caches, for a reason other than a write of that key.
     pub fn revoke(&mut self, now: Time, key: &[u8]) {
         self.invalidate(now, key);
     }
 
-    /// Invalidates an older key to make room for a near cache's new entry, if a limit is near.
+    /// Invalidates an older key to make room for a new entry, if this near cache or the whole directory has almost
+    /// reached its entry limit.
     fn make_room(&mut self, now: Time, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let is_near = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
@@ -313,7 +321,8 @@ impl Directory {
         }
     }
 
-    /// Asks a key's owner to release it. A lost recall is repeated when the client that wants the key retries.
+    /// Asks the near cache that owns a key to release the key. If this recall is lost, it is repeated when the client
+    /// that wants the key retries.
     fn recall(&mut self, owner: SessionId, key: &[u8]) {
         let Some(near_cache) = self.near_caches.get_mut(&owner) else { return };
         if near_cache.recalls.len() < OWNED_RECALLS_MAX && near_cache.recalls.insert(key.into()) {
@@ -323,8 +332,9 @@ impl Directory {
         assert!(near_cache.recalls.len() <= OWNED_RECALLS_MAX, "recalls are bounded");
     }
 
-    /// Handles a proposed entry that forbids caching in a namespace. Finding the affected keys would need a full scan,
-    /// so all leases are left to expire, and nothing is granted until the entry is applied.
+    /// Handles a log entry, proposed at `index`, that forbids near caching in a namespace. Finding the affected keys
+    /// would need a full scan, so the leader stops renewing all current leases instead. No key may be cached until the
+    /// log entry is applied.
     fn cut_all_off(&mut self, index: Index) {
         assert!(index > self.unseen, "it is the newest entry");
         self.unseen = index;
@@ -341,14 +351,15 @@ impl Directory {
         if !record.holders.is_empty() {
             return;
         }
-        // If writes wait for the key, its record stays, so that it is not granted again before they are proposed.
+        // Keep the key's record while writes wait for it, so that it is not cached again before they are proposed.
         match record.awaited {
             0 => drop(self.keys.remove(key)),
             _ => self.released.push_back(Arc::clone(key)),
         }
     }
 
-    /// The next condition that staged writes no longer wait for. Those writes must be proposed at once.
+    /// Returns the next invalidation that has completed, if any. The caller must propose the staged writes that waited
+    /// for it at once, because near caches may cache the key again from now on.
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
@@ -366,7 +377,7 @@ impl Directory {
         Some(Awaited::Invalidation(record.awaited))
     }
 
-    /// Removes a near cache whose entries are all dropped or void.
+    /// Removes the record of a near cache whose entries have all been dropped or are no longer valid.
     fn forget(&mut self, id: SessionId) {
         let Some(near_cache) = self.near_caches.remove(&id) else { return };
         self.timers.remove(&(near_cache.timer_at, id));
@@ -375,8 +386,10 @@ impl Directory {
         assert!(self.timers.len() == self.near_caches.len(), "a removed near cache has no timer");
     }
 
-    /// The next near cache whose poll has timed out. One whose lease has expired is removed instead, and the result is
-    /// `None`: it may have had many entries, so the others wait for the next loop iteration.
+    /// Returns the next near cache whose long poll has timed out, or `None` if no timer is due.
+    ///
+    /// If that near cache's lease has expired, it is removed instead, and the result is also `None`. Removing its
+    /// entries may be slow, so any other due timers are left for the next loop iteration.
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.timers.first().filter(|(at, _)| *at <= now)?;
         if self.near_caches[&id].until <= now {
@@ -403,8 +416,8 @@ impl Directory {
         assert!(self.timers.len() == self.near_caches.len(), "each near cache has a timer");
     }
 
-    /// Handles a near cache's poll. `last` is the last index of the log. False if the poll is from an earlier epoch, or
-    /// if there are too many near caches.
+    /// Handles a near cache's poll. `last` is the last index of the log. Returns false if the poll is rejected, because
+    /// it is from an earlier epoch or there are too many near caches.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
         let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(poll.agent), poll);
         let until = now + LEASE;
@@ -456,7 +469,8 @@ impl Directory {
                     invalidations,
                     last: 0,
                     recalls: BTreeSet::new(),
-                    // A closed near cache stays here for one lease, so that its delayed polls have no effect.
+                    // A closed near cache's record is kept for one lease period, so that its delayed polls have no
+                    // effect.
                     is_cut_off: is_closed,
                     pending_poll: None,
                     timer_at: until,
@@ -469,8 +483,8 @@ impl Directory {
         true
     }
 
-    /// Allows a near cache to cache a key's applied state, and records that. False if that is unsafe or would exceed a
-    /// limit.
+    /// Allows a near cache to cache a key's applied state, and records it as a holder of the key. Returns false if
+    /// caching is unsafe or would exceed a limit.
     fn grant(
         &mut self,
         now: Time,
@@ -514,8 +528,8 @@ impl NearCacheState {
             && self.invalidations.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
     }
 
-    /// The content of the next poll reply: the number of the last invalidation that fits, and the encoded keys,
-    /// including recalls.
+    /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits, and the encoded keys
+    /// to invalidate or recall.
     fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
         let before = self.invalidations.front().map_or(self.last, |(number, ..)| number - 1);

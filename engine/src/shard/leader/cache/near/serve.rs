@@ -1,5 +1,5 @@
-//! The leader's use of the [`Directory`]: it holds writes back, answers the polls and fills of near caches, and reports
-//! who caches a key.
+//! Connects the [`Directory`] to the leader's request handling. This module delays writes of cached keys, answers near
+//! caches' polls and reads, and reports which near caches have a key.
 
 use super::write_hot::WriteHot;
 use super::{CachedContent, Directory, LEASE, PendingPoll};
@@ -31,12 +31,13 @@ use wire::message::{
 };
 use wire::{Code, Request};
 
-/// The maximum time that a lookup waits for a write of its key. It covers an ordinary write, and not a failed near cache.
+/// The maximum time that a lookup waits for a write of its key. Long enough for an ordinary write, but not for a write
+/// that a failed near cache delays.
 const PARKED_FOR_MAX: Duration = Duration::from_millis(5);
-/// The maximum number of lookups that wait. Each loop iteration checks all of them.
+/// The maximum number of lookups that wait for a write of their key. Each loop iteration checks all of them.
 const PARKED_MAX: usize = 256;
 
-/// The leader's side of near caches.
+/// The leader's state for keeping near caches coherent.
 pub struct NearCaches {
     pub directory: Directory,
     write_hot: WriteHot,
@@ -44,18 +45,19 @@ pub struct NearCaches {
     parked: Vec<Parked>,
 }
 
-/// A lookup that waits until a write of its key is applied, so that its result can be cached. Otherwise the near cache
-/// would ask again for every read until then.
+/// A lookup that is delayed until a write of its key is applied, so that its result can be cached. An immediate answer
+/// could not be cached, and the near cache would repeat the lookup for every read.
 struct Parked {
     caller: Caller,
     deadline: Time,
-    /// The time at which it is answered even if the write is still in progress.
+    /// The time at which the lookup is answered even if the write is still in progress.
     until: Time,
     body: Box<[u8]>,
 }
 
 impl NearCaches {
-    /// The state of a new leader. Its log may record leases of earlier leaders in entries that are not applied yet.
+    /// Creates the state of a new leader. It finds the leases of earlier leaders in the applied state, and also in the
+    /// log entries that are not applied yet.
     pub fn new(replica: &Replica, now: Time, counts: NearCacheStatus) -> NearCaches {
         let (raft, secret) = (&replica.raft, replica.machine.secret);
         let mut directory = Directory { counts, ..Directory::new(secret) };
@@ -69,7 +71,7 @@ impl NearCaches {
             for (later, named) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
                 (until, near_caches) = (until.max(later), named);
             }
-            // The clocks of two leaders may differ a little.
+            // Add one lease period as a margin, because the clocks of two leaders may differ a little.
             let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
             directory.begin(may_be_cached.then(|| now + LEASE));
             directory.begin_roll_call(now, last, near_caches);
@@ -77,7 +79,7 @@ impl NearCaches {
         NearCaches { directory, write_hot: WriteHot::new(secret), parked: Vec::new() }
     }
 
-    /// Answers every request that waits, because the replica no longer leads. Returns the counters.
+    /// Answers all waiting requests when the replica loses leadership. Returns the near-cache counters.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> NearCacheStatus {
         let Directory { near_caches, orphaned_polls, counts, .. } = self.directory;
         let pending_poll =
@@ -91,7 +93,8 @@ impl NearCaches {
         counts
     }
 
-    /// True if a write must wait for invalidations or an owner. It has then been staged or refused.
+    /// Returns true if a write must wait for invalidations, or for a near cache that owns one of its keys. In that case
+    /// the write has been staged or refused.
     #[inline]
     pub fn awaits_invalidation(
         &mut self,
@@ -103,8 +106,8 @@ impl NearCaches {
         !self.directory.is_idle() && self.await_invalidation(cx, step, proposal, request)
     }
 
-    /// The same check for a write that has already waited for invalidations. If it must wait again, grants pause so
-    /// that it cannot starve.
+    /// Like `awaits_invalidation`, for a write that has already waited for invalidations. If the write must wait again,
+    /// near caches may cache no new keys for one lease period, so that the write cannot starve.
     pub fn awaits_invalidation_again(
         &mut self,
         cx: &mut Context<'_>,
@@ -131,7 +134,7 @@ impl NearCaches {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
-        // All of the keys are invalidated at once. The write waits for one of them, and is then checked again.
+        // Invalidate all keys at once. The write waits for one of the invalidations, and is then checked again.
         let mut awaited = None;
         for key in keys_written(request) {
             if !self.is_uncacheable(cx.replica, step.now, key) {
@@ -143,7 +146,8 @@ impl NearCaches {
         true
     }
 
-    /// Recalls the owned keys that a request writes. True if the state machine would refuse it because of an owner.
+    /// Asks near caches to give up ownership of the keys that a request writes. Returns true if the state machine would
+    /// refuse the request because one of those keys is owned.
     fn recalls_owners(&mut self, replica: &Replica, request: &Request<'_>) -> bool {
         let machine = replica.state.machine();
         if !machine.has_owners() {
@@ -156,7 +160,8 @@ impl NearCaches {
                 }
                 return false;
             }
-            // The owner may repeat a claim whose reply was lost.
+            // Do not recall a key from the near cache that is claiming it. An owner may repeat a claim whose reply was
+            // lost.
             Request::Cache(CacheRequest::CacheOwn(it)) => Some(SessionId(it.agent)),
             Request::Cache(CacheRequest::CacheUpdate(it)) if it.claims > 0 => {
                 Some(SessionId(it.agent))
@@ -173,8 +178,11 @@ impl NearCaches {
         is_owned
     }
 
-    /// True if a request writes a key that seems uncacheable, before a new leader has applied enough to be sure. Such a
-    /// write is refused as busy, because in the stage it would wait for failed near caches.
+    /// True if a request writes a key whose namespace forbids near caching, while this new leader has not yet applied
+    /// all log entries of earlier leaders. Those entries could still change the namespace's mode.
+    ///
+    /// The caller refuses such a write as busy, so that it is retried shortly. If it were staged, it would have to wait
+    /// for the leases of any failed near caches to expire.
     fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
         let seems_uncacheable =
             |key| replica.state.machine().sharing(key).0 == NearCacheMode::Uncopied;
@@ -182,8 +190,11 @@ impl NearCaches {
             && keys_written(request).any(seems_uncacheable)
     }
 
-    /// True if a leader in its roll call knows that no near cache has the key: all entries of earlier leaders are
-    /// applied, and the key's namespace has forbidden caching for two leases.
+    /// True if a write of this key need not wait for the lease holders of earlier leaders, because none of them can
+    /// have the key. That is certain once all log entries of earlier leaders are applied, and the key's namespace has
+    /// forbidden near caching for two lease periods.
+    ///
+    /// Always false if the leader is not waiting for such lease holders.
     fn is_uncacheable(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
         if self.directory.lease_holders.inherited().is_none_or(|last| replica.applied < last) {
             return false;
@@ -217,7 +228,8 @@ impl NearCaches {
         }
     }
 
-    /// Handles a near cache's poll on arrival. Its acknowledgements count at once; its reply waits for the read barrier.
+    /// Handles a near cache's poll on arrival. The acknowledgements in the poll take effect at once, but the reply
+    /// waits for the read barrier.
     pub fn on_follow(
         &mut self,
         cx: &mut Context<'_>,
@@ -237,7 +249,8 @@ impl NearCaches {
         self.log_leases(cx, step);
     }
 
-    /// Whether a tenant's near cache is known, or may be added. One that is not added caches nothing.
+    /// True if the polling near cache is already registered, or if registering it stays within its tenant's share of
+    /// `NEAR_CACHES_MAX`. An unregistered near cache caches nothing.
     fn is_within_share(&self, poll: &CacheFollow, tenant: PrincipalId) -> bool {
         let near_caches = &self.directory.near_caches;
         let own = || near_caches.values().filter(|it| it.principal == tenant).count() as u64;
@@ -245,15 +258,16 @@ impl NearCaches {
             || Fill::of(near_caches.len(), NEAR_CACHES_MAX).admits(1, own)
     }
 
-    /// Whether a near cache polls this leader as another principal.
+    /// True if the near cache is registered to an authenticated principal other than `principal`.
     pub fn is_foreign(&self, near_cache: SessionId, principal: PrincipalId) -> bool {
         let owner =
             self.directory.near_caches.get(&near_cache).map(|near_cache| near_cache.principal);
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// Logs the lease holders, and the time until which leases may exist. That time is extended long before it is
-    /// reached.
+    /// Proposes a `NEAR_CACHE_LEASE` entry, which records the lease holders and the time until which leases may exist.
+    /// It does so if the list has changed, or if there are lease holders and the logged time is less than half of
+    /// `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let (horizon, clock) = (millis(NEAR_CACHE_HORIZON_MS), cx.replica.raft.clock(step.now));
         let is_known = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
@@ -270,7 +284,7 @@ impl NearCaches {
             return;
         }
         let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
-        // The state machine keeps the latest of these times, so the present extends nothing.
+        // Without lease holders, log the current time. The state machine keeps the maximum, so this extends no lease.
         let until = if has_holders { clock + horizon } else { clock };
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
@@ -279,7 +293,7 @@ impl NearCaches {
         }
     }
 
-    /// Answers a read that needs the directory.
+    /// Answers a read that needs the leader's directory of near caches, such as a poll for invalidations.
     #[inline(never)]
     pub fn serve_by_directory(
         &mut self,
@@ -290,7 +304,7 @@ impl NearCaches {
         ask: ReadAsk<'_>,
     ) {
         if step.now >= deadline {
-            // Leadership may not be confirmed.
+            // A timed-out read gets no result, because leadership may not have been confirmed for it.
             return step.responder().error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
         match Request::read(ask.kind, ask.body) {
@@ -311,7 +325,7 @@ impl NearCaches {
         }
     }
 
-    /// The state of a key, for `CacheShow`.
+    /// Returns a key's state for the reply to `CacheShow`.
     fn show_entry(&self, replica: &Replica, now: Time, key: &[u8]) -> CacheState {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut shown = replica.state.machine().show_entry(key, replica.raft.clock(now));
@@ -330,7 +344,8 @@ impl NearCaches {
         shown
     }
 
-    /// Holds a near cache's poll until there are invalidations, or answers at once if it may not get a lease.
+    /// Keeps a near cache's poll open until there are invalidations, or answers at once if the near cache cannot be
+    /// granted a lease.
     fn serve_follow(
         &mut self,
         replica: &Replica,
@@ -339,7 +354,7 @@ impl NearCaches {
         poll: &CacheFollow,
     ) {
         let id = SessionId(poll.agent);
-        // A lease is granted only after the log records it, so that every later leader waits for it.
+        // Grant a lease only after the log records it, so that every later leader waits for the lease to end.
         let is_backed = replica.state.machine().copies_until()
             >= replica.raft.clock(step.now) + LEASE
             && self.directory.lease_holders.lists(replica.state.machine().near_caches(), id);
@@ -352,7 +367,8 @@ impl NearCaches {
         };
         let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
         let before = near_cache.pending_poll.replace(pending_poll);
-        // A near cache that the roll call waits for is told of the new leader at once.
+        // Answer the poll at once if there are invalidations or recalls to send, or if the near cache held an earlier
+        // leader's lease and must be told of the leader change.
         if !(near_cache.invalidations.is_empty() && near_cache.recalls.is_empty())
             || self.directory.lease_holders.must_notify(id)
         {
@@ -373,7 +389,8 @@ impl NearCaches {
         if self.directory.wake_at() <= step.now {
             self.answer_due_polls(cx.replica, step);
         }
-        // After the last near cache has left, no poll arrives that would update the list.
+        // Polls normally update the logged list of lease holders. Update it here too, because no poll arrives after the
+        // last near cache has left.
         if self.directory.lease_holders.is_outdated() {
             self.log_leases(cx, step);
         }
@@ -402,13 +419,14 @@ impl NearCaches {
         self.directory.reset_timer(id);
     }
 
-    /// The next time at which there is work without any input.
+    /// The next time at which timer-driven work is due.
     #[inline]
     pub fn wake_at(&self) -> Time {
         self.directory.wake_at().min(self.parked.first().map_or(Time::MAX, |it| it.until))
     }
 
-    /// Parks a lookup if its key is being written and could be cached afterwards. True if it did.
+    /// Delays a lookup if its key is being written and could be cached after the write. Returns true if the lookup was
+    /// delayed.
     pub fn parks(
         &mut self,
         replica: &Replica,
@@ -432,7 +450,8 @@ impl NearCaches {
         parks
     }
 
-    /// Answers the parked lookups whose write is applied, or that have waited long enough. They have passed the read barrier.
+    /// Answers the delayed lookups whose key's write has been applied, or that have waited long enough. They have
+    /// already passed the read barrier.
     #[cold]
     fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let mut parked = core::mem::take(&mut self.parked);
@@ -494,7 +513,7 @@ impl NearCaches {
     }
 }
 
-/// The fields of a [`CacheFill`] or a [`CacheLookup`].
+/// Decodes the fields of a [`CacheFill`] or a [`CacheLookup`] request.
 fn fill_of(ask: ReadAsk<'_>) -> CacheFill<'_> {
     let fill = match ask.kind {
         CacheLookup::KIND => {
@@ -519,8 +538,11 @@ fn answer_follow(
     step.responder().reply(caller, CacheNews::KIND, |b| reply.encode(b));
 }
 
-/// True if a read would report a key as missing while a near cache may still serve it. Its holders are then sent an
-/// invalidation. The owner of a key that is read is asked to release it, because the state does not return such a key.
+/// True if a read would report a key as missing while a near cache may still serve its value. The read must then not be
+/// answered yet, and the key is invalidated in those near caches.
+///
+/// If a near cache owns one of the keys, this also asks it to release the key, because the state machine does not
+/// return owned keys.
 pub fn hides_cached_key(
     now: Time,
     directory: &mut Directory,

@@ -1,33 +1,35 @@
-//! Detects write-hot keys: those that are written more often than near caches ask for them. Caching such a key would
+//! Detects write-hot keys: those that are written more often than near caches request them. Caching such a key would
 //! cost its next writer a round trip, and save no read.
 //!
-//! The leader does not see the reads that near caches serve. It sees them again as soon as it stops granting the key. So
-//! a key that is in fact read often stops being write-hot after a few reads, and no clock is needed.
+//! The leader does not see the reads that near caches serve locally. Once it stops letting them cache a key, those
+//! reads reach the leader again. So a key that is in fact read often stops being write-hot after a few reads, and no
+//! clock is needed.
 
 use crate::secret::Secret;
 use alloc::vec::Vec;
 
-/// The number of slots. A key that is written displaces the one in its slot.
+/// The number of slots in the table. A written key replaces any other key that hashes to the same slot.
 const SLOTS: usize = 4096;
-/// The excess from which a key is write-hot.
+/// A key is write-hot once its writes outnumber its reads by near caches by this much.
 const EXCESS_MIN: u8 = 6;
-/// The excess at which counting saturates.
+/// The value at which a key's count of writes minus reads saturates.
 const EXCESS_MAX: u8 = 10;
 
-/// A fixed-size table of recently written keys, each with its excess of writes over reads by near caches.
+/// A fixed-size table of recently written keys. For each key it counts the writes minus the reads by near caches.
 pub struct WriteHot {
-    /// For each slot: 16 bits of the key's hash, and its excess. Empty until a key is written while near caches exist.
+    /// For each slot: 16 bits of the key's hash, and its count of writes minus reads. Empty until a key is written
+    /// while near caches exist.
     slots: Vec<(u16, u8)>,
     secret: Secret,
 }
 
 impl WriteHot {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(secret: Secret) -> WriteHot {
         WriteHot { slots: Vec::new(), secret }
     }
 
-    /// True if a key is write-hot.
+    /// Returns true if a key is write-hot: it has recently been written more often than near caches have read it.
     pub fn has(&self, key: &[u8]) -> bool {
         let (slot, part) = self.slot(key);
         self.slots.get(slot).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
@@ -42,7 +44,8 @@ impl WriteHot {
         self.slots[slot] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
     }
 
-    /// Counts a near cache's read of a key. True if the key is still write-hot.
+    /// Counts a near cache's read of a key. Returns true if the key is still write-hot, meaning that its writes exceed
+    /// its reads by at least `EXCESS_MIN`.
     pub fn on_asked(&mut self, key: &[u8]) -> bool {
         let (slot, part) = self.slot(key);
         let Some((_, excess)) = self.slots.get_mut(slot).filter(|(of, _)| *of == part) else {

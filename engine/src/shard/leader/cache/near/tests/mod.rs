@@ -1,4 +1,5 @@
-//! Unit tests of the directory, and a model check of the directory together with its near caches.
+//! Unit tests of `Directory`, the leader's record of which near caches hold each key, and a model check of it together
+//! with the near caches.
 
 mod model;
 
@@ -16,7 +17,7 @@ fn fill(near_cache: u8, epoch: u64) -> CacheFill<'static> {
     CacheFill { agent: [near_cache; 16], epoch, key: b"k" }
 }
 
-/// A directory in which this many near caches have the key "k".
+/// Creates a directory in which `near_caches` near caches hold the key "k".
 fn directory_with_holders(near_caches: u8) -> Directory {
     let mut directory = Directory::new(Secret::new([7; 16]));
     for near_cache in 1..=near_caches {

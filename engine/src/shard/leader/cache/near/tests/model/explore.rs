@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-/// The order in which states are visited. Both orders reach the same places.
+/// The order in which states are visited. Both orders reach the same set of `Place`s.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Earliest states first, and among them those with the most messages, because they subsume many others.
+    /// States with the earliest model time come first. Among those, states with more messages in flight are preferred,
+    /// because visiting one makes it unnecessary to visit the same `Place` with a subset of its messages.
     Fullest,
     /// Breadth first, so that the first violation has a shortest trace.
     Nearest,
@@ -24,17 +25,16 @@ pub enum Order {
 struct State {
     number: u32,
     place: Place,
-    /// The sorted messages that were sent and can still have an effect. Each may arrive at any time, repeatedly, or
-    /// never.
+    /// The sent messages that can still have an effect, sorted. Each may arrive at any time, repeatedly, or never.
     net: Rc<[u16]>,
 }
 
-/// A state without its messages. The reported number of states counts these.
+/// A system state without its in-flight messages. The reported state count is the number of distinct `Place` values.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Place {
     now: Tick,
-    /// The number of keys used so far. Keys are symmetric, as are near caches of one role, so they join in a fixed
-    /// order.
+    /// The number of keys used so far. Keys are interchangeable, so the search avoids symmetric states by introducing
+    /// them in a fixed order. It does the same for near caches that have the same role.
     keys: u8,
     leader: u32,
     near_caches: [u32; NEAR_CACHES_MAX],
@@ -44,28 +44,30 @@ struct Place {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
-    /// Time passes.
+    /// The model's clock advances.
     Pass,
     Lead(leader::Input),
     Act(ClientIndex, near_cache::Input),
 }
 
-/// Coverage: the number of states in which each condition held. A model that never reaches one proves nothing about it.
+/// Coverage counters: the number of states in which each condition held. If a count is zero, the run proves nothing
+/// about that condition.
 #[derive(Default)]
 pub struct Seen {
-    /// A near cache may serve an entry.
+    /// The number of states in which a near cache may serve an entry.
     pub usable: u64,
-    /// A write waits for invalidations.
+    /// The number of states in which a write waits for invalidations.
     pub waiting: u64,
-    /// A near cache may serve an entry after a leader change.
+    /// The number of states in which a near cache may serve an entry after a leader change.
     pub outlived: u64,
-    /// A near cache may serve an entry after some key was written.
+    /// The number of states in which a near cache may serve an entry after some key was written.
     pub newer: u64,
-    /// One key is usable by its owner while a cached entry of another key may be served.
+    /// The number of states in which a near cache may use a key that it owns, while a different key may be served from
+    /// an ordinary cached entry.
     pub mixed: u64,
     pub pairs: Pairs,
     pub owner_views: QuickSet<OwnerView>,
-    /// The covered rows of the ownership transition table, one bit each.
+    /// A bitmap of the ownership transition table's rows that the search has exercised.
     pub rows: u32,
 }
 
@@ -73,7 +75,8 @@ pub struct Explorer<'a> {
     order: Order,
     scope: Scope,
     pub space: Space,
-    /// The sets of messages with which each place was reached. None is a subset of another.
+    /// For each visited `Place`, the sets of in-flight messages with which it was reached. No set is a subset of
+    /// another.
     visited: QuickMap<Place, Vec<Rc<[u16]>>>,
     /// Each state's predecessor and the action that led from it, by state number.
     reached: Vec<(u32, Action)>,
@@ -109,10 +112,10 @@ impl<'a> Explorer<'a> {
         self.visited.len()
     }
 
-    /// Visits every state of the scope.
+    /// Visits every state within the search bounds.
     ///
     /// # Errors
-    /// The first violation. Exceeding `states_max` also counts as one.
+    /// The first violation found. Exceeding `states_max` states is also reported as a violation.
     pub fn run(&mut self, states_max: usize) -> Result<(), Violation> {
         let (leader, near_caches) = self.space.initial_states();
         let place = Place { now: 0, keys: 0, leader, near_caches, newest: [FIRST; KEY_COUNT] };
@@ -122,7 +125,8 @@ impl<'a> Explorer<'a> {
                 first.remove();
                 continue;
             };
-            // Skip a state that has been subsumed by one with more messages.
+            // Skip the state if its place has since been reached with a superset of its messages. `visited` has then
+            // dropped its reference to `state.net`.
             if self.order == Order::Fullest && Rc::strong_count(&state.net) == 1 {
                 continue;
             }
@@ -236,8 +240,8 @@ impl<'a> Explorer<'a> {
         self.reach(place, (state.number, action))
     }
 
-    /// Queues a state, unless its place was reached with a superset of its messages. Any message may be lost, so the
-    /// superset allows all of its behaviours.
+    /// Queues a state for exploration, unless the same `Place` was already reached with a superset of the state's
+    /// messages. Any message may be lost, so that earlier state covers all behaviours of this one.
     fn reach(&mut self, place: Place, by: (u32, Action)) -> Result<(), String> {
         let nets = self.visited.entry(place).or_insert_with(|| Vec::with_capacity(1));
         if nets.iter().any(|net| is_subset(&self.net, net)) {
@@ -282,8 +286,8 @@ impl<'a> Explorer<'a> {
         }
     }
 
-    /// Checks that no near cache may serve an entry once a newer version may have been seen, and that no write waits
-    /// forever.
+    /// Checks that no near cache can serve an old version of a key after a newer one has become visible, and that no
+    /// write waits forever.
     fn check(&mut self, place: &Place) -> Result<(), String> {
         let leader = *self.space.leader(place.leader);
         if leader.is_stuck {
@@ -298,7 +302,7 @@ impl<'a> Explorer<'a> {
                 if copy > 0 && copy < newest {
                     let (near_cache, key_index) = (client_index + 1, key_index + 1);
                     return Err(format!(
-                        "agent {near_cache} may use version {copy} of line {key_index}, of which somebody may have seen version {newest}"
+                        "near cache {near_cache} may use version {copy} of key {key_index}, of which somebody may have seen version {newest}"
                     ));
                 }
                 shared[key_index] |= copy > 0;
@@ -314,9 +318,9 @@ impl<'a> Explorer<'a> {
         for (key_index, stored) in leader.stored.iter().flatten().enumerate() {
             let is_owned = self
                 .check_owners(place, key_index, stored)
-                .map_err(|what| format!("line {}: {what}", key_index + 1))?;
+                .map_err(|what| format!("key {}: {what}", key_index + 1))?;
             if is_owned && shared[key_index] {
-                return Err(format!("line {}: a copy may be used beside its owner", key_index + 1));
+                return Err(format!("key {}: a copy may be used beside its owner", key_index + 1));
             }
             self.seen.mixed += u64::from(is_owned && usable);
         }
@@ -327,8 +331,8 @@ impl<'a> Explorer<'a> {
         Ok(())
     }
 
-    /// Checks that at most one party serves a key, the shard or an owner, and that it serves the last write. Returns
-    /// whether an owner does.
+    /// Checks that at most one party serves a key: either the shard, or one near cache that owns the key. Also checks
+    /// that the served value is the last one written. Returns true if an owner serves the key.
     fn check_owners(
         &mut self,
         place: &Place,
@@ -342,7 +346,7 @@ impl<'a> Explorer<'a> {
                 owned.get(self.scope.moment(place.now), KEYS[key_index]).map(|(_, it)| it[0]);
             if here.is_some() && shown.is_some() {
                 return Err(format!(
-                    "agent {} uses it as its own, and others show it",
+                    "near cache {} uses it as its own, and others show it",
                     client_index + 1
                 ));
             }
@@ -394,7 +398,7 @@ impl<'a> Explorer<'a> {
                     let near_cache = &mut near_caches[usize::from(client_index)];
                     let outcome = self.space.act(*near_cache, now, input).ok();
                     *near_cache = outcome.as_ref().map_or(*near_cache, |outcome| outcome.next);
-                    (format!("agent {}: {what}", client_index + 1), outcome)
+                    (format!("near cache {}: {what}", client_index + 1), outcome)
                 }
             };
             writeln!(text, "{:3}. {what}", at + 1).expect("a string takes it");

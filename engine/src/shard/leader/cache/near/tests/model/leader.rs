@@ -1,5 +1,5 @@
-//! The shard's leader in the model: the production directory with its lease holders, and a restatement of what
-//! `NearCaches` and the write path do with it, without Raft and client connections.
+//! The model of a shard's leader. It runs the production `Directory`, including its list of lease holders. The
+//! directory's callers, `NearCaches` and the write path, are reimplemented here without Raft or client connections.
 
 use super::pair;
 use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
@@ -47,9 +47,9 @@ pub enum Input {
     Answer(ClientIndex),
     /// A loop iteration without input.
     Turn,
-    /// An owner's lease is over: a tick is proposed.
+    /// The lease of a key's owner expires, so the leader proposes a tick entry.
     Lapse,
-    /// Another node becomes the leader, with this many of the uncommitted entries.
+    /// Another node becomes the leader. The field is the number of uncommitted entries that survive in its log.
     Succeed(u8),
     /// A key is evicted.
     Evict(u8),
@@ -72,7 +72,7 @@ pub struct View {
     pub term: u8,
     /// The newest version of each key that a client may have seen.
     pub versions: [u8; KEY_COUNT],
-    /// True if a write waits for invalidations.
+    /// True if a write is waiting for near caches to be invalidated.
     pub waits: bool,
     /// True if a write waits for a condition that will never be met.
     pub is_stuck: bool,
@@ -84,26 +84,28 @@ pub struct View {
 #[derive(Clone)]
 pub struct Leader {
     directory: Directory,
-    /// The two used slots of the directory's `written` table, packed between steps. The whole table would take 8 KiB
-    /// per state.
+    /// The slots of the model's two keys in the directory's `written` table. Between steps only these slots are stored,
+    /// because the whole table would take 8 KiB per state.
     written: Option<[Index; KEY_COUNT]>,
     term: u8,
     applied: Index,
     /// The uncommitted entries.
     tail: Vec<Entry>,
-    /// The first entry of this term. No read is served before it is applied.
+    /// The index of this term's first entry. No read is served before that entry is applied.
     first: Index,
     /// Each key's version, which rises when the key is written or seen to be missing.
     versions: [u8; KEY_COUNT],
     keys: [KeyState; KEY_COUNT],
-    /// The state machine, if near caches write. Otherwise the two fields above model it.
+    /// The real state machine, if the model is configured to let near caches write. If `None`, `versions` and `keys`
+    /// model the state.
     store: Option<Rc<Store>>,
-    /// The applied list of lease holders, once there is one.
+    /// The near caches that hold leases according to the applied log, as a bit mask. `None` until such a list is
+    /// applied.
     applied_holders: Option<u8>,
     staged: Vec<(Awaited, Write)>,
     /// The requests that wait for the read barrier, by message number.
     held: BTreeMap<u16, Message>,
-    /// The numbers of client writes and of evictions so far.
+    /// The number of client writes so far. The next field counts evictions.
     writes: u8,
     evictions: u8,
 }
@@ -128,7 +130,7 @@ impl Leader {
         }
     }
 
-    /// The enabled inputs, other than messages.
+    /// Returns the inputs that can occur in the leader's current state, excluding message arrivals.
     pub fn inputs(&self, now: Time, scope: &Scope) -> Vec<Input> {
         let mut inputs = Vec::new();
         for key_index in 0..scope.keys {
@@ -155,7 +157,8 @@ impl Leader {
         inputs
     }
 
-    /// One loop iteration: handles the input, then follows [`Shard::end_turn`](crate::shard::Shard::end_turn).
+    /// Runs one event loop iteration: handles the input, then does the same steps as
+    /// [`Shard::end_turn`](crate::shard::Shard::end_turn).
     pub fn step(
         &mut self,
         now: Time,
@@ -221,7 +224,7 @@ impl Leader {
         })
     }
 
-    /// As `NearCaches::await_invalidation` and `NearCaches::recalls_owners`.
+    /// Models `NearCaches::await_invalidation` and `NearCaches::recalls_owners`.
     fn write(&mut self, now: Time, write: Write) {
         if self.directory.is_idle() || matches!(write.how, How::Back(..)) {
             return self.propose(now, write);
@@ -237,7 +240,7 @@ impl Leader {
         }
     }
 
-    /// As the production `Leader::propose`. Only the state machine uses an entry's time.
+    /// Models `Leader::propose`. If the model has no `store`, the entry's timestamp is unused and is set to zero.
     fn propose(&mut self, now: Time, write: Write) {
         let at = if self.store.is_some() { Elapsed(now.0) } else { Elapsed::ZERO };
         self.tail.push(Entry::Write(at, write));
@@ -246,7 +249,8 @@ impl Leader {
         }
     }
 
-    /// As the loop over `Services::next_released` in the production `Leader::before_flush`.
+    /// Proposes the staged writes that no longer wait for invalidations. Models the loop over `Services::next_released`
+    /// in the production `Leader::before_flush`.
     fn write_freed(&mut self, now: Time) {
         while !self.directory.is_idle()
             && let Some(awaited) = self.directory.next_released(now)
@@ -259,7 +263,9 @@ impl Leader {
         }
     }
 
-    /// As `hides_cached_key`: a client that reads that a key is missing may rely on it.
+    /// Models `hides_cached_key`, for a read of an evicted key. The client is told that the key is missing only if no
+    /// near cache has to be invalidated first. The client may rely on that answer, so it counts as a new version of the
+    /// key.
     fn read(&mut self, now: Time, key_index: u8) {
         let key = KEYS[usize::from(key_index)];
         let may_be_cached = self.directory.closed_until.is_some() || self.directory.has_value(key);
@@ -300,13 +306,16 @@ impl Leader {
         (self.store, effects.newest) = (Some(store), newest);
     }
 
-    /// As `NearCaches::on_follow`: a poll's acknowledgements count at once. Another poll that waits is modelled as
-    /// one that arrives later.
+    /// Handles a request from a near cache. As in `NearCaches::on_follow`, a poll's acknowledgements take effect on
+    /// arrival, although the poll is served only after the read barrier.
+    ///
+    /// A fill or announcement is ignored until the term's first entry is applied. The network can deliver it again
+    /// later, which is equivalent to making it wait.
     fn receive(&mut self, now: Time, number: u16, message: &Message) {
         match message {
             Message::Call(write) => {
-                // A call is proposed again only if it was lost or refused as busy. The store retries completed calls
-                // itself.
+                // Propose a repeated call only if it was lost or refused as busy. Retries of completed calls are
+                // checked separately, by `Store`.
                 let done = self.store.iter().flat_map(|store| &store.done).map(|(write, _)| write);
                 let staged = self.staged.iter().map(|(_, write)| write);
                 if !done.chain(staged).chain(self.proposed()).any(|it| it == write) {
@@ -324,7 +333,7 @@ impl Leader {
         self.held.insert(number, message.clone());
     }
 
-    /// As `NearCaches::log_leases`.
+    /// Models `NearCaches::log_leases`.
     fn log_leases(&mut self) {
         if self.directory.leases_logged > self.applied || !self.directory.has_holder_list() {
             return;
@@ -367,7 +376,8 @@ impl Leader {
         }
     }
 
-    /// As `NearCaches::serve_follow`. A reply without a lease is not sent, which is the same as a lost reply.
+    /// Models `NearCaches::serve_follow`. A reply that grants no lease is not sent, because it has the same effect as a
+    /// lost reply.
     fn serve_follow(&mut self, now: Time, message: &Message) {
         let Message::Follow { from, epoch, sent, waits, .. } = *message else { return };
         let id = SessionId(near_cache_id(from));
@@ -393,7 +403,7 @@ impl Leader {
         self.directory.reset_timer(id);
     }
 
-    /// As `NearCaches::answer_due_polls`.
+    /// Models `NearCaches::answer_due_polls`.
     fn answer_due_polls(&mut self, now: Time, sent: &mut Vec<Message>) {
         if self.directory.wake_at() > now {
             return;
@@ -407,7 +417,7 @@ impl Leader {
         }
     }
 
-    /// As `NearCaches::answer_poll`.
+    /// Models `NearCaches::answer_poll`.
     fn answer_poll(&mut self, id: SessionId, sent: &mut Vec<Message>) {
         let Some(near_cache) = self.directory.near_caches.get_mut(&id) else { return };
         if let Some(PendingPoll { caller, .. }) = near_cache.pending_poll.take() {
@@ -420,7 +430,8 @@ impl Leader {
         self.directory.reset_timer(id);
     }
 
-    /// As `NearCaches::depose` and `NearCaches::new`: another node leads, with the first `kept` uncommitted entries.
+    /// Models a change of leader (`NearCaches::depose` and `NearCaches::new`). Only the first `kept` uncommitted
+    /// entries survive.
     fn succeed(&mut self, now: Time, kept: usize) {
         self.term += 1;
         self.tail.truncate(kept);
@@ -437,7 +448,7 @@ impl Leader {
             });
         let closes = lease_holders.is_some();
         self.directory.begin(closes.then(|| now + LEASE));
-        // Only namespaces that forbid caching use the inherited index, and the model has none.
+        // Pass index zero: only namespaces that forbid caching use that argument, and the model has no such namespace.
         self.directory.begin_roll_call(now, Index::ZERO, &named(lease_holders.unwrap_or(0)));
     }
 
@@ -493,8 +504,8 @@ impl Leader {
         }
     }
 
-    /// A hash of all state that affects the leader's future. Indexes are relative to the applied one, and tickets are
-    /// left out.
+    /// A hash of all state that affects the leader's future behaviour. So that equivalent states have equal hashes, log
+    /// indexes are taken relative to the applied index, and the numbers of invalidation tickets are left out.
     pub fn key(&self) -> u64 {
         let Directory {
             near_caches,
@@ -551,7 +562,8 @@ impl Leader {
     }
 }
 
-/// The list of lease holders that names [`NOBODY`]. In any other list, each near cache has one of the lower bits.
+/// The bit mask for a list of lease holders that contains only [`NOBODY`]. Other lists use one of the lower bits for
+/// each near cache.
 const HOLDERS_NOBODY: u8 = 1 << 7;
 
 /// Decodes a list of lease holders.

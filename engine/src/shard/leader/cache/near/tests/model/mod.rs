@@ -60,16 +60,16 @@ const KEYS: [&[u8]; KEY_COUNT] = [b"a", b"b"];
 
 /// The index of a near cache.
 type ClientIndex = u8;
-/// A moment, in coarse steps.
+/// A point in model time, in units of `Scope::tick_ms`.
 type Tick = u8;
-/// The value that a step wrote to each key, which the next read must return.
+/// For each key, the value that a step wrote, if any. The next read of the key must return that value.
 type Newest = [Option<u8>; KEY_COUNT];
 
 fn near_cache_id(client_index: ClientIndex) -> [u8; 16] {
     [client_index + 1; 16]
 }
 
-/// The outputs of a step.
+/// The outputs of one transition of the model.
 #[derive(Default)]
 struct Effects {
     sent: Vec<Message>,
@@ -146,7 +146,7 @@ impl Message {
     }
 }
 
-/// The maximum numbers of a near cache's polls, fills, writes and abandoned calls.
+/// Limits on how many polls, fills, writes and abandoned calls one near cache may make in the model.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Role {
     follows: u8,
@@ -155,7 +155,7 @@ struct Role {
     quits: u8,
 }
 
-/// The bounds of an exploration.
+/// The bounds of one exploration of the model's state space.
 #[derive(Clone, Copy, Debug)]
 struct Scope {
     near_caches: u8,
@@ -165,15 +165,18 @@ struct Scope {
     terms: u8,
     writes: u8,
     evictions: u8,
-    /// The number of clock ticks, each of `tick_ms`.
+    /// The maximum number of clock ticks. Each tick advances time by `tick_ms`.
     ticks: Tick,
     tick_ms: u16,
     sharing: NearCacheMode,
 }
 
 impl Scope {
-    /// Parses the four digits of each near cache's role, a colon, and the other numbers in field order. The suffix
-    /// `through` selects write-through, in which no key is owned.
+    /// Parses a scope such as `2100 0020: 1 2 1 0 2 250`.
+    ///
+    /// Each word before the colon is one near cache's `Role`, with one digit per field. The numbers after the colon are
+    /// `keys`, `terms`, `writes`, `evictions`, `ticks` and `tick_ms`. The suffix `through` selects write-through mode,
+    /// in which no key is owned.
     fn parse(text: &str) -> Scope {
         let sharing = if text.ends_with("through") {
             NearCacheMode::WriteThrough
@@ -203,12 +206,12 @@ impl Scope {
         self.roles.iter().any(|role| role.puts > 0)
     }
 
-    /// The leaders' clock.
+    /// Converts a model tick to the time on the leaders' clock.
     fn time(&self, at: Tick) -> Time {
         Time(u64::from(at) * u64::from(self.tick_ms) * 1_000_000)
     }
 
-    /// The near caches' clocks, which are 5 % slow.
+    /// Converts a model tick to the time on the near caches' clocks, which are 5 % slow.
     fn moment(&self, at: Tick) -> Moment {
         Moment(self.time(at).0 / 20 * 19)
     }
@@ -217,7 +220,7 @@ impl Scope {
 impl core::fmt::Display for Scope {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let Scope { near_caches, keys, terms, writes, evictions, ticks, tick_ms, .. } = self;
-        write!(f, "{near_caches} agents, {keys} lines, {terms} leaders, {writes} writes, ")?;
+        write!(f, "{near_caches} near caches, {keys} keys, {terms} leaders, {writes} writes, ")?;
         write!(f, "{evictions} evictions, {ticks} ticks of {tick_ms} ms")
     }
 }
@@ -234,7 +237,7 @@ fn explore(text: &str, states_max: usize, seen: &mut Seen) -> Result<(), String>
     let (states, steps, took) = (explorer.states(), explorer.steps, began.elapsed());
     println!("scope \"{text}\": {scope}\n{states} states, {steps} steps, in {took:.1?}");
     let [leaders, near_caches, messages, ran] = explorer.space.counts();
-    println!("{leaders} states of a leader, {near_caches} of an agent, {messages} letters");
+    println!("{leaders} states of a leader, {near_caches} of a near cache, {messages} messages");
     println!("production code ran {ran} times\n");
     let Err(found) = end else { return Ok(()) };
     assert!(!found.trace.is_empty(), "{}", found.what);
@@ -248,7 +251,7 @@ fn explore(text: &str, states_max: usize, seen: &mut Seen) -> Result<(), String>
     ))
 }
 
-/// Scopes that a debug build explores within seconds.
+/// Model bounds that are small enough for a debug build to explore within seconds.
 const SMALL: &[&str] = &[
     "2100: 1 2 1 1 1 250",
     "1100: 1 2 1 0 3 250",
@@ -259,7 +262,7 @@ const SMALL: &[&str] = &[
     "1100 0010: 2 1 0 0 0 1000",
     "0010: 1 1 0 0 0 1000 through",
 ];
-/// The scopes of `make model WHAT=cache`.
+/// The scopes that `make model WHAT=cache` explores.
 const LARGE: &[&str] = &[
     "3100: 1 2 1 0 3 250",
     "2200: 1 1 2 0 3 250",
@@ -269,24 +272,25 @@ const LARGE: &[&str] = &[
     "1100 1100: 2 2 1 0 1 250",
     "1100 1100: 2 1 1 0 3 250",
     "1100 1100 1100: 1 1 1 0 0 250",
-    // The list of lease holders.
+    // Scopes that exercise the logged list of lease holders.
     "1100 1000: 1 3 1 0 1 600",
     "1100 1000 1000: 1 2 1 0 0 250",
-    // Owners.
+    // Scopes in which near caches own keys.
     "0010: 1 1 0 0 0 1000 through",
     "0041: 1 1 0 0 2 1000",
     "0030: 1 2 1 0 3 1000",
     "0030 0020: 1 1 0 0 2 1000",
     "0021 0010: 1 2 0 0 1 2000",
-    // Owners and cached entries.
+    // Scopes with both owned keys and cached entries.
     "2120: 1 2 0 0 1 1000",
     "1100 0010 0010: 1 2 0 0 1 2000",
     "1100 0020: 2 2 0 0 1 2000",
-    // All at once.
+    // A scope that combines lease holder lists, owned keys and cached entries.
     "1100 1000 0010: 2 2 0 0 1 2000",
 ];
 
-/// Explores scopes, and prints the abstract states that `engine/models/check` compares.
+/// Explores the scopes, and panics on a violation. Prints the abstract states that were reached, so that
+/// `engine/models/check` can compare them with those of the Murphi models.
 fn prove(scopes: &[&str], states_max: usize) -> Seen {
     let mut seen = Seen::default();
     for scope in scopes {

@@ -8,9 +8,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use wire::cache::read_keys;
 use wire::message::{CacheFollow, CacheNews};
 
-/// The one shard.
+/// The number of the model's only shard.
 const SHARD: u32 = 0;
-/// The lease in a poll reply, in milliseconds.
+/// The duration of the lease that a poll reply grants, in milliseconds.
 const LEASE_MS: u32 = crate::limits::NEAR_CACHE_LEASE_MS;
 
 /// An input of a near cache.
@@ -29,7 +29,7 @@ pub enum Input {
 pub struct NearCache {
     client_index: ClientIndex,
     cache: CachedEntries<[u8; 0]>,
-    /// The fills in flight, by number.
+    /// The cache fill requests in flight, by fill number.
     fills: BTreeMap<u8, (FillId, u8)>,
     pub filled: u8,
     pub followed: u8,
@@ -50,7 +50,7 @@ impl NearCache {
         }
     }
 
-    /// Handles one input. `moment` gives the near cache's clock at a tick.
+    /// Handles one input. `moment` converts a model tick to a time on the near cache's clock.
     pub fn step(
         &mut self,
         now: Tick,
@@ -94,8 +94,11 @@ impl NearCache {
                     for key in read_keys(keys).expect("it can be read") {
                         self.owner.owned.on_recalled(moment(now), key);
                     }
-                    self.cache.on_news(moment(now), asked, &invalidations).expect("it can be read");
-                    // The first leader has no roll call.
+                    self.cache
+                        .on_invalidations(moment(now), asked, &invalidations)
+                        .expect("it can be read");
+                    // Announce this near cache only to later leaders. The first leader inherits no leases, so it waits
+                    // for no announcements.
                     if let Some(it) = self.cache.take_announcement(SHARD).filter(|it| it.tenure > 1)
                     {
                         effects.sent.push(Message::Announce { from, tenure: it.tenure as u8 });
@@ -104,7 +107,7 @@ impl NearCache {
                 _ => unreachable!("a near cache receives only replies"),
             },
         }
-        // The model has no thread that consumes the changes.
+        // Discard the changes, because the model has no thread that consumes them.
         drop(self.cache.drain_changes());
     }
 
@@ -129,7 +132,8 @@ impl NearCache {
         }
     }
 
-    /// The epoch and the last acknowledged invalidation, from a poll at moment 0, when no lease has expired.
+    /// Returns the cache's epoch and the number of its last acknowledged invalidation. To obtain them, a clone of the
+    /// cache builds a poll request at time 0, when no lease has expired yet.
     fn position(&self) -> (u8, u8) {
         let CacheFollow { epoch, dropped, .. } = self.cache.clone().follow(Moment(0), SHARD);
         (epoch as u8, dropped as u8)
@@ -144,19 +148,21 @@ impl NearCache {
             .hash(&mut key);
         (0..=ticks).find(|at| !self.cache.has_lease(moment(*at), SHARD)).hash(&mut key);
         for (fill, (id, key_index)) in &self.fills {
-            // The reply to an invalidated fill is not cached.
+            // Hash whether this fill was invalidated. To find out, complete it on a clone: an invalidated fill's reply
+            // is not cached.
             let mut cache = self.cache.clone();
             cache.on_filled(*id, u64::MAX, u64::MAX, []);
             let kept = cache.get(Moment(0), KEYS[usize::from(*key_index)]);
             (fill, key_index, kept.is_some_and(|(version, _)| version == u64::MAX)).hash(&mut key);
         }
-        // Find the terms whose poll reply would void all entries.
+        // For each term, hash whether a poll reply from that term's leader would start a new epoch, which discards all
+        // cached entries.
         for tenure in 1..=terms {
             let mut cache = self.cache.clone();
             let invalidations =
                 CacheNews { tenure: tenure.into(), lease_ms: 1, last: 0, keys: b"" };
             let asked = (SHARD, position.0.into(), Moment(0));
-            cache.on_news(Moment(0), asked, &invalidations).expect("it can be read");
+            cache.on_invalidations(Moment(0), asked, &invalidations).expect("it can be read");
             (cache.follow(Moment(0), SHARD).epoch == u64::from(position.0)).hash(&mut key);
         }
         key.finish()

@@ -1,11 +1,11 @@
-//! A near cache as an owner of keys: the production [`OwnedEntries`], and its calls in flight.
+//! Models a near cache that owns keys. It consists of the production [`OwnedEntries`] and the cache's calls in flight.
 
 use super::store::{How, Write};
 use super::{ClientIndex, Effects, KEY_COUNT, KEYS, Message, Role};
 use client::core::mesi::{Event, State, TRANSITIONS};
 use client::core::{Moment, OwnedEntries, WriteBackOutcome, WriteOutcome};
 
-/// An input of an owner, other than a message.
+/// A local event at a client that owns near-cache entries. Incoming messages are handled separately.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// The application writes a key.
@@ -14,9 +14,9 @@ pub enum Input {
     Want(u8),
     /// The owner sends the write-backs that are due.
     Turn,
-    /// The call for a key times out. It may still be applied.
+    /// The call for this key times out. The shard may still apply the call.
     TimeOut(u8),
-    /// The call for a key is abandoned because the client closes. It may still be applied.
+    /// The client closes and abandons its call for this key. The shard may still apply the call.
     Close(u8),
 }
 
@@ -24,7 +24,7 @@ pub enum Input {
 pub struct Owner {
     client_index: ClientIndex,
     pub owned: OwnedEntries<[u8; 1]>,
-    /// The sequence number of the call that each key waits for.
+    /// For each key, the sequence number of its call in flight, if any.
     awaited: [Option<u8>; KEY_COUNT],
     given_up: Vec<u8>,
     pub sequence: u8,
@@ -44,8 +44,8 @@ impl Owner {
         }
     }
 
-    /// The enabled inputs for the first `keys` keys. A write-through is modelled as an ordinary client's write plus a
-    /// `Want`.
+    /// Returns the inputs that the owner can take next for the first `keys` keys. A write-through is modelled as an
+    /// ordinary client's write plus an `Input::Want`.
     pub fn inputs(&self, now: Moment, role: Role, keys: u8) -> Vec<Input> {
         let mut inputs = Vec::from_iter((self.owned.wake_at() <= now).then_some(Input::Turn));
         for (key_index, key) in (0..keys).zip(KEYS) {
@@ -126,7 +126,8 @@ impl Owner {
 
     fn send(&mut self, now: Moment, effects: &mut Effects) {
         let before = KEYS.map(|key| self.owned.state(key));
-        // The event is exact only with one key, so rows are counted only in such scopes.
+        // The event can be inferred exactly only with a single key, so transition coverage is counted only in
+        // single-key scopes.
         let event = if self.owned.is_flushed() { Event::Due } else { Event::Wanted };
         for send in self.owned.take_sends(now) {
             let key_index =
@@ -152,7 +153,7 @@ impl Owner {
         }));
     }
 
-    /// The bit of the transition table's row by which a key reached its state.
+    /// Returns the coverage bit for the row of `TRANSITIONS` that took a key from `before` to its current state.
     fn row(&self, before: State, event: Event, key_index: usize) -> u32 {
         let taken = (before, event, self.owned.state(KEYS[key_index]));
         TRANSITIONS.iter().position(|row| (row.0, row.1, row.2) == taken).map_or(0, |at| 1 << at)

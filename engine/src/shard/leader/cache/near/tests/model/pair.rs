@@ -1,16 +1,22 @@
-//! The abstract state of one near cache and one key, coarse enough to compare this model with those that rumur checks.
+//! The abstract state of one near cache and one key. It is coarse enough to compare this model with the Murphi models
+//! that the model checker rumur verifies.
 
 use super::ClientIndex;
 use super::store::{GONE, Stored};
 use client::core::mesi::State;
 
-/// Packs the leader's view into bits: the near cache polls, it has the key, a write waits, a write is proposed, and the
-/// leader waits for leases of earlier leaders.
+/// Packs five facts about one near cache and one key into bits. From the highest bit to the lowest:
+///
+/// - The near cache is listed in the leader's directory.
+/// - The directory records that the near cache has the key.
+/// - A write of the key waits for invalidations.
+/// - A write of the key is proposed, but not committed.
+/// - The leader waits for the leases of earlier leaders to end.
 pub fn of_leader(facts: [bool; 5]) -> u8 {
     facts.iter().fold(0, |bits, fact| bits << 1 | u8::from(*fact))
 }
 
-/// The near cache's entry: 0 = none, 1 = usable, 2 = current but unusable, 3 = stale and unusable.
+/// Encodes the state of the near cache's entry: 0 = none, 1 = usable, 2 = current but unusable, 3 = stale and unusable.
 pub fn of_near_cache(kept: u8, is_usable: bool, newest: u8) -> u8 {
     match (kept, is_usable) {
         (0, _) => 0,
@@ -20,7 +26,7 @@ pub fn of_near_cache(kept: u8, is_usable: bool, newest: u8) -> u8 {
     }
 }
 
-/// The reached pairs of a near cache's and the leader's abstract state, one bit each.
+/// A bit set of the combinations of near-cache state and leader state that the search has reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pairs(u128);
 
@@ -30,7 +36,7 @@ impl Pairs {
         self.0 |= 1 << (near_cache << 5 | leader);
     }
 
-    /// As rumur's model names them: "copy follows has waits proposed closed".
+    /// Formats each reached pair as the Murphi model does, with the fields "copy follows has waits proposed closed".
     pub fn names(self) -> Vec<String> {
         let all = (0..128).filter(|pair| self.0 >> pair & 1 == 1);
         let name = |pair: u8| {
@@ -41,8 +47,9 @@ impl Pairs {
     }
 }
 
-/// The abstract state of a near cache that writes: its ownership state, whether it may use the key, and the shard's
-/// owner and value.
+/// The abstract state of one key and one near cache that writes it. Its parts are the near cache's ownership state,
+/// whether the near cache may use the key, who owns the key according to the shard, and whether the shard's value is
+/// current, old or gone.
 #[derive(PartialEq, Eq, Hash)]
 pub struct OwnerView(State, [&'static str; 3]);
 
@@ -64,7 +71,7 @@ impl OwnerView {
         OwnerView(state, [if here.is_some() { "usable" } else { "unusable" }, owner, value])
     }
 
-    /// The name of this state in rumur's model.
+    /// The name of this state in the Murphi model that rumur checks.
     pub fn name(&self) -> String {
         format!("{:?} {}", self.0, self.1.join(" "))
     }

@@ -19,7 +19,7 @@ pub struct Outcome {
     pub rows: u32,
 }
 
-/// An assertion of the production code that did not hold.
+/// The message of a failed assertion in the production code.
 pub type Failed = Rc<str>;
 type Done = Result<Rc<Outcome>, Failed>;
 
@@ -76,13 +76,14 @@ impl Space {
         &self.messages[usize::from(number)]
     }
 
-    /// The numbers of leader states, near-cache states, messages, and runs of production code.
+    /// Returns four counts: leader states, near-cache states, messages, and transitions computed by running production
+    /// code.
     pub fn counts(&self) -> [usize; 4] {
         let ran = self.led.len() + self.acted.len();
         [self.leaders.len(), self.near_caches.len(), self.messages.len(), ran]
     }
 
-    /// The enabled inputs of a leader, other than messages.
+    /// Returns the inputs, other than messages, that can occur in leader state `number` at time `now`.
     pub fn inputs(&mut self, number: u32, now: Tick) -> Rc<[leader::Input]> {
         let (leaders, scope) = (&self.leaders, &self.scope);
         let inputs = self
@@ -92,14 +93,14 @@ impl Space {
         Rc::clone(inputs)
     }
 
-    /// The versions that a near cache may serve.
+    /// Returns, for each key, the version that near-cache state `number` may serve at time `now`.
     pub fn usable(&mut self, number: u32, now: Tick) -> [u8; KEY_COUNT] {
         let (near_caches, scope) = (&self.near_caches, &self.scope);
         let usable = self.usable.entry((number, now));
         *usable.or_insert_with(|| near_caches[number as usize].usable(scope.moment(now)))
     }
 
-    /// True if a message can no longer affect its near cache.
+    /// True if the message with this number can no longer affect the near cache that it concerns.
     pub fn is_over(&mut self, near_caches: &[u32; NEAR_CACHES_MAX], number: u16) -> bool {
         let (known, message) = (&self.near_caches, &self.messages[usize::from(number)]);
         let near_cache = near_caches[usize::from(message.near_cache())];
@@ -181,7 +182,7 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).expect("few enough to be numbered")
 }
 
-/// Runs a step, and returns its effects or the message of its failed assertion.
+/// Runs a step, and returns its effects. If an assertion fails, returns the panic message instead.
 fn caught(step: impl FnOnce(&mut Effects)) -> Result<Effects, Failed> {
     let run = catch_unwind(AssertUnwindSafe(|| {
         let mut effects = Effects::default();

@@ -1,5 +1,5 @@
-//! The production [`Machine`], for scopes in which near caches own keys. Its state is represented by its snapshot, and
-//! each entry is applied to a state once.
+//! Runs the production `Machine` for scopes in which near caches own keys. A state is stored as the machine's snapshot.
+//! The result of applying an entry to a state is memoized.
 //!
 //! A completed call is retried here after every later entry. It must get the same reply and change nothing, so no log
 //! in the model needs to contain it twice.
@@ -14,18 +14,18 @@ use crate::time::Elapsed;
 use client::core::WriteBackOutcome;
 use std::cell::RefCell;
 use std::rc::Rc;
+use wire::cache::namespaces::Policy;
 use wire::limits::SESSION_TTL_MS_MAX;
 use wire::message::{
     CacheConfigure, CacheOwn, CachePut, CacheWriteBack, Expect, NearCacheMode, SessionOpen,
     WriteBackAction,
 };
-use wire::namespaces::Policy;
 use wire::{Call, Code, Kind};
 
-/// The value that represents a missing key, and the initial value of each key.
+/// `GONE` represents a missing key. `FIRST` is the initial value of each key.
 pub const GONE: u8 = 0;
 pub const FIRST: u8 = 1;
-/// A client without a near cache, and the client that sets up the initial state.
+/// `CLIENT` has no near cache. `SETUP_CLIENT` creates the initial state.
 pub const CLIENT: ClientIndex = NEAR_CACHES_MAX as ClientIndex;
 const SETUP_CLIENT: ClientIndex = CLIENT + 1;
 
@@ -43,7 +43,7 @@ pub struct Write {
 pub enum How {
     Put,
     Own,
-    /// A write-back, with the version that the owner holds.
+    /// A write-back of an owned key, with the key's version in the owner's near cache.
     Back(WriteBackAction, u8),
 }
 
@@ -52,9 +52,9 @@ pub enum How {
 pub struct Stored {
     pub version: u64,
     pub owner: Option<ClientIndex>,
-    /// The value that was last written to it.
+    /// The value that was last written to the key.
     pub value: u8,
-    /// The result of a read; `None` if it is refused as busy.
+    /// The value that a read of the key returns, or `None` if the read is refused as busy.
     pub shown: Option<u8>,
 }
 
@@ -62,7 +62,7 @@ pub struct Store {
     pub snapshot: Vec<u8>,
     pub keys: [Stored; KEY_COUNT],
     pub due_at: Elapsed,
-    /// The calls that were carried out, and their answers.
+    /// The writes that have been applied, each with its outcome.
     pub done: Vec<(Write, WriteBackOutcome)>,
     steps: RefCell<QuickMap<(Elapsed, Option<Write>), Stepped>>,
 }
@@ -70,7 +70,8 @@ pub struct Store {
 /// The result of applying an entry.
 #[derive(Clone)]
 pub struct Stepped {
-    /// The new state. `None` if only the clock moved, because the next entry moves it at least as far.
+    /// The new state, or `None` if the entry only advanced the clock. That change need not be stored, because the next
+    /// entry advances the clock at least as far.
     pub store: Option<Rc<Store>>,
     /// The reply. `None` for `busy`, after which the client retries.
     pub answer: Option<WriteBackOutcome>,
@@ -78,7 +79,7 @@ pub struct Stepped {
 }
 
 impl Store {
-    /// The initial state, in which every client has a session and every key exists.
+    /// Creates the initial state, in which every client has a session and every key exists.
     pub fn new(sharing: NearCacheMode) -> Rc<Store> {
         let (machine, at) = (&mut Machine::new(config()), Elapsed::ZERO);
         apply(machine, at, kind::LEVEL, |b| b.extend(Level::NEWEST.encode()));
@@ -97,7 +98,7 @@ impl Store {
         Store::of(machine, [FIRST; KEY_COUNT], Vec::new())
     }
 
-    /// Applies a write, or else a tick.
+    /// Applies `write` at time `at`, or only a tick if `write` is `None`. The result is memoized.
     pub fn step(&self, at: Elapsed, write: Option<Write>) -> Stepped {
         self.steps.borrow_mut().entry((at, write)).or_insert_with(|| self.run(at, write)).clone()
     }
@@ -105,7 +106,8 @@ impl Store {
     fn run(&self, at: Elapsed, write: Option<Write>) -> Stepped {
         let machine = &mut Machine::restore(config(), &self.snapshot).expect("a machine wrote it");
         let (mut values, mut newest) = (self.keys.map(|stored| stored.value), Newest::default());
-        // Every entry first fires the due timers. A separate tick reveals which keys are lost by that.
+        // Every entry first fires the due timers. Fire them with a separate tick, to see which keys are lost because
+        // their owner's lease expired.
         apply(machine, at, kind::TICK, |_| {});
         for (key_index, key) in KEYS.iter().enumerate() {
             let has_lapsed =
@@ -121,7 +123,8 @@ impl Store {
             && machine.show_entry(KEYS[usize::from(key_index)], at).version > mark
         {
             values[usize::from(key_index)] = value;
-            // A write-back is no new write: its value was acknowledged earlier, in the owner's memory.
+            // A write-back does not update `newest`, because its value was already acknowledged when it was written in
+            // the owner's memory.
             if !matches!(how, How::Back(..)) {
                 newest[usize::from(key_index)] = Some(value);
             }
@@ -179,7 +182,8 @@ impl Write {
     }
 }
 
-/// A call that acknowledges no earlier reply, so an abandoned call may be applied at any later time.
+/// Builds a call identity that acknowledges no earlier reply, so an abandoned call may still be applied at any later
+/// time.
 fn call(from: ClientIndex, sequence: u8) -> Call {
     Call { session: near_cache_id(from), sequence: sequence.into(), answered_below: 1 }
 }

@@ -5,14 +5,15 @@
 use engine::entry::{self, EntryHeader, kind};
 use engine::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use engine::time::Elapsed;
-use engine::wal::unit;
-use engine::wal::unit::{PAGE_BYTES, pages};
-use engine::wal::{Journal, WalConfig, Record, Replay, SEGMENT_BYTES_MIN, inspect};
+use engine::wal::batch;
+use engine::wal::batch::{PAGE_BYTES, pages};
+use engine::wal::{Record, Replay, SEGMENT_BYTES_MIN, Wal, WalConfig, inspect};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 
 const GROUPS: u32 = 3;
-/// The size of a patch's header: the slot with a flag to correct the checksum, a 4-byte offset, and a length.
+/// The size of a patch's header: 1 byte for the segment slot, 4 for the offset and 1 for the length. If the top bit of
+/// the first byte is set, the checksum is corrected after the patch.
 const PATCH_BYTES: usize = 6;
 
 type Disk = Vec<(u32, Vec<u8>)>;
@@ -22,24 +23,24 @@ fn config() -> WalConfig {
     WalConfig { segment_bytes: SEGMENT_BYTES_MIN, segments_max: 6, groups }
 }
 
-fn recover(disk: &Disk, visit: &mut dyn FnMut(Replay<'_>)) -> Option<Journal> {
+fn recover(disk: &Disk, visit: &mut dyn FnMut(Replay<'_>)) -> Option<Wal> {
     let segments: Vec<(u32, &[u8])> = disk.iter().map(|(slot, it)| (*slot, &it[..])).collect();
-    Journal::recover(config(), 7, &segments, None, visit).ok()
+    Wal::recover(config(), 7, &segments, None, visit).ok()
 }
 
 /// A WAL of two segments with records of every kind.
 static WHOLE: LazyLock<Disk> = LazyLock::new(|| {
     let blank = vec![0; SEGMENT_BYTES_MIN as usize];
     let mut disk: Disk = (0..3).map(|slot| (slot, blank.clone())).collect();
-    let mut journal = recover(&disk, &mut |_| {}).expect("a blank disk is a fresh journal");
+    let mut wal = recover(&disk, &mut |_| {}).expect("a blank disk is a fresh WAL");
     let mut last = [0; GROUPS as usize];
     for group in (0..GROUPS).map(GroupId) {
-        journal.append(Record::Replica { group, replica: Some(Incarnation([7; 16])) });
+        wal.append(Record::Replica { group, replica: Some(Incarnation([7; 16])) });
     }
     for round in 1..=40 {
         let group = GroupId(round as u32 % GROUPS);
         let (first, term) = (last[group.0 as usize] + 1, Term(round));
-        journal.append(Record::Vote { group, term, vote: Some(NodeId(1 + round as u32 % 3)) });
+        wal.append(Record::Vote { group, term, vote: Some(NodeId(1 + round as u32 % 3)) });
         let mut bytes = Vec::new();
         for index in first..first + 3 {
             let (index, time) = (Index(index), Elapsed(round));
@@ -47,7 +48,7 @@ static WHOLE: LazyLock<Disk> = LazyLock::new(|| {
             entry::write(&header, &[round as u8; 300], &mut bytes);
         }
         let (first, end) = (Index(first), Index(first + 2));
-        journal.append(Record::Entries {
+        wal.append(Record::Entries {
             group,
             first,
             last: end,
@@ -57,28 +58,22 @@ static WHOLE: LazyLock<Disk> = LazyLock::new(|| {
         });
         last[group.0 as usize] = end.0;
         if round % 6 == 0 {
-            journal.append(Record::Carry {
-                group,
-                first,
-                last: end,
-                last_term: term,
-                bytes: &bytes,
-            });
+            wal.append(Record::Carry { group, first, last: end, last_term: term, bytes: &bytes });
         }
         if round % 5 == 0 {
-            journal.append(Record::Truncate { group, from: end });
+            wal.append(Record::Truncate { group, from: end });
             last[group.0 as usize] -= 1;
         }
         if round % 7 == 0 {
-            journal.append(Record::Snapshot { group, index: first, term });
+            wal.append(Record::Snapshot { group, index: first, term });
         }
-        if let Some(write) = journal.seal() {
+        if let Some(write) = wal.seal() {
             let at = write.offset as usize;
             let (_, segment) = &mut disk[write.slot as usize];
-            segment[at..at + write.length].copy_from_slice(journal.in_flight());
-            journal.on_synced(write.position);
+            segment[at..at + write.length].copy_from_slice(wal.in_flight());
+            wal.on_synced(write.position);
         }
-        journal.take_wanted_segments(&mut |_| {});
+        wal.take_wanted_segments(&mut |_| {});
     }
     assert!(recover(&disk, &mut |_| {}).is_some(), "it is whole before anything is patched");
     disk
@@ -106,15 +101,15 @@ fuzz_target!(|bytes: &[u8]| {
     recover(&disk, &mut |replay| entries += u32::from(matches!(replay, Replay::Entry(_))));
 });
 
-/// Corrects the checksum of the WAL batch that begins on the page of `at` or an earlier one.
+/// Finds the last WAL batch that begins at or before offset `at`, and corrects its checksum.
 fn seal(segment: &mut [u8], at: usize) {
     let page = at / PAGE_BYTES;
     for begin in (0..=page).rev() {
         let offset = begin * PAGE_BYTES;
-        let Some(header) = unit::claim(segment, offset) else { continue };
+        let Some(header) = batch::claim(segment, offset) else { continue };
         let end = offset + pages(header.length as usize).max(1) * PAGE_BYTES;
-        if end <= segment.len() && header.length as usize >= unit::BATCH_HEADER_BYTES {
-            unit::seal(&mut segment[offset..end], &header);
+        if end <= segment.len() && header.length as usize >= batch::BATCH_HEADER_BYTES {
+            batch::seal(&mut segment[offset..end], &header);
         }
         return;
     }
