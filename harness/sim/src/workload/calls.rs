@@ -329,9 +329,9 @@ pub fn lock_name(lock: u8) -> Vec<u8> {
     // shards. Each doubling of the shard count moves locks 2 and 3 to a new shard.
     format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
-/// The key that only a lock's exclusive holder may write.
+/// The key that only a lock's exclusive holder may write. It needs the same hash tag as the lock.
 pub fn guarded_name(lock: u8) -> Vec<u8> {
-    format!("mark/{{{}}}/l{lock}", lock / 2).into_bytes()
+    format!("mark/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
 pub fn queue_name(queue: u8) -> Vec<u8> {
     format!("queue/q{queue}").into_bytes()
