@@ -34,6 +34,7 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
         (400, "POST /v1/queues/q/pop?max=-1", "", "max: expected an integer from 1 to 256"),
         (400, "PUT /v1/queues/q", r#"{"partitions": 0}"#, "partitions: 0 is not an integer from 1"),
         (422, "PUT /v1/queues/q", r#"{"retain": "31d"}"#, "retain must be 0 to 30d"),
+        (422, "PUT /v1/queues/q", r#"{"group_gap": "2h"}"#, "group_gap must be 0 to about 71m"),
         (422, "PUT /v1/queues/q", r#"{"dead_max": "0"}"#, "dead_max must be at least 1"),
         (400, "POST /v1/queues/q/ack-batch", "{\"receipts\": []}", "1 to 256"),
         (422, "POST /v1/queues/q/cancel", "", "id, group, tag or state"),

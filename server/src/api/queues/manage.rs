@@ -180,7 +180,10 @@ impl Policy {
         let mut it = topic::Policy::DEFAULT;
         self.apply(&mut it);
         let days = u64::from(DELAY_MS_MAX);
-        let ranges: [(&str, u64, _, &str); 11] = [
+        let gap_us =
+            self.group_gap.map_or(0, |gap| gap.0.as_micros().try_into().unwrap_or(u64::MAX));
+        let ranges: [(&str, u64, _, &str); 12] = [
+            ("group_gap", gap_us, 0..=u64::from(u32::MAX), "0 to about 71m"),
             ("backoff", it.backoff_ms.into(), 0..=days, "0 to 30d"),
             ("backoff_max", it.backoff_ms_max.into(), 0..=days, "0 to 30d"),
             ("ageing", it.ageing_ms.into(), 0..=days, "0 to 30d"),
