@@ -213,6 +213,8 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
         cluster.check(node).expect("it still runs");
         let log = cluster.log_tail(node);
         assert!(log.contains("created a snapshot shard=0"), "{log}");
+        let status = cluster.status(node).expect("the node answers");
+        assert!(status["notes"]["segments_made"].as_u64() > Some(0), "{}", status["notes"]);
     }
     cluster.stop().expect("the nodes stop");
 }

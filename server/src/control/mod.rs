@@ -46,7 +46,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -199,7 +199,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let (segments, maker) = writers
-        .start_segments(cores.clone())
+        .start_segments(cores.clone(), Arc::clone(&state.segments_made))
         .map_err(|e| Fatal::WalWrite(format!("cannot start the segment thread: {e}")))?;
     let (manifests, manifest_writer) =
         writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
@@ -437,6 +437,8 @@ struct State {
     facts: Arc<Facts>,
     cores: Cores,
     notes: Cell<NoteCounts>,
+    /// The number of WAL segments that the segment thread has created.
+    segments_made: Arc<AtomicU64>,
     spans: Arc<Tally>,
     fatal: RefCell<Option<Fatal>>,
     queries: Queries,
@@ -458,6 +460,7 @@ impl State {
             facts: Arc::new(facts),
             cores,
             notes: Cell::default(),
+            segments_made: Arc::default(),
             spans: Arc::default(),
             fatal: RefCell::default(),
             queries: Queries::default(),
@@ -635,6 +638,7 @@ impl State {
         }
         let counters = self.cores.counters();
         let at_cores: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
+        let segments_made = self.segments_made.load(Ordering::Relaxed);
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
@@ -643,7 +647,7 @@ impl State {
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
-            notes: NoteCounts { spans_exported, spans_dropped, ..self.notes.get() },
+            notes: NoteCounts { segments_made, spans_exported, spans_dropped, ..self.notes.get() },
             phase: if fatal.is_some() || self.shutdown.get() != Shutdown::Running {
                 Phase::Stopping
             } else {

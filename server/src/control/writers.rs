@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 /// The capacity of the queue of segments to create.
@@ -52,15 +53,20 @@ pub struct Writers {
 
 impl Writers {
     /// Starts the thread that makes segments. It ends when the sender is dropped.
-    pub fn start_segments(&self, cores: Cores) -> io::Result<(Sender<Slot>, JoinHandle<()>)> {
+    /// It counts the finished segments in `made`.
+    pub fn start_segments(
+        &self,
+        cores: Cores,
+        made: Arc<AtomicU64>,
+    ) -> io::Result<(Sender<Slot>, JoinHandle<()>)> {
         let (sender, receiver) = crossbeam::channel::bounded(SEGMENTS_WAITING_MAX);
         let writers = self.clone();
         let thread = std::thread::Builder::new().name("tercet-segments".into());
-        let thread = thread.spawn(move || writers.make_segments(&receiver, &cores))?;
+        let thread = thread.spawn(move || writers.make_segments(&receiver, &cores, &made))?;
         Ok((sender, thread))
     }
 
-    fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores) {
+    fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores, made: &AtomicU64) {
         for (engine, slot) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
             let pace = Pace::Throttled { is_urgent: &|| self.is_urgent(slot, wanted) };
@@ -70,6 +76,7 @@ impl Writers {
                 cores.fail(engine, wal::fatal(&path, &e));
                 return;
             }
+            made.fetch_add(1, Ordering::Relaxed);
             let mut ready = ToCore::SegmentReady { engine, slot };
             while let Err(back) = cores.try_send(engine, ready) {
                 ready = back;
