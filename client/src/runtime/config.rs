@@ -138,6 +138,9 @@ impl Config {
     ///
     /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only
     /// one process at a time may use a session.
+    ///
+    /// The client renews the session in a shard only after its first write to that shard. To keep a lock across a
+    /// restart, use [`Lock::resume`](crate::Lock::resume).
     #[must_use]
     pub fn resume(mut self, session: [u8; 16]) -> Config {
         self.resume = Some(session);
