@@ -72,7 +72,10 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::
             ring.cancel_all(APPEND_MAX);
             return Err(io::Error::other("an append took more than 10 s"));
         }
-        ring.wait(Park::Block, 0, APPEND_MAX)?;
+        if let Err(error) = ring.wait(Park::Block, 0, APPEND_MAX) {
+            ring.cancel_all(APPEND_MAX);
+            return Err(error);
+        }
         ring.drain(&mut completions);
     }
     wal.on_completion(ring, completions[0].result).map_err(io::Error::other)?;
