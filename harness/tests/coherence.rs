@@ -46,7 +46,9 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     near.flush().expect("nothing is lost");
     let shown = cache.show("back/alone").wait().expect("it answers");
     assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
-    assert!(shown.version - first < 100, "from version {first} to {shown:?}");
+    // The owner writes the key back every 0.4 s, so a slower host uses more versions.
+    let versions_max = 100 + 5 * begun.elapsed().as_secs();
+    assert!(shown.version - first < versions_max, "from version {first} to {shown:?}");
     let it = near.stats();
     assert_eq!(
         it.writes_in_memory + it.claims + it.writes_through,

@@ -129,6 +129,8 @@ def test_a_transaction_over_a_limit_is_discarded(raw, command, error):
 
 def test_many_patterns_cost_the_node_bounded_memory(cluster, raw):
     before, pattern = resident_bytes(cluster.nodes[0]), "[a]" * 680
+    # A debug build needs many seconds of CPU time for these patterns.
+    raw.socket.settimeout(180)
     assert raw("CONFIG", "GET", *[pattern] * 2000, "save", "sav?") == [b"save", b""]
     assert raw.pipeline(("MULTI",), *[("KEYS", pattern)] * 1500, ("EXEC",))[-1] == [[]] * 1500
     assert resident_bytes(cluster.nodes[0]) - before < 150 * MIB
