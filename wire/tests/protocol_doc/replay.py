@@ -1,4 +1,7 @@
-"""Runs the worked examples through the raw client on a mock socket. Takes the replies in hex, and prints the requests."""
+"""Runs the worked examples through the raw client on a mock socket.
+
+Takes the replies in hex, and prints the requests.
+"""
 
 import io
 import runpy
