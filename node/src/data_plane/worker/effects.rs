@@ -202,6 +202,7 @@ impl Worker {
                 tracing::warn!(
                     thread,
                     shard,
+                    news = ?update,
                     "dropped a leader hint: the receiving thread's mailbox is full"
                 );
             }
