@@ -296,7 +296,7 @@ model: ## Visit every state of small scopes (WHAT=raft, or cache with rumur; SCO
 .PHONY: mutants
 mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=sim,raft: some detectors; BUGS=VoteTwice; SEEDS=10000)
 	$(call need,git)
-	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --profile=,$(PROFILE)) $(addprefix --detectors=,$(WHAT)) $(BUGS)
+	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --profile=,$(PROFILE)) $(addprefix --detectors=,$(WHAT) $(MODES:--%=%)) $(BUGS)
 
 .PHONY: chaos
 chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)
