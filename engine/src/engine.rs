@@ -79,7 +79,8 @@ pub struct EngineConfig {
     pub shards: u32,
     /// The number of replicas per group, capped by the number of nodes. The cluster's settings override it.
     pub replication: usize,
-    /// The profile that this node announces. The profile's engine count is taken from [`EngineConfig::engines`].
+    /// The zone, capacity and voting status that this node announces to the meta shard. The announced engine count is
+    /// taken from [`EngineConfig::engines`] instead.
     pub profile: wire::cluster::Profile,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
@@ -100,7 +101,7 @@ pub struct EngineConfig {
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
     /// The time for which a group's preferred leader must keep up with the log before leadership is transferred to it.
-    /// A replica move waits twice this time for a node that is down.
+    /// Also, a replica move gets a new target node once its current target has been down for twice this time.
     pub balance_after: Duration,
     /// The time between two checks in which the replicas of a shard compare their state.
     pub check_every: Duration,
@@ -163,7 +164,7 @@ pub struct Disk<'a> {
     /// The slots of the WAL segments whose files are sparse, in ascending order. The list is used only to schedule the
     /// zero-filling of segments.
     pub sparse: &'a [u32],
-    /// The copies of the WAL's high-water mark.
+    /// The contents of the files that store the high-water mark, which is a WAL position that recovery must reach.
     pub high_water_mark: Copies<'a>,
     /// Reads a snapshot that the WAL refers to.
     pub snapshot: &'a mut ReadSnapshot<'a>,
@@ -194,7 +195,7 @@ pub struct Engine {
     shards: Shards,
     /// The leader and members of each group as far as this engine knows them, by group id.
     known: Vec<KnownGroup>,
-    /// The cluster's nodes.
+    /// This engine's copy of the meta shard's state: the cluster's nodes, settings, placement and access policy.
     nodes: Meta,
     /// The target placement of each group's replicas, by group id.
     placement: Vec<Replicas>,
@@ -418,8 +419,8 @@ impl Engine {
             if known.leader != leader && shard.raft().is_leader() {
                 self.broadcast_at = now;
             }
-            // The replica of a newly split shard may know no leader while it is not yet a member of its Raft group. In
-            // that case, keep the leader that a `Leads` message reported.
+            // Record the leader that the local replica knows. The exception is a split's child that is still copying
+            // its parent and knows no leader: it must not erase the leader that a peer announced with `Leads`.
             if leader.is_some() || !shard.is_forming() {
                 (known.leader, known.term) = (leader, shard.raft().term());
             }
@@ -493,8 +494,8 @@ impl Engine {
         self.shared.wal.torn()
     }
 
-    /// Returns the WAL's high-water mark. The caller must store it in both high-water mark files before the first WAL
-    /// write.
+    /// Returns the high-water mark, which is a WAL position that recovery must reach. The caller must store it in both
+    /// high-water mark files before the first WAL write.
     pub fn high_water_mark(&self) -> HighWaterMark {
         self.shared.wal.high_water_mark()
     }
@@ -562,8 +563,8 @@ impl Engine {
 
     /// True if the WAL has room for these entries from a leader.
     ///
-    /// Internal entries may also use the WAL's reserved space, which prevents a deadlock. Only committed entries can be
-    /// freed, and nothing commits until the new leader's first entry, an internal one, is written.
+    /// Internal entries may also use the WAL's reserved space. Otherwise a full WAL could stay full for ever: only
+    /// committed entries can be freed, and a new leader commits nothing until its `NOOP` entry is written.
     fn has_room(&self, entries: &[u8]) -> bool {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()

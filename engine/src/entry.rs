@@ -43,16 +43,16 @@ pub mod kind {
     /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each
     /// message as a u32 length and its bytes.
     ///
-    /// The leader does not control how many of these entries there are. So they are limited like client entries, and
-    /// may not use the log space reserved for internal entries.
+    /// Other shards determine how many of these entries there are. To keep them from using up the log space reserved
+    /// for internal entries, they are limited like client entries.
     pub const OUTBOX_DELIVER: Kind = Kind(0x7f00);
     /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const OUTBOX_SEND: Kind = Kind(0x7f01);
     /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock).
     ///
-    /// Clients determine how many of these entries there are. So they are limited like client entries, and may not use
-    /// the log space reserved for internal entries.
+    /// Clients determine how many of these entries there are. To keep them from using up the log space reserved for
+    /// internal entries, they are limited like client entries.
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
     pub const OUTBOX_ACK: Kind = Kind(0x8005);

@@ -71,8 +71,9 @@ impl Level {
     /// the additional ones.
     pub const META_VOTERS: Level = Level(3);
 
-    /// From this level on, the log records the period of leader stickiness ([`raft`](crate::raft)). Below it, reads use
-    /// ReadIndex.
+    /// From this level on, the log records the stickiness period: how long a replica refuses to vote after it hears
+    /// from a leader ([`raft`](crate::raft)). Read leases depend on that period, so reads use ReadIndex at lower
+    /// levels.
     pub const LEADER_STICKINESS: Level = Level(3);
     /// From this level on, the stored result of a refused call may include an error detail.
     pub const ERROR_DETAILS: Level = Level(4);
@@ -98,20 +99,21 @@ impl Level {
     /// From this level on, there are topics, and message bodies are stored in pages.
     pub const TOPICS: Level = Level(12);
     /// From this level on, queued messages are limited by the disk budget, and messages in flight by the memory budget.
-    /// Snapshots store queued messages in runs.
+    /// Snapshots pack several queued messages into one row.
     pub const BACKLOG_BUDGETS: Level = Level(13);
     /// From this level on, TTLs and delays count the time for which the cluster was down.
     pub const OUTAGES: Level = Level(14);
     /// From this level on, the cache counts an entry's real size, and a namespace can forbid eviction.
     pub const EVICTION_CONTROL: Level = Level(14);
-    /// From this level on, a topic has an incarnation, and the servers propagate a topic's policy to its partitions.
+    /// From this level on, a topic has an incarnation number, which distinguishes it from a deleted topic of the same
+    /// name. Also, servers rather than clients propagate a topic's policy to its partitions.
     pub const TOPIC_INCARNATIONS: Level = Level(14);
     /// From this level on, a lock that is unavailable because of its minimum hold time can be released by force.
     pub const MINIMUM_HOLDS: Level = Level(14);
     /// From this level on, losing a page loses only the messages stored in it, page files have a version, and schedules
     /// can name a time zone.
     pub const PAGE_SALVAGE: Level = Level(14);
-    /// From this level on, the meta shard refuses a new node whose id collides with a member's.
+    /// From this level on, the meta shard refuses a new node whose id equals a member's modulo `NODE_ID_SPAN`.
     pub const NODE_IDS: Level = Level(14);
 
     /// From this level on, a gateway makes calls on behalf of an owner, and shards keep leases and idempotency records.

@@ -79,7 +79,8 @@ pub const NEAR_CACHE_ENTRIES_MAX: usize = 1 << 16;
 /// The time for which a near cache's entries stay valid after its poll, in milliseconds. A dead near cache delays a
 /// write by little more than this.
 pub const NEAR_CACHE_LEASE_MS: u32 = 500;
-/// The time for which one log entry allows the leader to grant near-cache leases, in milliseconds.
+/// The period that one `NEAR_CACHE_LEASE` entry covers, in milliseconds. The entry records that near caches may hold
+/// leases until that period ends.
 pub const NEAR_CACHE_HORIZON_MS: u32 = 30_000;
 /// The maximum number of near caches that the log lists as lease holders. If there are more, a new leader waits until
 /// all leases have expired.
@@ -87,8 +88,8 @@ pub const LEASE_HOLDERS_MAX: usize = 2048;
 /// The maximum number of one shard's cache entries that near caches own. Beyond it, a near cache gets no ownership and
 /// sends its writes to the shard.
 pub const OWNED_ENTRIES_MAX: usize = 1 << 16;
-/// The maximum number of owned entries that are being recalled from one near cache at a time. A request that needs
-/// another recall must retry.
+/// The maximum number of entries whose ownership the leader is asking one near cache to give up at a time. At the
+/// limit, a request for another entry owned by that near cache must retry.
 pub const OWNED_RECALLS_MAX: usize = 128;
 /// The maximum number of cache namespaces that have a policy.
 pub const NAMESPACES_MAX: usize = 128;
@@ -246,15 +247,16 @@ pub const TOPIC_INQUIRY_MS: u32 = 1_000;
 pub const ORPHAN_INQUIRY_MS: u32 = 10_000;
 /// The maximum number of topics and partitions for which one entry sends cross-shard messages.
 pub const TOPICS_PER_ENTRY_MAX: usize = 256;
-/// The maximum number of message groups with dead letters that a read of a partition scans. If there are more, the read
-/// assumes that some group still has to migrate to another partition.
+/// The maximum number of message groups whose dead letters are checked for migration after a topic gains partitions. A
+/// partition with more groups skips the check, and reports that some group still has to move.
 pub const DEAD_GROUPS_SCANNED_MAX: usize = 4_096;
 /// The maximum total size of one shard's queue messages, including overhead, in bytes. It applies while the shard's
 /// feature level is below [`Level::TOPICS`](crate::level::Level::TOPICS).
 pub const INLINE_BYTES_MAX: u64 = 2 << 30;
 /// The maximum number of unused queue rows that a group keeps for reuse.
 pub const QUEUES_SPARE_MAX: usize = 256;
-/// Limits one queue's memory and disk: the queue may use up to this many times the unused part of its shard's budget.
+/// Limits one queue's share of memory and disk. A queue refuses new messages once it uses this many times the space
+/// that is still free in its shard's budget. So a single queue can fill 8/9 of the budget.
 pub const QUEUE_SHARE_OF_FREE: u64 = 8;
 /// Like `QUEUE_SHARE_OF_FREE`, for deliveries: a queue stops delivering new messages once it uses this many times the
 /// unused part of the memory budget.
@@ -365,7 +367,7 @@ const _: () = assert!(SESSIONS_MAX + SESSIONS_ENDED_MAX < SESSIONS_REMEMBERED_MA
 const _: () = assert!(LOCKS_MAX <= GRANTS_MAX);
 const _: () = assert!(LOCK_LIST_BYTES_MAX + 1024 < wire::limits::VALUE_BYTES_MAX);
 const _: () = assert!(CACHE_LIST_BYTES_MAX + 1024 < wire::limits::VALUE_BYTES_MAX);
-// Watches cannot use up a connection's window of waiting requests, so acquires always have room.
+// Watches may take at most half of a connection's limit on waiting requests, so that they leave room for acquires.
 const _: () = assert!(WATCHES_CLIENT_MAX * 2 <= wire::limits::WINDOW_WAITS_MAX as usize);
 const _: () = assert!(STAGED_BYTES_MAX <= UNCOMMITTED_BYTES_MAX);
 const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
@@ -376,8 +378,9 @@ const _: () = assert!(OUTBOX_MESSAGE_BYTES_MAX <= OUTBOX_BATCH_BYTES_MAX);
 // under 1 KiB, for each partition.
 const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= OUTBOX_MESSAGES_MAX / 2);
 const _: () = assert!((wire::limits::PARTITIONS_MAX as usize) << 10 <= OUTBOX_BYTES_MAX / 2);
-// A partition periodically asks whether it still belongs to its topic. One such inquiry can start a topic change that
-// the next inquiry commits, so the change must not time out between two inquiries.
+// A partition periodically asks whether it still belongs to its topic. If it does not but has messages, its inquiry
+// starts a topic change to add it back, and its next inquiry commits that change. So a topic change must not time out
+// between two inquiries.
 const _: () = assert!(2 * TOPIC_INQUIRY_MS < TOPIC_CHANGE_MS_MAX);
 const _: () = assert!(OUTBOX_BATCH_BYTES_MAX + OUTBOX_MESSAGE_BYTES_MAX <= ENTRY_PAYLOAD_BYTES_MAX);
 const _: () =

@@ -454,7 +454,7 @@ impl Engine {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
-        // The backup has proceeded to this group, so drop its snapshots of other groups.
+        // A backup reads one group at a time, so drop the snapshots that this backup made of other groups.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
             if other(&self.shards[at]) {

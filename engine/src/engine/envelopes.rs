@@ -112,8 +112,8 @@ impl Engine {
         match header.kind {
             Mail::KIND => {
                 let mail = Mail::view(body)?;
-                // Ignore mail from an unknown shard. The receiving state machine keeps a row for each sender, so this
-                // bounds the number of rows.
+                // Ignore cross-shard messages from an unknown shard. The receiving state machine keeps a row for each
+                // sender, so accepting any sender id would let its table grow without limit.
                 if (1..self.known.len()).contains(&(mail.from as usize)) {
                     shard.on_outbox_batch(step, &mail);
                 }

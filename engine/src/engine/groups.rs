@@ -1,7 +1,7 @@
 //! The groups that an engine knows of. Their number grows with each split.
 //!
-//! The meta shard's state names every group that may exist. This node's copy of that state can lag behind its own replicas, so a
-//! replica in the WAL and a layout that a replica has applied are evidence of a group too.
+//! The meta shard's state lists every group that may exist, but this node's copy of that state can be out of date. So the
+//! engine also adds a group when it finds the group's replica in the WAL, or when a replica applies a layout that includes it.
 //!
 //! # Invariants
 //!

@@ -144,7 +144,8 @@ pub enum Input<'a> {
     Started {
         /// The id of the host's current boot, if it is known.
         boot: Option<BootId>,
-        /// The last `Effects::stamp` that was saved; empty if there is none.
+        /// The clock readings last saved from `Effects::stamp`, from which the engine measures its downtime. Empty if
+        /// none were saved.
         stamp: &'a [u8],
     },
     /// A wall clock reading. It is used for schedules, for the expiry of credentials, and to measure an outage across a

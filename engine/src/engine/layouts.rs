@@ -1,18 +1,20 @@
 //! The shard layout as clients see it, and the protection of clients that cannot follow a split.
 //!
 //! A client follows splits by subscribing with `LayoutFollow`. A client of an older release does not. It keeps the
-//! shard count N of its first topology, and ignores the count in later welcomes. It must not trust a shard for names
-//! that have left that shard:
+//! shard count N of its first topology, and ignores the count in later welcomes. Such a client could lose a lock
+//! without noticing:
 //!
-//! 1. Client C holds lock L, which moves from shard s to shard s + N.
-//! 2. C then reconnects to the leader of s after the doubling has ended, and is welcomed with 2N shards.
+//! 1. Client C holds lock L, which a split moves from shard s to shard s + N.
+//! 2. After all splits have ended, C reconnects to the leader of s. It still assumes N shards, so it renews its session
+//!    only in s.
 //! 3. If s now confirmed C's session, C would rely on L while its session expires in s + N.
 //!
 //! So a session that existed during a split is confirmed only on connections that follow splits, however new the
 //! connection is.
 //!
-//! An outdated client's requests without a name are refused too, because a listing, a watch or a policy would silently
-//! cover only half of the names. The epoch in such a request's header shows which shard count the client assumes.
+//! An outdated client's requests that name no lock, queue or key are refused too, because a listing, a watch or a
+//! policy would silently cover only half of the names. The epoch in the request's header shows which shard count the
+//! client assumes.
 
 use super::Engine;
 use crate::effects::Effects;

@@ -54,7 +54,8 @@ impl Engine {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
                 if self.should_offload_clients(now) {
-                    // Wake all shards: an idle shard is suspended, and would otherwise not transfer its leadership.
+                    // This engine has no free client slots, so its leaders should move to a peer. Resume all shards,
+                    // because a suspended shard does not transfer its leadership.
                     self.shards.touch_all().for_each(|_| {});
                 }
             }
@@ -196,7 +197,8 @@ impl Engine {
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-        // Have the placement's balance checked again, unless the only change is to the access policy.
+        // Clear `is_balanced`, so that `check_liveness` checks the placement again. Keep it only if the state advanced
+        // by exactly one change, and that change was to the access policy.
         self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
@@ -257,11 +259,12 @@ impl Engine {
         self.is_ours(group) && !self.has_informed_replica(group)
     }
 
-    /// True if this engine learns a group's leader from a local replica.
+    /// True if this engine learns a group's leader from a local replica. `on_link_down` does not forget the leader of
+    /// such a group.
     ///
-    /// A replica of a newly split shard that is still forming qualifies only while it follows a leader. That leader
-    /// must not be forgotten when a link drops: the replica reports it just once, so this node's other engines would
-    /// not learn it again.
+    /// A split's child that is still copying its parent counts only while it knows a leader. It must count then,
+    /// because a replica reports each leader only once: if this node's other engines were told to forget that leader,
+    /// they would not learn it again.
     fn has_informed_replica(&self, group: GroupId) -> bool {
         let shard = self.position_of(group).map(|at| &self.shards[at]);
         shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())
@@ -402,7 +405,7 @@ impl Engine {
             Snapshot::KIND => Snapshot::view(body).map(|m| m.sent_at),
             _ => return,
         };
-        // A replica is reported as absent only once its removal is durable.
+        // Do not answer for another engine's group, or while the replica's removal is not yet durable.
         if !self.is_ours(group) || self.is_being_removed(group) {
             return;
         }

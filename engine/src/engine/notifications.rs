@@ -204,7 +204,8 @@ impl Engine {
             return responder.error(caller, Code::BadMessage, Hint::NONE);
         }
         if self.notifications.count_of(caller.conn) >= SUBSCRIPTIONS_CLIENT_MAX {
-            // No retry delay is suggested, because waiting does not help. The client needs another connection.
+            // This connection has too many subscriptions. Suggest no retry delay, because the client needs another
+            // connection, and waiting does not help.
             return responder.error(caller, Code::Busy, Hint::NONE);
         }
         let known = self.notifications.change(watch.cursor);

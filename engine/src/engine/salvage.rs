@@ -12,9 +12,8 @@ impl Engine {
     /// empty state. The engine must not be used afterwards.
     pub fn salvage(&mut self, each: &mut dyn FnMut(Salvaged)) {
         let count = self.shared.layout.count();
-        // Also include a shard that a split is creating, although it is not in the layout yet. Its parent's log may
-        // already contain the entry that hands names over to it, even if this node does not know that entry to be
-        // committed.
+        // Include every group with a local replica, even a split's child that is not in the layout yet. The child may
+        // already own names: the parent's entry that hands them over may have committed without this node knowing it.
         let exists = |group: &GroupId| group.0 <= count || self.position_of(*group).is_some();
         let groups: Vec<GroupId> =
             self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();

@@ -14,7 +14,8 @@ use core::ops::Index;
 use wire::Header;
 use wire::peer::{Append, AppendReply};
 
-/// The time without a new log entry after which a shard is suspended.
+/// The time without a new log entry after which a shard is suspended: loop iterations skip the shard, and only its
+/// heartbeats are handled.
 const QUIET_AFTER: Duration = Duration::from_millis(500);
 
 /// The scheduling state of one shard.

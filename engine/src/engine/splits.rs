@@ -64,7 +64,8 @@ impl Engine {
             return Ok(());
         };
         if header.kind == FeedEntries::KIND {
-            // Entries that do not fit can be dropped, because the child requests them again after its next sync.
+            // Drop the entries if the WAL is full or too many queue pages are unsaved. The child requests them again
+            // after its next sync.
             let entries = FeedEntries::view(body)?.entries;
             if !self.has_room(entries) || self.has_page_backlog(at, entries) {
                 return Ok(());

@@ -249,8 +249,8 @@ fn bytes_past_the_credit_are_busy_and_heartbeats_are_still_answered() {
     node.send(Heartbeat::KIND, 0, |b| Heartbeat { session: SESSION }.encode(b));
     let answers = node.answers();
     let codes: Vec<_> = answers.iter().map(|answer| answer.code).collect();
-    // The fifth put is refused and the heartbeat is answered immediately. The other puts are answered once they are
-    // durable.
+    // The first two replies are immediate: `Busy` for the fifth put, which exceeds the connection's credit, and the
+    // heartbeat's reply. The other four puts are answered once they are durable.
     assert_eq!(codes, [Some(Code::Busy), None, None, None, None, None]);
     assert_eq!(answers[1].kind, Alive::KIND);
     node.put(node.now, 5, 0, &value);
@@ -394,7 +394,8 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.codes(), [None]);
     node.notes.clear();
 
-    // The only voter cannot be removed. Requests that name another incarnation leave its replica intact.
+    // None of these three calls may affect the replica. The first tries to remove the only voter, and the other two
+    // name an incarnation that is not the replica's.
     let change = MemberChange::Remove { node: NodeId(1), incarnation: initial_member };
     node.engine.change_members(node.now, group, change, &mut node.effects);
     node.engine.create_replica(node.now, group, one, &mut node.effects);
@@ -404,7 +405,7 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.notes, [Note::ChangeAnswered { group, change, answer }]);
     node.notes.clear();
 
-    // After deletion, the replica is not found, and it cannot be recreated with its initial incarnation.
+    // Delete the replica. Writes must then fail, and recreating it with its initial incarnation must do nothing.
     node.engine.remove_replica(group, initial_member, &mut node.effects);
     node.turn();
     let led_by_nobody = Note::Leader { group, term: Term(1), leader: None };
@@ -554,7 +555,7 @@ fn pieces_of_a_snapshot_of_more_than_8_gib_are_taken_and_forgotten_when_no_more_
         node.turn();
     }
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 2_000);
-    // Without a leader, the replica starts an election and discards the partially received snapshot.
+    // No further piece arrives, so the replica starts an election. It must then discard the partial snapshot.
     node.pass(Duration::from_secs(1));
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 0);
 }

@@ -87,7 +87,8 @@ pub enum Corrupt {
 pub(super) enum Part {
     /// The row is complete.
     Last,
-    /// The row is complete, and contained several items. It is charged to the work budget as this many additional rows.
+    /// The row is complete, and contained several items. The value is the number of extra rows to charge to the work
+    /// budget for them.
     LastWith(u32),
     /// The row is incomplete. Its remaining content may be read in a later slice of work.
     More,

@@ -35,8 +35,8 @@ impl Machine {
     /// [`Machine::apply_rest`] must follow.
     pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
         if self.is_paused() {
-            // While the shard is paused for a split, only `SPLIT_RESUME` uses its timestamp. Apply that entry here,
-            // because `apply_rest` does not get the timestamp. The entry has no payload.
+            // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be applied here, because it
+            // needs `time`, which `apply_rest` does not get. That entry has no payload.
             if kind == crate::entry::kind::SPLIT_RESUME {
                 self.apply_paused(time, kind, &[]);
             }

@@ -286,8 +286,9 @@ impl Meta {
         Ok(MetaChange::Made)
     }
 
-    /// True if the id must be refused because it collides with a member's. Always false below [`Level::NODE_IDS`],
-    /// because replicas on older builds would admit the node; at those levels only the command-line tool checks.
+    /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`. Always false below
+    /// [`Level::NODE_IDS`], because replicas on older builds would admit the node; at those levels only the
+    /// command-line tool checks.
     fn has_colliding_id(&self, node: NodeId) -> bool {
         self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
@@ -301,8 +302,8 @@ impl Meta {
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
             Standing::In if is_last => Err(Code::LastNode),
-            // No other node can take over the replicas yet, because none has announced its profile. Those nodes were
-            // only just added, so the caller should retry.
+            // The nodes that could take over this node's replicas were only just added, and have not announced their
+            // profiles yet. Ask the caller to retry.
             Standing::In if !has_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;

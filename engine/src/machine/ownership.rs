@@ -28,8 +28,8 @@ impl Machine {
     /// True if a request would add no grant or wait, because it finds an existing one. That applies to a retry, a
     /// re-entrant acquire, and a gateway's poll of a wait that is still in the waitlist.
     ///
-    /// The quota check must let such a request through. Otherwise a caller whose grant has filled the quota could never
-    /// learn of that grant.
+    /// The quota check must let these requests through. For example, if an acquire takes the last lock of a quota and
+    /// its reply is lost, refusing the retry would keep the caller from learning that it holds the lock.
     pub fn adds_nothing(&self, request: &Request<'_>) -> bool {
         let Some(call) = request.call() else { return false };
         let caller = self.registry.find_session(SessionId(call.session));

@@ -17,7 +17,7 @@ pub(super) struct PageLimits {
 pub(super) struct ListPage {
     /// The cursor of the next page; 0 = this page is the last.
     pub(super) cursor: u64,
-    /// 1 if the list restarted from the beginning, because the cursor was issued in another leader tenure; otherwise 0.
+    /// 1 if the list restarted from the beginning, because leadership changed after the cursor was issued; otherwise 0.
     pub(super) restarted: u8,
     pub(super) rows: Vec<u8>,
 }
@@ -49,8 +49,8 @@ impl ListPage {
     }
 }
 
-/// Decodes a cursor into the slot at which its page starts. Returns `None` if the cursor was issued in another leader
-/// tenure, because that leader may have stored the rows in different slots.
+/// Decodes a cursor into the slot at which its page starts. Returns `None` if leadership changed after the cursor was
+/// issued, because the earlier leader may have stored the rows in different slots.
 fn slot_of(cursor: u64, tenure: u64) -> Option<u32> {
     let slot = u32::try_from(cursor & 0xffff_ffff).expect("32 bits are a u32");
     let same = cursor >> 32 == tenure & 0xffff_ffff;

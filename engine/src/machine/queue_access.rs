@@ -56,7 +56,7 @@ impl Machine {
         self.queues.halted()
     }
 
-    /// All schedules with their numbers, in the order of their next ticks.
+    /// All schedules with their numbers, in the order in which they next fire.
     #[inline]
     pub fn next_ticks(&self) -> impl Iterator<Item = (u64, Schedule<'_>)> {
         self.queues.next_ticks()

@@ -91,8 +91,8 @@ impl Engine {
     /// Proposes adding, draining or forgetting a node, or refuses the request with a reason.
     ///
     /// During a split, adding a new node or draining a running one is refused. Replacing a node or draining one that is
-    /// down stays allowed, because the split cannot finish without every voter of its shard. A drain may also have to
-    /// wait for a new node (`Meta::check_drain`).
+    /// down stays allowed, because the split cannot finish without every voter of its shard. A drain is also refused
+    /// while the new node that must take over its replicas is not ready (`Meta::check_drain`).
     pub(in crate::engine) fn on_node_change(
         &mut self,
         now: Time,
@@ -130,7 +130,8 @@ impl Engine {
             return self.redirect(frame.caller, GroupId::META, effects);
         };
         let shard = &self.shards[at];
-        // Below `Level::SCALING`, skip the review: proposing refuses the request with the standard feature level error.
+        // These requests need `Level::SCALING`. Below it, skip validation, and let `propose_to_meta` refuse the request
+        // with the usual feature level error.
         if shard.state().level() < Level::SCALING {
             return self.propose_to_meta(now, frame, request, effects);
         }

@@ -108,8 +108,8 @@ fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_
     let watch = LockWatch { session: SESSION, fence, waiters_min: u32::MAX, wait_ms, name };
     node.send(LockWatch::KIND, 0, |b| watch.encode(b));
     assert_eq!(node.codes(), []);
-    // The release grants the upgrade with a new fencing token. No later entry mentions the watched token, so the watch
-    // must end now.
+    // Release the other session's hold, which grants the upgrade under a new fencing token. The watch on the old token
+    // must end now with `NotHolder`, because no later entry mentions that token.
     let release = LockRelease { call: call(OTHER, 3), fence: other, name };
     node.send(LockRelease::KIND, 0, |b| release.encode(b));
     assert_eq!(node.codes(), [None, None, Some(Code::NotHolder)]);

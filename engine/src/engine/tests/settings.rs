@@ -219,7 +219,7 @@ fn a_non_voting_initial_member_becomes_an_observer_that_neither_delays_nor_makes
     assert_eq!(trio.shard(2).state().status().cache_entries, 1);
     assert_eq!(trio.transfer_leadership(2), Some(Code::NodeUnknown));
 
-    // Cut off the other voter. The leader must step down although the observer still answers its heartbeats.
+    // Cut off the other voter. The leader must step down although the non-voting node still answers its heartbeats.
     let leader = trio.leader();
     trio.isolate(1 - leader);
     trio.pass(1_000);

@@ -113,7 +113,8 @@ fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     trio.without_ticks = trio.others(leader).into();
     trio.mute.insert(leader);
     trio.until(1_000, |trio| trio.leads(leader));
-    // 3. The leader must not confirm the session, because its successor may never learn of its clock.
+    // 3. The leader must not confirm the session. It has committed no entry, so the next leader may not inherit its
+    //    clock, and could expire the session early.
     assert!(!trio.confirms_session(leader));
 }
 
@@ -232,8 +233,8 @@ fn a_renewal_that_was_refused_is_taken_up_again() {
     let [to, _] = trio.others(leader);
     let before = deadline(trio.shard(leader));
     trio.pass(2_000);
-    // Start a leadership transfer to a paused node. The leader proposes nothing until the transfer times out, so it
-    // cannot log the renewal yet.
+    // Start a leadership transfer to a paused node, then send a session heartbeat. The leader proposes nothing until
+    // the transfer times out, so the session's deadline moves only after that.
     trio.paused.insert(to);
     assert_eq!(trio.transfer_leadership(to), None);
     trio.confirms_session(leader);

@@ -258,7 +258,7 @@ pub(super) fn config_of_node(node: u32) -> EngineConfig {
         incarnation: Incarnation([node as u8; 16]),
         initial_members: (1..=3).map(initial_member).collect(),
         seed: u64::from(node),
-        // Leadership never returns to the preferred node during a test.
+        // Use a delay longer than any test, so that leadership never moves back to the preferred node.
         balance_after: Duration::from_secs(100_000),
         check_every: crate::limits::CHECK_EVERY,
         ..config()

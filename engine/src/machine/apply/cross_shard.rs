@@ -68,8 +68,8 @@ impl Machine {
             {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
-                // A full outbox drops the reply. The sender then times out and retries its topic change, or repeats its
-                // inquiry.
+                // Ignore the error of a full outbox, which loses the reply. The requesting shard recovers: a
+                // coordinator times out and retries its topic change, and a partition repeats its inquiry.
                 self.outbox.write(to, &reply.encode()).ok();
             }
         }

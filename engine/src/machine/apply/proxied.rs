@@ -28,8 +28,8 @@ use wire::message::{
 use wire::{Call, Code, Kind, Request};
 
 const NO_KEY: [u8; 16] = [0; 16];
-/// The error code stored in the idempotency record of a cancelled acquire. Used lease ids also get idempotency records,
-/// and an idempotency key may equal a lease id, so the two kinds of record need different codes.
+/// The error code stored in the idempotency record of a cancelled acquire. It must differ from the code in the records
+/// of used lease ids, because both kinds share one table, and an idempotency key may equal a lease id.
 const CANCELLED: Code = Code::SequenceStale;
 
 /// One attempt at a lock request that may wait. A retry of the request is another attempt.
@@ -140,14 +140,15 @@ impl Machine {
             (it.ttl_ms > 0).then_some((it.ttl_ms, lease)),
             context,
         )?;
-        // An acquire with `keep_ms` keeps its position between polls, so it must join the wait queue even if its
-        // `wait_ms` is 0.
+        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls. Raise a `wait_ms` of
+        // 0 to 1 in that case, so that the acquire joins the queue.
         let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
         let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
         let may_come_late =
             it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
-        // Even a single-lock acquire gets an idempotency record if a session owns it and the caller chose the key. A
-        // delayed duplicate is then not granted again after the release.
+        // Decide whether to store an idempotency record. A single-lock acquire usually needs none, because a retry
+        // finds its grant by the transaction's number. It gets one if the caller chose the key and the owner is a
+        // session (`ttl_ms` is 0), so that a duplicate that arrives after the release is not granted again.
         let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), it.key);

@@ -173,8 +173,9 @@ impl Machine {
         self.end_session(slot, context);
     }
 
-    /// Like `forget_answered`, for calls in the wait window, which have their own sequence numbers. Cancels at most
-    /// [`WINDOW_REPLIES_MAX`] waits. The session's next call in that window cancels any that remain.
+    /// Like `forget_answered`, for the waiting calls that are numbered separately from the session's other calls.
+    /// Cancels at most [`WINDOW_REPLIES_MAX`] of them. The session's next separately numbered call cancels any that
+    /// remain.
     fn forget_answered_separate(&mut self, slot: u32, below: u64, context: &mut ApplyContext<'_>) {
         let mut left = Vec::new();
         while left.len() < WINDOW_REPLIES_MAX as usize
@@ -185,8 +186,8 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends a session. Its ordinary waits end now. Its grants, its messages and the waits in its separate wait window
-    /// are released over as many log entries as needed.
+    /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and its separately
+    /// numbered waiting calls may be many, so they are released over as many log entries as needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.save_session(slot);
         if self.registry.level() < Level::BOUNDED_WORK {

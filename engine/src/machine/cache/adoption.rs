@@ -50,8 +50,8 @@ impl<'a> Adoption<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct AdoptionCursor {
     pool: usize,
-    /// The value that the namespace's `pooled_above` will have once all proposed adoptions are applied. If it has
-    /// another value, the scan of the common pool restarts.
+    /// The expected value of the namespace's `pooled_above` once all proposed `ADOPT` entries are applied. If
+    /// `pooled_above` differs from it, the cursor is stale, and the scan of the common pool restarts.
     above: u64,
     /// The slot of the next entry to scan in the common pool. If that entry has changed, the scan restarts.
     slot: u32,
@@ -123,7 +123,7 @@ impl Cache {
 
     /// Moves an entry from the common pool to the oldest position in `pool`.
     fn move_to_front(&mut self, slot: u32, pool: usize) {
-        // Snapshots store neither the pool nor the rank, so the row need not be saved for a running snapshot.
+        // Skip `save_entry`: only `pool` and `rank` change here, and snapshots store neither.
         let entry = &mut self.entries.rows_mut()[slot];
         assert!(usize::from(entry.pool) == COMMON && pool != COMMON, "it leaves the common pool");
         self.pools[COMMON].leave(slot, entry);

@@ -51,8 +51,9 @@ impl Cache {
     /// The number of bytes to evict from each pool now, in pool order.
     pub(super) fn surpluses(&self) -> impl Iterator<Item = u64> {
         self.limits().enumerate().map(|(number, (pool, limit))| {
-            // During an adoption, do not shrink the common pool below `tolerated`, because its excess may consist of
-            // entries that are about to move to another pool.
+            // While entries are moving to a namespace's new pool, the common pool may be over its limit only because it
+            // still contains them. So evict only its growth above `tolerated`, its lowest size since the budget
+            // changed.
             let floor = if number == COMMON && self.is_adopting() { pool.tolerated } else { 0 };
             if pool.evicts { pool.surplus(limit, floor) } else { 0 }
         })

@@ -296,7 +296,8 @@ impl Cache {
             return View::Refused(Code::KeyUnknown);
         };
         let entry = &self.entries[slot];
-        // The replicated clock has passed the deadline, so no later read can see the entry either.
+        // Report a miss if the entry has expired by the replicated clock. That clock never goes back, so no later read
+        // can see the entry again.
         if entry.deadline <= registry.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
@@ -449,7 +450,7 @@ self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), se
         }
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
-            // Ranks are not stored in snapshots, so change them without saving the old rows for a running snapshot.
+            // Merging changes only the entries' `rank`, which snapshots do not store, so `save_entry` is not needed.
             let entries = self.entries.rows_mut();
             by_version.merge_next(|slot, rank| entries[slot].rank = rank);
         }

@@ -168,8 +168,8 @@ impl Cache {
         }
         for pool in [COMMON, pool] {
             if writes_evict(registry) {
-                // Evict at most as many bytes as the largest write would. The leader evicts the rest of the excess
-                // later.
+                // The new budgets may leave this pool far over its limit. To bound this log entry's work, evict only as
+                // many bytes as the largest write would. The leader evicts the rest later.
                 self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
             }
             self.pools[pool].tolerated = self.pools[pool].bytes;

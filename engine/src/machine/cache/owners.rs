@@ -173,7 +173,8 @@ impl Cache {
         (!may_stay).then_some(owner.near_cache)
     }
 
-    /// Applies an owner's write-back. The owner relies on its lease remaining unchanged if the write-back is refused.
+    /// Applies a write-back from the near cache that owns an entry. A refusal must leave the ownership lease unchanged,
+    /// because the near cache continues to rely on it.
     #[inline(never)]
     pub(super) fn write_back(
         &mut self,

@@ -12,16 +12,16 @@
 use super::CacheEntry;
 use core::cell::Cell;
 
-/// The value at which a read count saturates. It is also the count's mask in [`CacheEntry::reads`]; the other bits
-/// identify the generation in which the entry was last used.
+/// The value at which an entry's read count saturates. It is also the count's mask in [`CacheEntry::reads`]; the other
+/// bits record when the entry was last used.
 pub(super) const READS_MAX: u8 = 3;
 /// The lowest generation stamp, and the increment between stamps. Stamp 0 is never recent.
 const STAMP_STEP: u8 = READS_MAX + 1;
-/// A generation ends once `1 / GENERATION_PART` of the pool's entries have been used.
+/// `Recency` starts a new generation each time `1 / GENERATION_PART` of the pool's entries have been read or added.
 const GENERATION_PART: usize = 8;
 
-/// Tracks which of a pool's entries were used recently. An entry is recent if it carries the stamp of the current or
-/// the previous generation.
+/// Tracks which of a pool's entries were used recently. Time is divided into generations, and each read stamps its
+/// entry with the current one. An entry is recent if it has the stamp of the current or the previous generation.
 pub(super) struct Recency {
     stamp: Cell<u8>,
     stamp_before: Cell<u8>,

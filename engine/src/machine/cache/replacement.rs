@@ -50,15 +50,16 @@ use wire::message::Eviction;
 pub(super) const YOUNG: u64 = 10;
 /// The maximum number of entries that one eviction round inspects.
 const INSPECTED_MAX: usize = 4 * CACHE_SCANNED_MAX;
-/// If near caches had copies of more than `1 / COPIED` of the pool's bytes during a lap of the clock hand, the next lap
-/// is a probe, which invalidates the copies.
+/// If more than `1 / COPIED` of a pool's bytes had copies in near caches during one pass of the eviction scan, the next
+/// pass invalidates those copies. The leader cannot see near-cache reads, so it learns which entries are in use from
+/// those that are fetched again.
 const COPIED: u64 = 4;
-/// The number of consecutive laps of the clock hand without a victim, after which even entries that have a copy in a
-/// near cache may be evicted. That many laps bring every read count down to 0, including the counts of entries that
-/// near caches fetched again after a probe.
+/// The number of consecutive passes of the eviction scan without a victim, after which even entries that have a copy in
+/// a near cache may be evicted. That many passes bring every read count down to 0, even for entries that near caches
+/// fetched again after the scan invalidated their copies.
 const COPIES_SPARED_LAPS: u8 = READS_MAX + 3;
-/// The number of consecutive laps of the clock hand without a victim, after which even recently read entries may be
-/// evicted.
+/// The number of consecutive passes of the eviction scan without a victim, after which even recently read entries may
+/// be evicted.
 const RECENT_SPARED_LAPS: u8 = COPIES_SPARED_LAPS + 1;
 /// The minimum and maximum size of the ghost table, which remembers recently evicted keys. Both are powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
@@ -67,18 +68,18 @@ const GHOSTS_MAX: usize = 1 << 20;
 /// The inputs and results of one round in which the leader chooses cache entries to evict.
 #[derive(Default)]
 pub struct EvictionRound {
-    /// True shortly after an election or after a probe has invalidated the near caches' copies. The leader has then
-    /// seen too few reads to know which entries are in use, so the clock hand pauses.
+    /// True shortly after an election, or after the eviction scan has invalidated the near caches' copies. The leader
+    /// has then seen too few reads to know which entries are in use, so the scan of older entries pauses.
     pub awaits_readers: bool,
     /// The chosen victims, in the format of [`read_victims`].
     pub victims: Vec<u8>,
-    /// The keys that near caches must drop.
+    /// The keys whose near-cache copies must be invalidated, to find out which of them are fetched again.
     pub probed: Vec<Box<[u8]>>,
     /// True if the round stopped at its work limit, so that the next round may start without delay.
     pub is_cut_short: bool,
 }
 
-/// The state of one pass of the clock hand over the old entries.
+/// The state of one pass of the eviction scan (the clock hand) over the entries that were not recently written.
 #[derive(Clone, Copy, Default)]
 struct Lap {
     /// The highest entry version that this lap of the eviction scan covers.
@@ -96,8 +97,8 @@ struct Lap {
 impl Lap {
     /// Returns the next lap of the eviction scan. It ends at entry version `end`. `bytes` is the pool's current size.
     fn next(self, end: u64, bytes: u64) -> Lap {
-        // A probe lap invalidates all near-cache copies. Do not run another until a victim has been found, because the
-        // copies fetched since the last probe are in use.
+        // Decide whether the next lap invalidates all near-cache copies, to find out which are still in use. Do not
+        // repeat that until a victim has been found, because the copies fetched since then are known to be in use.
         let probes = !self.probes && self.without_victim <= 1 && self.copied_bytes > bytes / COPIED;
         let without_victim = self.without_victim.saturating_add(1);
         let spares_copies = without_victim <= COPIES_SPARED_LAPS;
@@ -112,7 +113,8 @@ pub(super) struct Replacement {
     /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new entry early if it has
     /// not been read.
     is_lru: bool,
-    /// The highest version that counts as old. Entries with higher versions are young.
+    /// The highest version that counts as old. Entries with higher versions are young: they were written recently, and
+    /// have not yet been considered for eviction.
     last_old_version: u64,
     /// The slot of the first entry, in version order, whose version is above `last_old_version`.
     young: Option<u32>,
@@ -139,8 +141,8 @@ impl Replacement {
         let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
-        // Make the eviction scan start with a pause, as it does after a probe lap, because the leader has not yet seen
-        // which entries are read.
+        // Set `probes` only to get the pause that follows a lap with this flag. The eviction scan must wait, because
+        // the leader has not yet seen which entries are read.
         self.lap.probes = true;
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);
@@ -252,16 +254,18 @@ impl Pool {
             inspected += 1;
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
             let rests = awaits_readers && self.replacement.rests(entries);
-            // Start a new lap only if no victim was chosen yet. Otherwise the scan would meet the same victims again.
+            // `freed == 0` lets the scan wrap around only if this round has no victim yet. Victims stay in the pool
+            // until the `EVICT` entry is applied, so a second pass would choose them again.
             let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
                 return;
             };
             let entry = &entries[slot];
             let stays = match is_young {
-                // LRU spares a young entry and keeps its read count. The clock hand decides later whether to evict it.
+                // Under LRU, keep a recently written entry and its read count. The scan of older entries decides later
+                // whether to evict it.
                 true if self.replacement.is_lru && !rests => true,
-                // Spare a young entry that was read or is in a near cache. It becomes old, with its read count reset to
-                // 0.
+                // Keep a recently written entry if it was read or is in a near cache. It joins the older entries, with
+                // its read count reset to 0.
                 true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
                 false => self.hand_spares(entry, is_copied(entry.key()), choice),
             };
@@ -348,7 +352,8 @@ impl Pool {
 }
 
 impl Cache {
-    /// The hit counts of the shadow caches, summed over all pools.
+    /// The hit counts of the shadow caches, which simulate the eviction policy that is not in use, summed over all
+    /// pools.
     pub(in crate::machine) fn shadows(&self) -> ShadowStatus {
         let mut all = ShadowStatus::default();
         for pool in &self.pools {

@@ -131,7 +131,8 @@ impl Cache {
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
             for (inspected, change) in changes.enumerate() {
                 let is_full = inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX;
-                // After a split, both shards have all earlier changes. Each shard reports only its own keys.
+                // Also skip keys that this shard does not own. After a split, its change log still has the earlier
+                // changes of keys that now belong to the other shard.
                 let is_watched = change.key.starts_with(watch.prefix) && registry.owns(change.key);
                 if is_full || (is_watched && !self.append_change(&change, &mut rows)) {
                     cursor = change.number;

@@ -3,8 +3,8 @@
 use crate::limits::{SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use alloc::collections::BTreeMap;
 
-/// Freeing this many bytes takes about as long as copying one byte. Freeing takes time because pages are returned to
-/// the operating system.
+/// The ratio by which freeing memory is cheaper than copying it: freeing 16 bytes is charged like copying one. Freeing
+/// is charged at all because returning pages to the operating system takes time.
 const FREED_PER_COPIED_BYTE: usize = 16;
 
 /// The budget for one slice, that is, for the part of a long job that runs in one loop iteration.

@@ -327,8 +327,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         walk.save(slot, bytes);
     }
 
-    /// Marks the row that the walk yielded last as only partly written, so that it must still be saved before it
-    /// changes. `None` clears the mark.
+    /// Records that the running snapshot has written only part of the row at `slot`, so that the row must still be
+    /// saved before it changes. `None` means that no row is partly written.
     pub(in crate::machine) fn set_open(&mut self, slot: Option<u32>) {
         let walk = self.walk.as_mut().expect("a row is handed out by a walk");
         walk.open = slot;
@@ -455,7 +455,8 @@ mod tests {
 
     #[test]
     fn the_cluster_id_does_not_let_a_client_choose_colliding_keys() {
-        // A seed that a client could derive from the cluster id.
+        // Build keys that collide under a seed derived from the cluster id, which clients know. The table must still
+        // spread them, because its hash is keyed with a secret.
         let seed = xxhash_rust::xxh64::xxh64(&[7; 16], 0);
         let keys: Vec<Vec<u8>> = (0..1_000).map(|n| colliding(seed, n)).collect();
         let hashes: BTreeSet<u64> =

@@ -79,7 +79,8 @@ impl Locks {
         let deadline = context.now + millis(wait_ms);
         let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
         if registry.level() >= Level::EXTENDED_LOCKS {
-            // The upgrade has become the first waiter, so update the deferred job that serves the first waiter.
+            // The upgrade has gone ahead of all other waiters and cannot be served yet, so cancel any deferred job that
+            // was going to serve the previous first waiter.
             self.update_unserved(registry, lock);
         }
         Verdict::Later(waiter)

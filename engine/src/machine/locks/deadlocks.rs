@@ -69,7 +69,8 @@ impl Locks {
     #[cold]
     fn check_suspects(&mut self, registry: &mut SessionRegistry, context: &mut ApplyContext<'_>) {
         let mut budget = CYCLE_VISITS_MAX;
-        // Refusing a wait may grant the lock to other waiters, which must then be checked for cycles too.
+        // `suspects` can grow during this loop: refusing a wait may grant the lock to other waiters, which must then be
+        // checked for cycles too.
         while let Some(owner) = self.suspects.pop() {
             while let Some(cycle) = self.find_cycle(registry, owner, &mut budget) {
                 self.refuse_youngest(registry, cycle, context);

@@ -108,7 +108,7 @@ impl Locks {
 pub(super) enum LockLookup {
     /// The lock has no row, and so no holder.
     Free,
-    /// The lock is stored in this slot, and has no overdue grants or waits.
+    /// The lock is stored in this slot, and no overdue grant or wait has to end before the operation proceeds.
     Held(u32),
     /// The step budget ran out before all of the lock's overdue grants and waits were ended.
     Unfinished(u32),

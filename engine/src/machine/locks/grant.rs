@@ -18,13 +18,14 @@ pub(super) struct Grant {
     session: u32,
     transaction: u64,
     fence: NonZeroU64,
-    /// The time at which the lease expires or, for a provisional grant, by which it must be claimed; [`Elapsed::MAX`] =
-    /// never.
+    /// The time at which the lease expires; [`Elapsed::MAX`] = never. For a provisional grant, which no caller has
+    /// received yet, it is the time by which a poll must claim the grant.
     pub(super) deadline: Elapsed,
     /// The time at which the lock was granted; [`Elapsed::ZERO`] if the shard's feature level was then below
     /// `Level::EXTENDED_LOCKS`.
     pub(super) since: Elapsed,
-    /// The re-entrancy count: the number of unreleased acquires. 0 marks a provisional grant (`proxied.rs`).
+    /// The re-entrancy count: the number of unreleased acquires. 0 marks a provisional grant, which no caller has
+    /// received yet (`proxied.rs`).
     pub(super) count: u32,
     /// The number of semaphore permits that the grant has taken.
     pub(super) weight: u32,

@@ -351,7 +351,7 @@ impl Locks {
         value: Option<&[u8]>,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        // A release does not need to expire the grants of other owners first.
+        // Unlike an acquire, skip `find_and_expire`: a release depends only on the caller's own grant.
         let slot = match self.grant_with_fence(registry, session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
@@ -490,7 +490,8 @@ impl Locks {
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
         let requested = lease_deadline(claim.lease_ms, now);
-        // Claiming a provisional grant replaces its deadline. Otherwise the longer lease applies.
+        // A provisional grant's deadline was only the time limit for claiming it, so the requested lease replaces it.
+        // For an ordinary re-entrant acquire, the longer lease applies.
         let deadline = if is_claim { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
@@ -627,7 +628,8 @@ impl Locks {
             self.make_provisional(registry, lock, owner, until);
         }
         registry.end_wait(self.waitlist(lock), waiter, outcome, context);
-        // The owner may have further waits, for this lock or for others.
+        // If the new holder has other waiting calls, answer those for this lock. Its waits for other locks may now form
+        // a cycle, so queue it for the deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);

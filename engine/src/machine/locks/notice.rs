@@ -36,7 +36,7 @@ impl Locks {
             };
         };
         assert!(self.grants[grant].lock == lock, "it is a grant of this lock");
-        // The holder's own upgrade is first in the waitlist, and is not reported to the holder.
+        // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first in the waitlist.
         let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
         let own = usize::from(upgrades);
         let waitlist = &self.locks[lock].waitlist;

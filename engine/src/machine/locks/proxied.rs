@@ -35,7 +35,8 @@ impl Locks {
             let owner = Owner { session: call.session, transaction };
             let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
             let grant = &mut self.grants[grant.expect("it was just granted")];
-            // One release must free the grant, however often the acquire was retried.
+            // If this call was a retry, `acquire` counted it as re-entrant. Undo that, so that one release frees the
+            // grant however often the acquire was retried.
             grant.count = (grant.count - 1).max(1);
         }
         verdict
@@ -58,9 +59,9 @@ impl Locks {
         self.lapse_at(registry, slot, until);
     }
 
-    /// Handles the case in which an owner has just been granted a lock, and has a second wait for it with no poll
-    /// pending. The grant's acquire count is not raised, because that wait's next poll will raise it. If the grant is
-    /// provisional, its deadline is extended to at least `until`.
+    /// Resolves a second wait of an owner that has just been granted the lock, when no gateway is currently polling
+    /// that wait. The grant's acquire count is not raised, because the next poll will raise it. If no caller has
+    /// received the grant yet, it is kept until at least `until`, so that the poll can still claim it.
     #[cold]
     pub(super) fn await_claim(
         &mut self,

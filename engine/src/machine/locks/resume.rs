@@ -61,7 +61,8 @@ impl Locks {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);
         }
-        // The previous owner may have a waiting upgrade, which must now be refused.
+        // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that owner no longer holds
+        // the lock.
         self.advance(registry, lock, context);
         Outcome::Done { token }
     }

@@ -171,8 +171,8 @@ impl Locks {
                 let lock = self.locks.get(slot)?;
                 let party = match lock.grants.first() {
                     Some(oldest) => held_by(registry, &self.grants[oldest], lock.mode, now),
-                    // A lock without grants is listed only while a minimum hold blocks it, not if it merely has a value
-                    // or a deferred waiter.
+                    // List a lock without grants only while an ended grant's minimum hold time blocks it. Skip a row
+                    // that exists only for its stored value, or for a waiter that has yet to be served.
                     None => {
                         let (opens, fence) = lock.extras.as_ref()?.closed?;
                         closed_placeholder(opens, fence, now)
@@ -204,8 +204,8 @@ fn held_by<'a>(
         number: grant.fence(),
         since_ms: since_ms(grant.since, now),
         left_ms: left_ms(grant.deadline, now),
-        // A provisional grant is shown as a holder with a lease and one acquire, because clients interpret 0 acquires
-        // as a waiter.
+        // Show at least one acquire. A grant that no caller has received yet has a count of 0, and clients would
+        // mistake its holder for a waiter.
         acquires: grant.count.max(1),
         weight: grant.weight,
         mode,

@@ -10,8 +10,8 @@
 //! group          leader u16 | voters u8 | voters x u16 | observers u8 | observers x u16, as positions among the profiles
 //! ```
 //!
-//! It begins with META_SETTINGS, in which the leader records the values of the bootstrap. The placement starts as that of the ring, so
-//! reaching the level moves nothing.
+//! This state is created by the `META_SETTINGS` entry, in which the leader records the settings given at bootstrap. The stored
+//! placement starts as the one that lower levels compute by consistent hashing, so reaching the level moves no replica.
 //!
 //! # Invariants
 //!
@@ -81,7 +81,8 @@ impl Meta {
         match (self.has_settings(), own.replicas) {
             (true, _) => own,
             (false, 0) => bootstrap.clone(),
-            // A cluster restored from a backup keeps all settings except the cache size.
+            // Settings exist although the log has not recorded any, so they were restored from a backup. Use them,
+            // except for the cache size, which a restore does not keep.
             (false, _) => Settings { cache_total_bytes: bootstrap.cache_total_bytes, ..own },
         }
     }

@@ -23,8 +23,9 @@ impl Meta {
         placement::redirect(before, &self.candidates(), &self.settings, blocked)
     }
 
-    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. A cluster that still
-    /// has its initial ring placement is not rebalanced, because none of its replica moves was redirected.
+    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. Also returns `None`
+    /// while the placement is still the initial one from consistent hashing, because no replica move was redirected
+    /// then.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
         let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
         let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());

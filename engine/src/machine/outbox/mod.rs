@@ -73,9 +73,9 @@ impl Outbox {
 
     /// True if there is room to forward a message to a child shard, one that was split off from this shard.
     ///
-    /// Each child has its own allowance, separate from the outbox's limits. Accepting a message can require forwarding
-    /// it, so without that allowance two shards whose outboxes are full of messages for each other could deadlock.
-    /// Forwarding itself cannot deadlock, because it goes only to higher-numbered shards.
+    /// Each child has its own allowance, separate from the outbox's limits. Without it, shards A and B could deadlock:
+    /// both outboxes are full of messages for each other, and neither shard can accept one, because it has no room to
+    /// forward it. Forwarding itself cannot deadlock, because it goes only to higher-numbered shards.
     pub(super) fn can_forward(&self, to: GroupId) -> bool {
         self.sent.get(&to).is_none_or(|sent| sent.waiting.len() < OUTBOX_BATCH_MAX)
     }

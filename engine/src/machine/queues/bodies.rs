@@ -39,7 +39,8 @@ const ABSENT: u32 = u32::MAX;
 pub struct BodyAt(pub(super) u64);
 
 impl BodyAt {
-    /// Marks a body that is stored in its message's row, because it was pushed at a feature level without pages.
+    /// Marks a body that is stored in its message's row, because it was pushed below `Level::TOPICS`, which introduced
+    /// pages.
     pub(super) const INLINE: BodyAt = BodyAt(0);
 
     /// The page's number, from 1.

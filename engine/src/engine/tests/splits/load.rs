@@ -16,7 +16,7 @@ const MESSAGE_BYTES: usize = 3_000;
 
 /// A session that increments its own counter, one call at a time, and retries each call until it succeeds.
 struct Writer {
-    /// The counter's value. It equals the number of the writer's last answered call.
+    /// The counter's value. It equals the sequence number of the writer's last answered call.
     count: u64,
     open: Option<(u64, Time)>,
     done_at: Time,

@@ -115,9 +115,9 @@ impl Archive {
             return;
         }
         let prefix = &bytes_of(left.low)[..length];
-        // If the common prefix ends inside an identifier (`log/17`, `log/18`), cover the whole prefix, because `log/19`
-        // is likely to follow. If it ends at a separator (`log/1`, `log/2`), cover only the two ranges, to leave out
-        // unrelated keys such as `log/level`.
+        // Choose how wide the merged range is. If the common prefix ends inside an identifier (`log/17`, `log/18`),
+        // cover the whole prefix, because `log/19` is likely to follow. If it ends at a separator (`log/1`, `log/2`),
+        // cover only the two ranges, to leave out unrelated keys such as `log/level`.
         match prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
             true => self.join_prefix(prefix),
             false => self.join(left.low, right.high),

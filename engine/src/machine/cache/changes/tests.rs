@@ -84,8 +84,8 @@ fn a_quiet_prefix_outlasts_the_traffic_of_other_keys() {
 fn no_change_is_left_out_whatever_the_keys_are() {
     for seed in 0..2 {
         let (mut it, mut random) = (Modelled::default(), Random::new(seed));
-        // Some characters are rare, so that some prefixes seldom change. Some keys differ only after the bytes that the
-        // archive compares.
+        // Generates a random key. Some characters are rare, so that some prefixes seldom change. Some keys differ only
+        // after the leading bytes that the archive compares.
         let key = |random: &mut Random| -> String {
             let mut character =
                 || b"a/1b:\0c2"[random.u32(1..).leading_zeros() as usize % 8] as char;

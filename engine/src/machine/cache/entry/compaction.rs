@@ -24,7 +24,7 @@ use alloc::boxed::Box;
 const IDLE_PART: u64 = 8;
 /// The number of size classes: one for each block size, then four for each power of two up to the largest value size.
 const CLASSES: usize = INLINE_CAPACITIES.len() + 4 * 21;
-/// The minimum number of free blocks at which a sweep packs a chunk.
+/// The minimum number of free blocks at which compaction reallocates a chunk without its free blocks.
 const PACKED_FROM: u32 = 4;
 
 /// Counts of the bytes that were freed and not yet reused, by size class.
@@ -107,7 +107,7 @@ impl Sweep {
 }
 
 impl Blocks {
-    /// Records an allocation. If the allocation grows the heap, the sweep advances in proportion to the growth.
+    /// Records an allocation. If the allocation grows the heap, does compaction work in proportion to the growth.
     #[inline]
     pub(super) fn on_allocated(&mut self, class: Class) {
         let idle = &mut self.idle;

@@ -37,8 +37,8 @@ impl Charge {
     /// The charge of an entry that was last written while the feature level was below `Level::EVICTION_CONTROL`.
     pub(in crate::machine::cache) const FLAT: Charge = Charge(0);
 
-    /// Returns an entry's charge after a write whose key and value total `bytes`. A new entry begins as
-    /// [`Charge::FLAT`].
+    /// Returns an entry's charge after a write whose key and value total `bytes`. An entry that is already charged for
+    /// a block size keeps it. [`Charge::FLAT`], with which a new entry also begins, becomes the block size for `bytes`.
     #[inline]
     pub(in crate::machine::cache) fn after_write(self, bytes: usize) -> Charge {
         if self == Charge::FLAT { Charge(size_for(bytes) as u8 + 1) } else { self }

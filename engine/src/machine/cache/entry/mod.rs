@@ -52,7 +52,8 @@ pub(super) struct CacheEntry<Room: ?Sized = [u8]> {
     key_length: u16,
     /// The index of the entry's pool, derived from the key and version.
     pub(super) pool: u8,
-    /// The read count and [recency](crate::machine::cache::recency) stamp. Not replicated.
+    /// The entry's read count (low two bits), and a stamp that shows how [recently](crate::machine::cache::recency) it
+    /// was used. Not replicated.
     pub(super) reads: Cell<u8>,
     pub(super) charge: Charge,
     /// The number of inline bytes in use.
@@ -126,7 +127,8 @@ impl CacheEntry {
         match self.spilled.take() {
             None => self.spilled = Some([&self.inline[..from], value].concat().into()),
             Some(spilled) if kept == 0 => self.fill(&spilled[..from], value),
-            // The allocator can usually grow in place, so a small append does not copy a large value.
+            // Resize the existing allocation. The allocator can usually grow it in place, so a small append does not
+            // copy a large value.
             Some(spilled) => {
                 let mut bytes = spilled.into_vec();
                 bytes.reserve_exact(value.len());
@@ -365,7 +367,7 @@ impl Blocks {
     }
 
     fn open_chunk(&mut self, size: usize) -> usize {
-        // Reuse a packed chunk's free slots before adding new ones, so that slot numbers stay bounded.
+        // Prefer expanding a compacted chunk back to full size over adding a chunk, so that slot numbers stay bounded.
         if let Some(&number) = self.packed[size].first() {
             self.move_chunk(number, size, false);
             return number;
