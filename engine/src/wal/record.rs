@@ -25,8 +25,8 @@
 //!                 of the replica's incarnation
 //! ```
 //!
-//! In a record of entries, `extra` is one more than the number of entries at the log's end, including these, that were not known to be
-//! committed. 0 means unknown. Older builds neither write nor read it.
+//! In a record of entries, `extra` encodes the commit index at the time of the append, as `last - commit + 1`. For
+//! example, 1 means that the whole log was committed. 0 means unknown. Older builds neither write nor read this value.
 //!
 //! A replica record starts a new incarnation of the group's replica, and voids all earlier records of that group. An incarnation
 //! of zero means that this engine has no replica of the group.

@@ -176,11 +176,11 @@ fn newer(got: u32) -> WalError {
     WalError::NewerFormat { got, known: batch::VERSION }
 }
 
-/// Returns the first page of each torn batch. These pages must be zeroed, because a later write could otherwise supply
-/// the batch's missing pages.
+/// Returns the first page of each torn batch, for the caller to zero. If a torn batch's header stayed on disk, a later
+/// write of the same data could supply its missing pages, and the discarded batch would become valid.
 ///
-/// Fails if a batch that is newer than the last replayed one is intact, because replay should have reached it. Either
-/// its segment's first batch is unreadable, or the disk wrote it to the wrong place.
+/// Fails if it finds an intact batch that is newer than the last replayed one, because replay should have reached that
+/// batch. Either the first batch of its segment is unreadable, or the disk wrote it to the wrong place.
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -195,8 +195,9 @@ fn find_torn(
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.wal == id;
-            // Compare the segment number too. An older build did not zero torn batches, so a torn batch that opened the
-            // next segment may have a lower number than the last replayed batch.
+            // A batch also counts as later if it opened a segment after the newest live one, whatever its batch number.
+            // An older build did not zero torn batches. It may have left one in the next segment, and then written
+            // higher-numbered batches to the current segment.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;
@@ -220,13 +221,15 @@ fn find_torn(
     Ok(torn)
 }
 
-/// Checks that the recovered WAL reaches its high-water mark.
+/// Checks that recovery has found the batch that the high-water mark records as synced. `found` is the number of the
+/// last replayed batch.
 fn check_high_water_mark(
     high_water_mark: Option<HighWaterMark>,
     live: &[Head<'_>],
     found: Position,
 ) -> Result<(), WalError> {
-    // A nonzero high-water mark is enforced even if the segments look like a new WAL.
+    // Skip the check only if the high-water mark is missing or zero. Blank segments are no reason to skip it: with a
+    // nonzero high-water mark, they mean that synced data was lost.
     let Some(high_water_mark) = high_water_mark.filter(|it| it.position > Position::ZERO) else {
         return Ok(());
     };

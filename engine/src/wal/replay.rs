@@ -37,7 +37,7 @@ pub(super) struct Replayed {
     pub ends: Vec<usize>,
     /// The highest batch number found in the header of any torn batch after `last`.
     pub torn: Position,
-    /// True if the last batch contains no record of any group.
+    /// True if the last batch contains no record of any group, like the empty batch that `Wal::mark` requests.
     pub marked: bool,
 }
 
@@ -150,8 +150,8 @@ impl Replayed {
         self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
     }
 
-    /// Adds a group that a split has created, and returns its position. A group whose id is out of range is only looked
-    /// up.
+    /// Returns the position of `group` in `self.groups`. Adds the group if it is unknown, because a split may have
+    /// created it. Returns `None` for an unknown group whose id is above `SHARDS_MAX`.
     fn admit(&mut self, group: GroupId) -> Option<usize> {
         if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }

@@ -1,21 +1,24 @@
 //! Space reservations: how much a batch may hold, and how many segments are kept in reserve.
 //!
-//! Freeing a segment itself writes to the WAL: snapshot records, and entries carried out of the oldest segment. Space for that is
-//! reserved in two places:
+//! Freeing the oldest segment itself writes to the WAL: snapshot records, and copies of the segment's entries that are
+//! still needed ("carried" entries). Space for these writes is reserved in two places:
 //!
-//! - **In the batch.** Client entries may fill half of it, and carried entries all of it except two reserves. One reserve is for leaders'
-//!   internal entries, so that they fit even if other entries use their full share in every iteration. The other is for votes, truncations
-//!   and snapshots.
-//! - **In segments.** Entries are accepted only while [`SEGMENTS_RESERVED`] segments stay unused after them. At most one segment's
-//!   contents have to be carried. That uses part of the reserve, and frees a whole segment. Votes and the first entries of terms are
-//!   always accepted, and each batch takes a page. So after the start of the last segment they wait for a batch that reclaims space.
+//! - **In the batch.** Client entries may fill half of a batch. Carried entries may fill all of it except two reserves.
+//!   One reserve is for leaders' internal entries, so that they fit even if other entries use their full share in every
+//!   iteration. The other is for votes, truncations and snapshots.
+//! - **In segments.** Entries are accepted only if [`SEGMENTS_RESERVED`] segments stay unused afterwards. Freeing a
+//!   segment carries at most that segment's contents, so it uses part of the reserve and gains a whole segment.
 //!
-//! So a WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
+//! Votes and the first entry of each term are always accepted. Each batch takes at least a page, so repeated elections
+//! could use up the reserved segments. To prevent that, once an eighth of the last allowed segment is used, the pending
+//! batch is written only if it helps to free a segment.
+//!
+//! A WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
 //!
 //! 1. Uncommitted entries take at most a quarter of the space for entries ([`Wal::tail_bytes_max`](super::Wal::tail_bytes_max)).
 //!    In the smallest WAL that is half a segment.
-//! 2. Each record of entries includes the commit index. So after a restart, node 1 knows that all other entries are committed.
-//! 3. A snapshot replaces the committed entries. The rest is carried to the newest segment, or fills half of the next one.
+//! 2. Each record of entries includes the commit index, so even a restarted node knows that all other entries are committed.
+//! 3. A snapshot replaces the committed entries. The uncommitted ones are carried to the newest segment, or fill half of the next one.
 //! 4. No older segment is needed now, and nothing more is carried until the newest one is full.
 
 use super::batch::{BATCH_HEADER_BYTES, PAGE_BYTES};

@@ -110,8 +110,8 @@ impl Segments {
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
     }
 
-    /// Opens the next segment, if one is free. A sparse segment that the WAL leaves before it is full stays live until
-    /// a batch frees it.
+    /// Opens the next segment, and prefers a zero-filled file to a sparse one. Returns false if no segment is free. The
+    /// previous segment stays live until a batch frees it, even if it is sparse and was left before it was full.
     pub fn open(&mut self, seed: u64) -> bool {
         let is_sparse = self.ready.is_empty();
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {

@@ -40,7 +40,7 @@ fn compare(options: &Options) -> Result<()> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hangup = signal(SignalKind::hangup())?;
-        // Dropping the run's future stops the servers and removes their data.
+        // If a signal arrives first, `select!` drops the run's future, which stops the servers and removes their data.
         tokio::select! {
             report = run::run(options) => report,
             _ = interrupt.recv() => bail!("interrupted by SIGINT"),

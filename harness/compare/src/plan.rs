@@ -81,8 +81,8 @@ impl System {
         matches!(self, System::TercetResp | System::TercetRespSingle)
     }
 
-    /// Returns the two systems that the report compares in this system's rows, as (Tercet configuration, other
-    /// product). `None` for Tercet with its native client, which is the baseline.
+    /// Returns the two systems whose throughput ratio the report shows in this system's rows, as (Tercet configuration,
+    /// other product). Returns `None` for Tercet with its native client, which is the baseline.
     pub fn pair(self) -> Option<(System, System)> {
         if self.is_tercet_resp() {
             return Some((self, System::Valkey));

@@ -280,8 +280,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the step that follows `done`. Not for load slots that take several locks: their next step depends on
-    /// which locks they hold.
+    /// Returns the step that follows `done`. Does not apply to scenarios that hold several locks at once, in which the
+    /// next step depends on the locks already held.
     pub fn next(self, done: Step, random: u64) -> Step {
         match (self, done) {
             (_, Step::Acquire | Step::AcquireShared | Step::AcquirePermit) => Step::Release,

@@ -99,7 +99,8 @@ mod tests {
         let (zipf, mut random) = (Zipf::new(1_000, 0.99), Random::new(5));
         let mut drawn = vec![0u32; 1_000];
         (0..DRAWS).for_each(|_| drawn[zipf.draw(&mut random) as usize] += 1);
-        // Chi squared with 999 degrees of freedom has a mean of 999, and exceeds 1,250 once in ten million trials.
+        // Compare the counts with the expected ones in a chi-squared test. With 999 degrees of freedom, the statistic
+        // has a mean of 999, and exceeds 1,250 once in ten million trials.
         let off: f64 = shares(1_000, 0.99)
             .into_iter()
             .zip(&drawn)

@@ -354,7 +354,8 @@ fn no_more_segments_than_allowed_are_asked_for() {
 
 #[test]
 fn a_number_of_a_torn_batch_is_never_given_again() {
-    // `World` asserts that no batch number repeats. Here only the tail of each batch survives.
+    // Each crash below keeps only the batch's second page, so recovery cannot read the torn batch's number from its
+    // header. `World` asserts that no batch number is used twice.
     let mut world = World::new();
     world.entries(0, 10, 1000);
     world.turn();

@@ -83,7 +83,8 @@ fn run(world: &mut World, op: &Op) {
             let g = &world.now[group as usize];
             let first = g.snapshot.0 + 1 + skip;
             let last = (first + count - 1).min(g.last());
-            // Rewriting entries at the WAL's end is optional here and uses space, so do it only if there is room.
+            // This random carry is not needed to free a segment, so it must not use the reserved space. Skip it unless
+            // ordinary entries of the same size would fit.
             if first <= last && world.wal.has_room(g.entries(first, last).len()) {
                 world.carry(group, first, last);
             }
@@ -136,7 +137,7 @@ proptest! {
             run(&mut world, op);
         }
         world.crash(kept);
-        // The WAL still works: after two iterations everything is durable.
+        // Check that the WAL still accepts records: a new vote must be durable after two iterations.
         world.vote(0, Some(1));
         world.turn();
         world.turn();

@@ -185,7 +185,8 @@ fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_forei
     world.seal();
     let write = world.write.expect("a record is pending");
     world.sync();
-    // Change the WAL id, seed, segment, batch number and page, one at a time.
+    // Corrupt one field of the batch header at a time, and repair the checksum. The offsets are those of the WAL id,
+    // seed, segment number, batch number and page.
     for (field, is_damage) in [(16, false), (24, true), (32, true), (40, false), (56, true)] {
         let mut disk = world.disk.clone();
         let at = write.offset as usize;
@@ -258,7 +259,8 @@ fn a_missing_segment_is_damage_and_so_is_one_that_is_there_twice() {
         *file(&mut disk, slot) = zeros();
         live += usize::from(open(&disk, 9).is_err());
     }
-    // Without a high-water mark, only the loss of the newest segment goes undetected.
+    // `live` counts the segments whose loss was detected. That must be every live segment but the newest, whose loss
+    // only a high-water mark would reveal.
     assert_eq!(live + 1, world.wal.status().segments_live as usize);
     let mut disk = world.disk.clone();
     let newest = disk.values().max_by_key(|bytes| segment_number(bytes));
@@ -309,7 +311,7 @@ fn a_newer_format_is_named_and_a_flipped_version_is_not_taken_for_one() {
     let mut disk = world.disk.clone();
     file(&mut disk, second_last.slot)[second_last.offset as usize + 8] ^= 2;
     damaged(&disk);
-    // With a matching checksum, the batch counts as a newer format.
+    // Now raise the version and repair the checksum. Recovery must report a newer format instead of damage.
     let last = writes[writes.len() - 1];
     for write in [second_last, last] {
         let mut disk = world.disk.clone();

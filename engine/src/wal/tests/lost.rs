@@ -69,8 +69,8 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
             let same_use = opened(bytes) == opened(&world.disk[slot]);
             match open_with(&disk, copies(&world.high_water_marks), 9) {
                 Err(_) => noticed += 1,
-                // Only a later batch proves that a batch was synced, so losing the newest segment's tail is
-                // undetectable.
+                // Reverting the newest segment removed only its last batches. Recovery cannot detect that, because only
+                // a later batch would prove that they were synced.
                 Ok(_) if *slot == newest && same_use => {}
                 Ok((_, found)) => {
                     let whole = without_commit(found) == without_commit(world.now.clone());
@@ -172,7 +172,8 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
                 assert!(without_commit(found) == without_commit(expected.clone()), "{what}");
                 whole
             };
-            // While the batch is being written, any subset of its pages may be on the disk.
+            // Simulate a power failure during the batch's write. Recovery must succeed with any subset of its pages on
+            // the disk.
             let (blank, before) = (world.disk.clone(), world.high_water_marks.clone());
             let pages = write.length / batch::PAGE_BYTES;
             for kept in 0..1u64 << pages.min(8) {
@@ -180,7 +181,8 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
                 world.put_on(&mut disk, write, |page| kept >> page & 1 == 1);
                 there(&disk, &before, "a torn batch");
             }
-            // The batch is synced, and the copies of the high-water mark are written one after the other.
+            // Simulate a power failure after the batch's sync, while the copies of the high-water mark are written one
+            // after the other. Tear each copy at every byte.
             let mut disk = blank;
             world.put_on(&mut disk, write, |_| true);
             let mut high_water_marks = before;

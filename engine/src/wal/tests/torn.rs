@@ -50,7 +50,9 @@ fn a_torn_batch_is_not_completed_by_the_next_one_in_its_place() {
 
 #[test]
 fn a_torn_batch_never_comes_back_whatever_is_written_after_it() {
-    // Part of a batch survives, then part of another batch that differs only in its header.
+    // Write the same entry twice, and crash during each write. The first crash keeps the pages in the mask `kept`. The
+    // second keeps the remaining pages, except the header page. Recovery must not combine the two parts into a valid
+    // batch.
     for kept in 1..64u64 {
         let mut world = World::new();
         world.entries(0, 1, 10);

@@ -73,7 +73,7 @@ pub async fn drain(sessions: Sessions, ledger: &Arc<Ledger>) -> Result<Outcome> 
         let (mut backlog, mut progress) = (client.ledger.backlog(), start);
         let mut began = Instant::now();
         while backlog > 0 && progress.elapsed() < STALL_MAX {
-            // A wait that ends without a message counts towards the latency of the next delivery.
+            // If no message arrives, the latency timer keeps running, so the wait counts towards the next delivery.
             match client.consume().await {
                 Ok(false) => {}
                 Ok(true) => {

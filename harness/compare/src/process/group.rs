@@ -139,7 +139,8 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         let (pids, deadline) = (self.pids(), Instant::now() + ATTEMPT_MAX);
-        // The watchdog has not been reaped, so its id cannot have been reused for another group.
+        // Kill the process group, whose id is the watchdog's pid. The watchdog has not been reaped yet, so the kernel
+        // cannot have given this id to another group.
         let _ = kill_process_group(Pid::from_child(&self.watchdog), Signal::KILL);
         for child in self.servers.iter_mut().map(|(_, child)| child).chain([&mut self.watchdog]) {
             // Kill each child directly too, in case it has left the process group.

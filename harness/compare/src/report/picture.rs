@@ -19,7 +19,7 @@ const TERCET: RGBColor = RGBColor(31, 125, 225);
 const PEER: RGBColor = RGBColor(160, 168, 178);
 const RANGE: RGBColor = RGBColor(217, 119, 6);
 
-// Sizes are in pixels.
+// The chart's margin. This size and the following ones are in pixels.
 const MARGIN: i32 = 10;
 const HEADER_HEIGHT: i32 = 62;
 const PANEL_WIDTH: i32 = 440;

@@ -4,7 +4,7 @@ use super::table::{Table, number};
 use super::*;
 use crate::plan::{Case, Operation};
 
-/// Builds one 64-client sample for each of `rates`. Each sample belongs to the next round.
+/// Builds one 64-client sample per round. `rates` lists the throughput in each round.
 fn samples(system: System, operation: Operation, rates: &[f64]) -> Vec<Sample> {
     let case = Case { system, operation, clients: 64 };
     let sample = |(round, &per_second)| {
@@ -36,7 +36,8 @@ fn a_ratio_pairs_the_samples_of_one_round() {
         samples(System::Tercet, Operation::Put, &[80.0, 200.0, 90.0]),
         samples(System::Etcd, Operation::Put, &[10.0, 20.0, 30.0]),
     ]);
-    // Dividing the two systems' medians, instead of pairing samples by round, would give 4.5.
+    // The ratio is the median of the per-round ratios, which is 8. Dividing the two systems' median throughputs would
+    // give 4.5.
     assert_eq!(goal(&report, Operation::Put), (System::Etcd, Some(8.0), Verdict::Met));
 }
 

@@ -1,8 +1,8 @@
-//! One Valkey or Redis server that syncs its append-only file before it answers a write.
+//! The driver for one Valkey or Redis server that syncs its append-only file before it answers a write.
 //!
-//! Its replication is asynchronous, so it is compared with one Tercet node. A lock pair follows its recipe for a single
-//! instance: `SET NX PX` with a unique token, and a script that deletes the key if it still has that token.
-//! The same client drives Tercet's Redis port.
+//! Valkey's replication is asynchronous, so it is compared with one Tercet node. Locks follow Redis's recipe for a
+//! single instance: `SET NX PX` with a unique token acquires the lock, and a script releases it by deleting the key if
+//! it still has that token. The same client drives Tercet's Redis port.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::limits::{ATTEMPT_MAX, LEASE};

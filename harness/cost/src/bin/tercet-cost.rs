@@ -403,7 +403,8 @@ impl Node {
         let number = client * DEPTH;
         let (session, sequence) = self.stamp(number);
         let begun_ms = if watched { self.now.0 / 1_000_000 } else { 0 };
-        // `answered_below` is one call behind, because this client's preceding release has not been answered yet.
+        // `answered_below` tells the server which replies the client has received. It must exclude the previous call, a
+        // release that has not been answered yet.
         let (answered_below, transaction, ahead_max) = ((sequence - 1).max(1), sequence, u32::MAX);
         let (wait_ms, lease_ms, mode) = (60_000, 0, LockMode::Exclusive);
         let name = &name("lines", client % ENTRIES)[..];
@@ -571,14 +572,14 @@ fn config(size: Size) -> EngineConfig {
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
         queue_budget: engine::engine::QueueBudget::AMPLE,
-        // The server's defaults.
+        // Check for slow requests and trace none, as `tercetd` does by default.
         observed: Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
         balance_after: Duration::from_secs(5),
         profile: wire::cluster::Profile::plain(1),
         check_every: engine::limits::CHECK_EVERY,
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,
-        // Large enough that no run needs a snapshot or an eviction.
+        // Make the WAL and the cache so large that no run needs a snapshot or an eviction.
         segments_max: 4_096,
         cache_bytes_max: (size.keys * 512).max(64 << 20),
     }

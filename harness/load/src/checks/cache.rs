@@ -72,7 +72,7 @@ impl CacheCheck {
         Violation::new("line-lost", text)
     }
 
-    /// Reports a value whose embedded markers show that it was never written.
+    /// Returns the violation for a get that returned a corrupt value: one that no put has written.
     ///
     /// # Errors
     /// `value-torn`, always.

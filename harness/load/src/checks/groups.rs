@@ -13,7 +13,7 @@ pub struct Handed {
     pub place: usize,
     /// The message's partition, and its id within that partition.
     pub id: (u32, u64),
-    /// The delivery number.
+    /// The number of times that the message has been delivered, including this delivery.
     pub delivery: u32,
     /// The earliest time at which the delivery can end, in milliseconds. [`GroupCheck::may_end`] lowers it.
     pub safe_until_ms: u64,
@@ -137,8 +137,8 @@ mod tests {
     const AGAIN: Handed = Handed { delivery: 2, ..FIRST };
     const NEXT: Handed = Handed { place: 1, id: (0, 8), ..FIRST };
 
-    /// Sends three messages, delivers the first, and applies the steps in `story`. Returns the violated rule, or the
-    /// number of outstanding messages.
+    /// Sends three messages, delivers the first, and then applies the space-separated steps in `story`. Returns the
+    /// name of the violated rule, or else the number of messages that have not been acked.
     fn judge(story: &str) -> Result<usize, &'static str> {
         let mut check = GroupCheck::default();
         for _ in 0..3 {

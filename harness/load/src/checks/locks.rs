@@ -46,10 +46,10 @@ struct Share {
     until_ns: u64,
 }
 
-/// Checks grants, by lock index.
+/// Checks that the grants of each lock do not conflict. Locks are identified by index.
 ///
-/// A holder's claim runs from the arrival of its grant until it sends the release. The lock is certainly held during
-/// that time, so a conflicting grant within it is a violation.
+/// A holder's claim is the time from the arrival of its grant until it sends the release. The lock is certainly held
+/// during that time, so a conflicting grant within it is a violation.
 pub struct LockCheck {
     claims: Vec<Claim>,
     /// The shared grants, indexed by holder id. A holder has at most one.

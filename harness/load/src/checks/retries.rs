@@ -27,10 +27,10 @@ impl CounterCheck {
         self.read(value)
     }
 
-    /// Checks the value that a repetition of the last acknowledged increment returned.
+    /// Checks the reply to a retry of the last acknowledged increment.
     ///
     /// # Errors
-    /// `retry-differs` if it is not the first answer.
+    /// `retry-differs` if `value` differs from the value that the increment first returned.
     pub fn repeated(&self, value: u64) -> Result<(), Violation> {
         if value == self.value {
             return Ok(());
@@ -120,8 +120,8 @@ impl PushCheck {
     }
 }
 
-/// Checks that a session's list of grants includes a lock that the session holds. Without its entry in the list, the
-/// client lacks the token that releases the lock.
+/// Checks that a session's list of grants includes a lock that the session holds. A client that missed the reply to its
+/// acquire needs this list to get the token that releases the lock.
 ///
 /// `listed` has the fencing tokens in the list. `before` and `after` are the fencing token of the session's grant, read
 /// before and after the list was fetched. If they are equal, the lock was held throughout.

@@ -61,7 +61,8 @@ impl SeenCheck {
 
     fn learn(&self, key: u32, version: u64) {
         let known = &self.versions[key as usize];
-        // Most reads see no new version, so check before writing, to avoid contention on the CPU cache line.
+        // Update the atomic only if the version is new. Most reads see no new version, and an unconditional write would
+        // make the threads contend for its CPU cache line.
         if known.load(Ordering::SeqCst) < version {
             known.fetch_max(version, Ordering::SeqCst);
         }

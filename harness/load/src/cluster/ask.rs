@@ -72,7 +72,7 @@ impl Topology {
         self.shards > 0 && (0..self.layout().count()).all(|shard| self.leader_of(shard).is_some())
     }
 
-    /// A node by its id.
+    /// Returns the node with this id, if the topology lists it.
     pub fn node(&self, id: u32) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id == id)
     }

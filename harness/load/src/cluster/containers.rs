@@ -43,8 +43,8 @@ impl Containers {
             why: io::Error::other(why),
         })?;
         let name = format!("tercet-bench-{}", std::process::id());
-        // Docker assigns fixed addresses only in an explicit subnet. Let it choose a free subnet, then recreate the
-        // network with that one.
+        // The nodes need fixed addresses, which Docker allows only in a network created with `--subnet`. So create the
+        // network once to let Docker choose a free subnet, then recreate it with that subnet.
         docker(&["network", "create", "--internal", &name])?;
         let subnet = docker(&["network", "inspect", "-f{{(index .IPAM.Config 0).Subnet}}", &name]);
         docker(&["network", "rm", &name])?;
@@ -90,7 +90,7 @@ impl Containers {
             // Run as the current user, who must be able to remove the nodes' files.
             format!("--user={}:{}", user.as_raw(), group.as_raw()),
             format!("--volume={dir}:{dir}"),
-            // Health checks would take CPU time from the measurement.
+            // Disable the image's health check, which would take CPU time from the measurement.
             "--no-healthcheck".into(),
             "--entrypoint=".into(),
             self.image.clone(),

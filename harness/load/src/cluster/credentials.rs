@@ -10,7 +10,8 @@ use std::time::Duration;
 use std::{fmt, io};
 use tls::Connector;
 
-/// A connection string without its addresses: the trusted CAs, and a token or a certificate. The default is plain TCP.
+/// The security settings of a connection string: the trusted CAs, and a token or a certificate. The default has none,
+/// and selects plain TCP.
 #[derive(Clone, Default)]
 pub struct Credentials(Option<Arc<Secure>>);
 

@@ -69,7 +69,7 @@ impl Http {
         self.socket.get_mut().write_all(bytes)
     }
 
-    /// Reads the next answer.
+    /// Reads the next response, including its body.
     pub fn answer(&mut self) -> io::Result<Answer> {
         let mut answer = self.head()?;
         if answer.header("transfer-encoding").is_some() {

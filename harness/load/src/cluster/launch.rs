@@ -27,7 +27,8 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// Starts the program, through `launcher` if there is one.
+    /// Starts the program. `launcher` is the path of `tercet-bench`. If it is given, the program is started through the
+    /// hidden `__launch` command, which pins it to its CPUs and makes it exit with this process.
     ///
     /// # Errors
     /// When the program or the log can't be opened.
@@ -43,7 +44,8 @@ impl Launch {
             }
             None => Command::new(&self.program),
         };
-        // In its own process group the child does not receive Ctrl-C, so this process can stop it gracefully.
+        // Put the child in its own process group, so that Ctrl-C does not reach it and this process can stop it
+        // gracefully.
         command.args(&self.arguments).process_group(0);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
     }

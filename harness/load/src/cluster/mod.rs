@@ -82,7 +82,8 @@ pub struct Process {
     /// The time from the node's latest start until it was ready, in milliseconds.
     pub startup_ms: f64,
     child: Option<Child>,
-    /// The process id of the server in a container, where `child` is only `docker run`.
+    /// The process id of `tercetd` if it runs in a container. In that case `child` is the `docker run` process, not the
+    /// server.
     server: Option<u32>,
     started: Instant,
 }
@@ -481,8 +482,8 @@ impl Cluster {
         &self.config.data_dir
     }
 
-    /// Returns, for each node, the longest time that any core spent on one slice of a snapshot, in milliseconds of CPU
-    /// time.
+    /// Returns, for each node, the longest CPU time that any core spent on one slice of a snapshot, in milliseconds. A
+    /// core encodes a snapshot in slices, and serves no requests during one.
     pub fn snapshot_stalls_ms(&self) -> Vec<f64> {
         let of_node = |node: &Process| {
             let status = self.status(node.node)?;
@@ -555,7 +556,8 @@ impl Cluster {
         if let Some(secret) = &self.config.secret {
             set("--node-secret", secret.file.to_string_lossy().into_owned());
         }
-        // Several nodes share this host, so the harness chooses their CPUs.
+        // Always pass `--pin`. The nodes share this host, so each must use the CPUs that the harness assigned to it, or
+        // stay unpinned.
         let cpus = self.config.cpus.get(process.node as usize - 1);
         set("--pin", cpus.filter(|c| !c.is_empty()).map_or("none".into(), |c| place::list(c)));
         let mut all = self.config.flags.iter().peekable();

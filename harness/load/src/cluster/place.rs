@@ -1,8 +1,8 @@
-//! Assigns CPUs to the nodes and the generator.
+//! Assigns CPUs to the nodes and the load generator.
 //!
-//! With a CPU for every busy thread, pinning keeps the threads from competing. With fewer CPUs it costs up to a fifth
-//! of the throughput, because the scheduler cannot move a waiting thread to an idle CPU. So `auto` pins nothing in that
-//! case.
+//! If every busy thread can have its own CPU, pinning keeps the threads from competing. With fewer CPUs, pinning costs
+//! up to a fifth of the throughput, because the scheduler cannot move a waiting thread to an idle CPU. `Pin::Auto`
+//! therefore pins nothing on such a host.
 
 use std::str::FromStr;
 

@@ -54,7 +54,7 @@ impl Cluster {
         };
         let replaced = loop {
             match client.auth().update(&mut update) {
-                // A new cluster takes a moment to reach the feature level that supports access policies.
+                // Retry, because a new cluster takes a moment to reach the feature level that supports access policies.
                 Err(why) if why.code() == Some(Code::LevelTooLow) && Instant::now() < until => {
                     sleep(POLL_INTERVAL)
                 }

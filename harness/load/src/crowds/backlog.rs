@@ -103,7 +103,8 @@ pub fn backlog(
         let rate = it.rate(|lane, _| if lane.len() > left { lane.consume() } else { Ok(0) })?;
         report(Figure::of(&format!("the {which} half is drained and compared: a second"), rate));
         report(Figure::of("  page files just then, MiB", it.disk_mib("/pages/")));
-        // Allow a tenth more than the payloads, for the metadata in the pages.
+        // The page files must shrink to the size of the remaining payloads, plus 10 % for metadata, plus
+        // `SLACK_MIB_MAX`.
         let most = 1.1 * (left * queues * PAYLOAD_BYTES as u64) as f64 / MIB + SLACK_MIB_MAX;
         let took = it.wait(RECLAIM_MAX, |it| it.disk_mib("/pages/") <= most)?;
         report(Figure::at_most(
@@ -127,8 +128,8 @@ pub fn backlog(
 }
 
 impl Backlog<'_> {
-    /// Repeats `step` on all queues in parallel, until it reports 0 messages for each. Returns the throughput in
-    /// messages per second.
+    /// Calls `step` repeatedly on each queue, with one thread per queue. `step` returns the number of messages that it
+    /// moved, or 0 when its queue is done. Returns the total throughput in messages per second.
     fn rate(
         &mut self,
         step: impl Fn(&mut Lane, Duration) -> Result<u64, CrowdError> + Sync,

@@ -21,9 +21,9 @@ const WRITE_EVERY: Duration = Duration::from_millis(2);
 const QUIET: Duration = Duration::from_secs(1);
 /// The time allowed after a restart for leadership to return to the preferred node.
 const REBALANCE_TIME: Duration = Duration::from_secs(7);
-/// The gap between writes that is always tolerated on the shards that are not being split, in milliseconds. The rolling
-/// restart benchmark uses the same value. On a noisy host, the limit rises to twice the longest gap of the baseline
-/// run.
+/// The lowest value of the limit on write pauses in the shards that are not being split, in milliseconds. To allow for
+/// a noisy host, the actual limit is the larger of this value and twice the longest pause in a run without a split. The
+/// rolling restart benchmark uses the same value.
 const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
 const SPLIT_MAX: Duration = Duration::from_secs(600);

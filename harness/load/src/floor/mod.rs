@@ -19,8 +19,8 @@
 //!
 //! # Left out
 //!
-//! The nodes' CPU time. The echo has two busy threads and the cluster four, so three nodes cannot reach the floor on a
-//! host with fewer CPUs than that.
+//! The floor ignores the nodes' CPU time. The echo needs two CPUs, but three nodes and the generator need four. On a
+//! host with fewer than four CPUs, the cluster therefore cannot reach the floor.
 
 pub mod appends;
 pub mod echo;

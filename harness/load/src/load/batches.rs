@@ -89,7 +89,8 @@ pub(super) fn ack<'a>(call: Call, name: &'a [u8], receipts: &'a [u8]) -> Request
 }
 
 impl Core {
-    /// Resumes an idle slot of a paced scenario: a consumer at once, and a producer after a pause.
+    /// Resumes an idle slot in a scenario with separate producers and consumers (`Scenario::is_paced`). A consumer
+    /// continues at once, and a producer after a random pause.
     pub(super) fn pace(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if slot.conn % 2 == 1 {

@@ -22,7 +22,8 @@ const MESSAGES_EXPECTED: usize = 4 << 20;
 const FILL_SLOTS: usize = 512;
 /// The maximum number of requests in flight per connection while keys are preloaded.
 const FILL_DEPTH_MAX: usize = 64;
-/// The capacities of a session's two windows of unanswered calls: one for ordinary calls, and one for calls that wait.
+/// The capacities of a session's two call windows, which limit its unanswered calls. The first is for ordinary calls,
+/// and the second for calls that may wait for a lock.
 const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
 /// The phase of a load generator run.
@@ -44,7 +45,8 @@ pub(super) struct Session {
     /// The session's windows of unanswered calls: first for ordinary calls, then for calls that wait.
     windows: [Window; 2],
     /// The send time of the last heartbeat or `SessionOpen` that the server confirmed. The session lives for at least
-    /// one TTL from then. After that, a reconnect replaces the session.
+    /// one TTL from then. If the generator reconnects later than that, it treats the session as expired and opens a new
+    /// one.
     pub alive_ns: u64,
     /// The send time of the last heartbeat that the server confirmed, if any. It is a violation if the server ends the
     /// session within one TTL of this time.
@@ -53,8 +55,8 @@ pub(super) struct Session {
 
 /// The generator's state for one connection to a shard leader.
 pub(super) struct Conn {
-    /// The partition of lock, queue and key names that this connection uses. A lane is numbered by the shard that will
-    /// own its names after all planned splits.
+    /// The subset of lock, queue and key names that this connection uses. Lane `n` consists of the names that shard `n`
+    /// will own after all planned splits.
     pub lane: u32,
     /// The shard that currently owns the names in `lane`.
     pub shard: u32,
@@ -190,7 +192,8 @@ impl Core {
 
     /// Adds a connection and its request slots, and assigns the connection to one of the first `used` shards.
     fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
-        // Two request slots that deadlock with each other use adjacent connections to the same shard.
+        // In the deadlock scenario, assign connections to shards in pairs. The two slots that deadlock are on adjacent
+        // connections, and need the same shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
         let shard = (number / beside) as u32 % used;
         let first = (number * sessions_each) as u32;
@@ -350,8 +353,8 @@ impl Core {
         for index in self.fresh.drain(..) {
             let slot = &mut self.slots[index as usize];
             if slot.step == Step::Release {
-                // End the slot's claim in the lock checker now that the release is sent. Until this point, a
-                // conflicting grant to another slot is a violation.
+                // Tell the lock checker that the slot no longer holds the lock. Do so only now that the release is
+                // sent, so that a conflicting grant before this point is still reported.
                 self.check_locks.given_up(slot.lock, index + 1);
             }
             if slot.sent_ns != 0 {

@@ -3,7 +3,7 @@
 //! ```text
 //!  at        size  field
 //!   0           8  what   the key's index, or the message's number
-//!   8           8  stamp  of this write alone, or of this run's messages
+//!   8           8  stamp  a cache write's unique id, or the run's id in a message
 //!  16           .  filling
 //!  length-8     8  stamp  again, when the value has 24 bytes or more
 //! ```

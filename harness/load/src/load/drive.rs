@@ -54,7 +54,8 @@ pub(super) fn run(
 ) -> Result<LoadReport, LoadError> {
     let servers = &access.servers();
     pin_to_cpus(&config.cpus)?;
-    // If the kernel refuses, the timing of an open loop is only a little less precise.
+    // Reduce the timer slack, so that an open loop starts its requests on time. Ignore a failure, which only makes that
+    // timing a little less precise.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
     let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
@@ -177,7 +178,7 @@ impl Drive<'_> {
         u64::try_from(self.since.elapsed().as_nanos()).expect("a run is shorter than centuries")
     }
 
-    /// Starts the load's first phase, which is the fill phase if one is needed.
+    /// Starts preloading the keys if the load needs that. Otherwise starts the warm-up.
     fn begin(&mut self) {
         self.core.now_ns = self.clock();
         if self.core.fill_depth > 0 {
@@ -257,7 +258,8 @@ impl Drive<'_> {
         let before = self.core.phase;
         let over = self.next_phase();
         if self.core.phase != before {
-            // Report at once: the listener samples the nodes' resource usage at phase changes.
+            // Make a progress report due at once, because the progress callback samples the nodes' resource usage when
+            // it sees a new phase.
             self.progress_at_ns = 0;
         }
         over

@@ -172,8 +172,8 @@ impl Core {
             self.lock_sets[index as usize].held -= 1;
         } else if self.scenario == Scenario::Deadlock {
             let pair = [index, self.partner(index)];
-            // Check for an unbroken deadlock only if both requests were sent exactly once. A retried request may have
-            // arrived too late to complete the cycle.
+            // A failed acquire may mean that the server never broke the deadlock. Report that only if both slots sent
+            // their requests exactly once, because a retried request may have arrived too late to complete the cycle.
             match pair.iter().all(|slot| self.slots[*slot as usize].attempts == 1) {
                 true => self.violations.take(self.check_cycles.timed_out(self.pair(index))),
                 false => self.check_cycles.left(self.pair(index)),
@@ -193,8 +193,8 @@ impl Core {
         self.check_cycles.left(pair);
     }
 
-    /// Starts the next step of one of two slots that are to deadlock. Once a slot holds its first lock, it waits for
-    /// its partner slot.
+    /// Starts a slot's next step in the deadlock scenario. A slot that holds its first lock waits until its partner
+    /// does too. Then each requests the other's lock at the same moment.
     pub(super) fn meet(&mut self, index: u32) {
         if !self.is_at_meeting(index) {
             self.begin(index, self.now_ns);
@@ -228,8 +228,8 @@ impl Core {
         let [own, other] = [index, partner].map(|slot| &self.slots[slot as usize]);
         let closed_ns = own.sent_ns.max(other.sent_ns);
         if other.state == State::Asked && other.attempts == 0 {
-            // The partner's request was never sent, so no cycle existed. Clear the checker's cycle, so that it reports
-            // the refusal below as a violation.
+            // The partner's request was never sent, so the server reported a deadlock that did not exist. `timed_out`
+            // is called only to clear the recorded cycle, so that `refused` below reports a violation.
             let _ = self.check_cycles.timed_out(pair);
         }
         let verdict = self.check_cycles.refused(pair, index + 1);

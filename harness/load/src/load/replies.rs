@@ -107,7 +107,8 @@ impl Core {
         u64::from(self.session_ttl_ms) * 1_000_000
     }
 
-    /// Handles the reply to a heartbeat. The session is extended if the reply lists the session's shard.
+    /// Handles the reply to a heartbeat. If the reply lists the session's shard, records that the session is alive for
+    /// one TTL from the heartbeat's send time.
     fn on_alive(
         &mut self,
         conn: usize,
@@ -262,7 +263,8 @@ impl Core {
                 self.lose_lock_set(other);
             }
         }
-        // Restart the session's request slots. Each takes a sequence number now, and sends after the reconnect.
+        // Restart the session's request slots. Mark the connection as down first, so that their requests are held back
+        // until the reconnect has opened the new session.
         let conn = self.slots[index as usize].conn as usize;
         self.conns[conn].up = false;
         let active = self.slots_of(conn);
@@ -348,7 +350,7 @@ impl Core {
     }
 
     /// Replaces the connection's sessions whose TTL may have expired, and returns true if there were any. The caller
-    /// must then reconnect, because this connection opened the old sessions.
+    /// must then reconnect, because sessions are opened on the server only while connecting.
     pub fn replace_expired_sessions(&mut self, conn: usize) -> bool {
         let ttl_ns = self.ttl_ns();
         let now_ns = self.now_ns;
@@ -363,7 +365,8 @@ impl Core {
             self.ended_early(sessions.start);
         }
         let now_ns = self.now_ns;
-        // A session that was just replaced has `alive_ns == now_ns`, so it is not replaced twice.
+        // `end_sessions` tests a session once for each slot that uses it. The condition skips a session that was just
+        // replaced, which has `alive_ns == now_ns`.
         self.end_sessions(conn, Code::SessionUnknown.slug(), |it| it.alive_ns < now_ns)
     }
 

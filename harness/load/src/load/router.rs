@@ -23,8 +23,8 @@ const OPENS_AT_ONCE: usize = 128;
 pub struct Job {
     /// The index of the connection to establish.
     pub conn: usize,
-    /// The set of lock, queue and key names that the connection uses. The number is that of the shard that will own
-    /// those names after all planned splits. The router derives their current shard from it.
+    /// The subset of lock, queue and key names that the connection uses. Lane `n` consists of the names that shard `n`
+    /// will own after all planned splits. The router connects to the shard that owns these names now.
     pub lane: u32,
     /// The sessions to open in the shard. Reopening a session that is already open is harmless.
     pub sessions: Vec<SessionId>,
@@ -120,7 +120,8 @@ fn work(
             });
         }
         if pending.len() == before {
-            // A partitioned node may report stale leaders, so ask another node first.
+            // No job finished in this round. The topology may have come from a partitioned node with stale leaders, so
+            // ask a different node first in the next round.
             servers.addresses.rotate_left(1);
             sleep(ROUND_EVERY);
         }

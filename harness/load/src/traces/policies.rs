@@ -13,7 +13,8 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
         if there.contains_key(key) {
             hits += 1;
         } else if there.len() == room {
-            // Skip stale heap entries: a key is pushed again at each read.
+            // Pop until an entry is current, and evict its key. Each read pushes its key again, so the heap also
+            // contains outdated entries.
             while let Some((next, key)) = order.pop() {
                 if there.get(key) == Some(&next) {
                     there.remove(key);

@@ -11,8 +11,9 @@ use engine::limits::CYCLE_AGE_MS_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 
-/// The time limit for breaking a deadlock cycle while there are no faults. It allows for a newly elected leader to
-/// detect the cycle, and for the news to reach the transaction's home shard, which tracks where the transaction waits.
+/// The time limit for breaking a deadlock cycle while there are no faults. It allows time for a newly elected leader to
+/// detect the cycle, and for messages to reach a transaction's home shard (the shard that tracks where the transaction
+/// waits).
 const BROKEN_WITHIN: Duration = Duration::from_secs(5);
 /// The time allowed for committing the entry that aborts a wait, while the shard is available.
 const GRACE: Duration = Duration::from_millis(1_000);
@@ -23,8 +24,8 @@ type Call = (u32, (Id, u64));
 /// A lock wait by the youngest transaction in a deadlock cycle.
 #[derive(Clone, Copy)]
 struct CycleWait {
-    /// The time at which the wait ceased to be in a cycle, and the shard's total unavailable time up to then. `None`
-    /// while it is in one.
+    /// The time at which the wait's cycle ended, and the total time for which the shard had been unavailable by then.
+    /// `None` while the cycle exists. `check_abort` uses both to limit how late the wait may still be aborted.
     until: Option<(Time, Duration)>,
     /// The time that the wait has spent in a cycle while there were no faults.
     calm: Duration,

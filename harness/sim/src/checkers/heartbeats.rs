@@ -1,7 +1,10 @@
 //! Checks that a leader renews every session whose heartbeat it received, whatever the client load.
 //!
-//! The leader may delay the renewal, for example during a leadership transfer or while its WAL is full. But once a later client
-//! request is applied, the renewal must be too. A leader confirms no session before it has committed an entry in its term.
+//! The leader may delay the renewal, for example during a leadership transfer or while its WAL is full. But client
+//! requests must not starve it: once the leader has applied a request that arrived `RENEWAL_DELAY_MAX` after the
+//! heartbeat, the renewal must be in its log.
+//!
+//! Also checks that a leader confirms no session before it has committed an entry in its own term.
 
 use engine::engine::Engine;
 use engine::entry::{is_internal, kind};
@@ -14,7 +17,8 @@ use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Alive, Heartbeat};
 
-/// A session's renewal must be applied before any client request that arrives at least this long after the heartbeat.
+/// A session's renewal must be in the log by the time that the leader applies a client request which arrived at least
+/// this long after the heartbeat.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(300);
 
 /// A session's oldest heartbeat for which the checker has not yet seen the session renewed.
@@ -58,8 +62,9 @@ impl Heartbeats {
                 let mut kept = engine.shards().iter().filter(|shard| shard.group() == group);
                 let Some(shard) = kept.next() else { continue };
                 let raft = shard.raft();
-                // A leader that a split has paused must not confirm sessions. Replies from just before the pause do not
-                // trip this check, because a leader that applies `SPLIT` ends its term in the same loop iteration.
+                // A leader must not confirm sessions while its shard is paused for a split. A valid reply from just
+                // before the pause cannot fail this check: a leader steps down in the loop iteration in which it
+                // applies `SPLIT`, so `is_leader` is then false.
                 if raft.is_leader() && !serves(shard) {
                     return Err(format!("group {group}: a paused shard confirms a session"));
                 }
@@ -85,8 +90,9 @@ impl Heartbeats {
             let session = SessionId(key.2);
             let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
-            // The heartbeat counts as handled if the session lasts at least 9/8 of its TTL beyond it. A renewal grants
-            // 5/4 of the TTL, and the leader skips further renewals for up to 1/8 of the TTL, which leaves 9/8.
+            // Stop tracking the heartbeat if the session has ended, this leader no longer serves, or the session was
+            // renewed. A renewal grants 5/4 of the TTL, and the leader then skips renewals for up to 1/8 of the TTL. So
+            // a renewed session lasts at least 9/8 of its TTL beyond the heartbeat.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
                 self.0.remove(&key);
             } else if overtaken(shard, heard + RENEWAL_DELAY_MAX) && !is_under_way(shard, session) {

@@ -15,14 +15,15 @@ pub struct History {
     pub holds: Vec<Hold>,
     /// The number of calls that were refused because a node's build or a shard's feature level was too old.
     pub too_new: u64,
-    /// For each shard, the highest applied index in any reply. `tokens` likewise has the highest token.
+    /// For each shard, the highest applied index in any reply. `tokens` has each shard's highest token (fencing token,
+    /// message id or version) in any reply.
     pub applied: [u64; SHARDS_MAX as usize],
     pub tokens: [u64; SHARDS_MAX as usize],
     /// Records which combinations of request and outcome the run has covered.
     pub cells: Coverage,
     /// Near-cache reads that have not been checked against the models yet.
     pub local_reads: Vec<Record>,
-    /// Uses of owned cache entries that have not been checked against the models yet.
+    /// Local reads and writes by near caches of keys that they own, not yet checked against the models.
     pub owned: Vec<OwnedUse>,
 }
 
@@ -75,7 +76,8 @@ pub fn holds(holds: &[Hold]) -> Result<(), String> {
 /// Checks that every confirmed push is delivered under a single id, and that no message is delivered after its ack.
 pub fn queues(records: &[Record]) -> Result<(), String> {
     let mut ids: BTreeMap<u64, u64> = BTreeMap::new();
-    // Message ids are unique only within a shard, so the key includes the queue.
+    // The successful acks, by (queue, message id). The id alone is not enough, because it is unique only within a
+    // shard.
     let mut acked: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
     for record in records {
         if let (Action::Ack { queue, id, .. }, Seen::Done { .. }) = (&record.action, record.seen) {
@@ -123,8 +125,9 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks FIFO order within each priority: a message that was queued before a pop began gets its first delivery before
-/// any later message does.
+/// Checks FIFO order within each queue and priority, for first deliveries only. Suppose that message A has a lower id
+/// than B, and that A's push was confirmed before the pop of B began. Then the pop of B must not finish before the pop
+/// of A begins.
 pub fn queue_order(records: &[Record]) -> Result<(), String> {
     let pushed: BTreeMap<(u8, u64), &Record> = records
         .iter()

@@ -183,8 +183,8 @@ impl Invariants {
         // Expect a heartbeat to renew a session only if it comes from the principal that owns the session.
         let is_owner =
             self.auth.as_mut().is_none_or(|it| it.on_request(world, at, engine, conn, frame));
-        // After a split, ignore the heartbeats of `FIXED_CLIENT`. It does not follow layout changes, so shards stop
-        // renewing the sessions that it opened before the split.
+        // After a split, ignore the heartbeats of `FIXED_CLIENT`, which simulates an older client that does not support
+        // splits. Shards stop renewing the sessions that it opened before the split.
         if is_owner && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
             self.heartbeats.on_request(now, at.node, engine, frame);
         }
@@ -245,7 +245,7 @@ impl Invariants {
             if before.incarnation != raft.incarnation() {
                 self.check_removal(at, node, before.incarnation)?;
             }
-            // A new incarnation of the replica starts empty.
+            // A recreated replica starts empty, so discard the state observed for its previous incarnation.
             let before = if before.incarnation == raft.incarnation() {
                 before
             } else {
@@ -512,8 +512,9 @@ impl Invariants {
             let seen = self.of_group(at).map(|(node, seen)| ((node, at), *seen));
             seen.chain(self.lost.iter().copied()).filter(holds).count()
         };
-        // Accept a majority of either the newest membership or the one at the commit index. A membership change may
-        // have been appended after the commit, within the same loop iteration.
+        // The entry must be durable on a majority of either the newest membership or the membership at the commit
+        // index. The newest alone would be too strict, because the leader may have appended a membership change after
+        // the commit, in the same loop iteration.
         let (newest, then) = (shard.raft().configuration(), log.configuration_at(now.commit));
         let held = held_by(newest);
         if held < newest.majority() && held_by(then) < then.majority() {

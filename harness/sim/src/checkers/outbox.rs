@@ -105,7 +105,8 @@ impl OutboxChecker {
                 {
                     channel.written.push(message.to_vec());
                 }
-                // Comparing a prefix is enough: messages of equal length differ in their first bytes.
+                // Compare only the length and the first 256 bytes. That is enough, because distinct messages of equal
+                // length differ in their first bytes.
                 let brief = |message: &[u8]| message.len().min(256);
                 let known = channel.written.get(number - 1);
                 if known.is_none_or(|it| {

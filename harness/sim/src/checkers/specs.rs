@@ -105,7 +105,8 @@ fn forget_listed(by_key: &mut BTreeMap<u8, Vec<Call<KeyOp>>>, records: &[Record]
 fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room) {
     let distinct = calls.iter().filter_map(|call| match call.what {
         KeyOp::Read { value, .. } => Some(value),
-        // Keep a put with a TTL distinct from other unread puts, unless any value may be evicted at any time.
+        // A put with a TTL is not interchangeable with other puts, because its value may vanish. With `Room::Scarce`
+        // any value may vanish, so the TTL makes no difference.
         KeyOp::Expire { value } if room == Room::Enough => value,
         _ => None,
     });
@@ -138,7 +139,8 @@ fn earliest_expiry(write: &Record, off_millionths: u32) -> u64 {
 /// If no valid linearization exists, returns a description of the call that cannot be placed.
 pub fn locks(records: &[Record]) -> Result<(), String> {
     let mut released: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
-    // Merge acquires by fencing token: a reentrant acquire may report a grant before the original acquire does.
+    // The grants, by (lock, fencing token). Reentrant acquires return the same token, and their replies may arrive in
+    // any order, so all acquires with one token are merged into one grant.
     let mut granted: BTreeMap<(u8, u64), Grant> = BTreeMap::new();
     let mut shared: Vec<(u8, Call<LockOp>)> = Vec::new();
     let unknown_acquires = unknown_acquires(records);
@@ -193,7 +195,8 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
         let what = LockOp::Release { fence };
         of_lock.push(match released.get(&(lock, fence)) {
             Some(record) if times == 1 => call(record, what),
-            // Without exactly one known release, the grant may end at any time, such as when its session expires.
+            // The grant's end is unknown: no release was confirmed, or the lock was acquired reentrantly, so that a
+            // release need not have ended it. Let the grant end at any time, as it would if its session expired.
             _ => Call { invoked, replied: None, what },
         });
     }
@@ -558,7 +561,8 @@ mod tests {
         };
         assert_eq!(locks(&twice(false)), Ok(()));
         assert!(locks(&twice(true)).is_err());
-        // Without a release, the first grant may have ended with its session.
+        // Without the releases, the two exclusive grants are valid: the first holder's session may have expired before
+        // the second grant.
         assert_eq!(locks(&twice(true)[..2]), Ok(()));
     }
 
@@ -574,7 +578,7 @@ mod tests {
         assert!(locks(&upgraded).is_err());
         let back = [release(3, 4, 6), convert(true, 7), release(12, 13, 7)];
         assert_eq!(locks(&[&shared[..], &back].concat()), Ok(()));
-        // After a downgrade, others can share the lock.
+        // A shared grant during an exclusive one is a violation, unless the exclusive holder has downgraded first.
         let one = [acquire(0, 1, true, 5), acquire(6, 7, false, 6), release(8, 9, 5)];
         assert!(locks(&one).is_err());
         assert_eq!(locks(&[&one[..], &[convert(false, 5)]].concat()), Ok(()));
@@ -582,7 +586,8 @@ mod tests {
 
     #[test]
     fn many_grants_at_once_are_ordered_by_their_fences() {
-        // The acquire that was invoked first gets the highest fencing token.
+        // The fencing tokens of these 64 concurrent acquires are in reverse order of invocation. The search must follow
+        // the tokens, because there are too many orders to try.
         let grants: Vec<_> = (0..64).map(|n| acquire(n, 100, false, 100 - n)).collect();
         assert_eq!(locks(&grants), Ok(()));
     }

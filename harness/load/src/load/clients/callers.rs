@@ -193,7 +193,8 @@ impl<'a> Workload<'a> {
         }
         report.record = Record::merge(records);
         report.record.measured_ns = u64::try_from(measured.as_nanos()).unwrap_or(u64::MAX);
-        // Each worker pops once for each push, so the queues are empty unless a worker failed.
+        // Check for lost messages only if no call failed. The check requires empty queues: each worker pops once for
+        // each push, but a worker that failed may have left a message behind.
         if report.record.errors_total() == 0 {
             report.violations.take(self.messages().drained());
         }

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 /// The number of near caches that share a client.
 const NEAR_CACHES_PER_CLIENT: usize = 64;
-/// The bytes that are added to the value's size to give each near cache's capacity.
+/// Each near cache's capacity is the size of the value plus this many bytes.
 ///
-/// The capacity is kept small because dropping a near cache checks each of its slots against every thread of the
-/// process. Dropping a thousand near caches of one megabyte takes minutes.
+/// The capacity is kept small because the time to drop a near cache grows with its capacity times the number of threads
+/// in the process. Dropping a thousand near caches of one megabyte takes minutes.
 const COPY_BYTES: usize = 4 << 10;
 /// The time limit for all near caches to cache the key.
 const COPIED_MAX: Duration = Duration::from_secs(20);
@@ -72,7 +72,8 @@ fn rounds(
         let written = cache.put(KEY, value).wait()?;
         let answered = since(begun);
         violations.take(seen.wrote(0, floor, written));
-        // Read from all near caches at once. A near cache that kept the old value would return it here.
+        // The write has been acknowledged, so no near cache may still return the old value. Collect the cached entries
+        // to check that, then fetch the key through all near caches concurrently.
         let had: Vec<_> = near_caches.iter().map(|near_cache| near_cache.get_cached(KEY)).collect();
         let reads: Vec<_> = near_caches.iter().map(|near_cache| near_cache.fetch(KEY)).collect();
         let read = reads.into_iter().map(client::Pending::wait).collect::<Result<Vec<_>, _>>()?;

@@ -89,7 +89,7 @@ fn connect(config: &LoadConfig, servers: &Servers, count: usize) -> Result<Vec<C
 #[derive(Default)]
 struct SharedPhase(AtomicU8);
 
-/// Values of a [`SharedPhase`]; 0 is the warm-up.
+/// The value of a `SharedPhase` during the measurement. It is 0 during the warm-up, and `OVER` at the end.
 const MEASURING: u8 = 1;
 const OVER: u8 = 2;
 

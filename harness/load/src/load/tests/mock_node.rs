@@ -32,7 +32,8 @@ pub enum Fault {
     StallEvery(u64),
 }
 
-/// The numbers of sessions, held locks and messages left in the mock node, and the number of replies that it replayed.
+/// Counts of what a load left behind in the mock node: sessions, held locks and messages. Also counts the retries that
+/// the node answered with a stored reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Left {
     pub sessions: usize,

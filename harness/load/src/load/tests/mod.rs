@@ -197,7 +197,8 @@ fn an_open_loop_keeps_its_rate_and_counts_a_stall() {
     let (report, _) = load(&config, Fault::None);
     let rate = report.record.ops_per_s();
     assert!((1_700.0..2_300.0).contains(&rate), "{rate}");
-    // Each stall of 60 ms delays all requests that were scheduled during it, although few were in flight.
+    // Now stall the node for 60 ms at intervals. Latency must count from each request's scheduled time, so the stalls
+    // show in the p90 even though few requests were in flight during them.
     let (report, _) = load(&config, Fault::StallEvery(400));
     let late = report.record.all().value_at_quantile(0.9);
     assert!(late > 20_000_000, "{late} ns");

@@ -26,7 +26,8 @@ pub(super) struct Connection {
 
 struct Hello {
     request: u64,
-    /// The credentials of the connections that were open when the hello arrived.
+    /// The credentials of the other connections that were open when the hello arrived. They are used to check the
+    /// principal's connection quota.
     others: Vec<Credential>,
     /// True if the engine had not accepted or rejected any credential yet, so it may answer `not-ready`.
     may_wait: bool,
@@ -130,9 +131,9 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Returns true if the principal lost a permission in this loop iteration, during which the engine may have learned
-    /// several policy versions. With `at_any_step`, each version is compared with the next. Otherwise only the first
-    /// and the last are compared.
+    /// Returns true if the principal lost a permission in this loop iteration. The engine may learn several policy
+    /// versions in one iteration. If `at_any_step` is true, a permission that one version removed and a later one
+    /// restored also counts. Otherwise only the first and the last version are compared.
     fn has_shrunk(&self, principal: PrincipalId, at_any_step: bool) -> bool {
         let (first, last) = self.engine.window.versions.clone().into_inner();
         let subject = |version| self.policies.subject(version, principal);

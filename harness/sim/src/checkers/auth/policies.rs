@@ -93,8 +93,9 @@ impl Policies {
             let is_ahead = matches!(credential, Credential::Delegated(id) if *id > policy.last_id);
             outcomes.extend([window.unix_ms.start(), window.unix_ms.end()].map(
                 |now| match found {
-                    // The principal's id is higher than any in this policy version, so the gateway that delegated it
-                    // has a newer policy. The engine must not report the credential as revoked.
+                    // A gateway vouches for a principal that does not exist yet in this policy version, so the gateway
+                    // has a newer policy than the engine. The engine must answer `Unavailable`, and not report the
+                    // credential as revoked.
                     None if is_ahead => Err(Code::Unavailable),
                     None => Err(Code::CredentialRevoked),
                     Some((_, expires)) if expires <= *now => Err(Code::CredentialExpired),

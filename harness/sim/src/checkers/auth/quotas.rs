@@ -97,8 +97,9 @@ impl Rates {
         self.quota = quota;
     }
 
-    /// Raises the upper bounds to a full bucket. Called when the quota differed between the policy versions of one loop
-    /// iteration. Even if it changed back, the engine may have seen the intermediate quota and refilled its buckets.
+    /// Raises the upper bounds to a full bucket, because the engine may have refilled its buckets, as it does when a
+    /// quota changes. For example, if the quota changes from A to B and back to A within one loop iteration, the
+    /// checker cannot tell whether the engine saw B.
     pub(super) fn on_possible_refill(&mut self) {
         (self.requests.most, self.bytes.most) = (self.requests.rate, self.bytes.rate);
     }

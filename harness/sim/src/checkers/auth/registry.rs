@@ -78,9 +78,9 @@ impl Registry {
         for session in sessions_of(request) {
             self.claimants.entry(session).or_default().insert(arrival.principal);
         }
-        // Record the arrival, so that it can later be matched with its log entry. Skip `SessionOpenFor`: only the
-        // leader may create that entry, from a client's `SessionOpen`, so a client's own `SessionOpenFor` must never
-        // match one.
+        // Record the arrival, so that the request's log entry can later be matched with its sender. Do not record a
+        // `SessionOpenFor`. Only the leader may create that entry, from a client's `SessionOpen`, so a client that
+        // sends one directly is never a legitimate sender.
         if let Some(key) =
             key_of(request).filter(|_| request.facts().kind() != SessionOpenFor::KIND)
         {
@@ -103,9 +103,9 @@ impl Registry {
             && self.shards[shard as usize].owners[&session].iter().all(is_others)
     }
 
-    /// Returns true if some replica may believe that a principal other than `caller` owns the session. The possible
-    /// owners of a live session are its past and present owners. Those of any other session are all principals that
-    /// have sent a request for it.
+    /// Returns true if some replica may believe that a principal other than `caller` owns the session. If the session
+    /// is alive, any of its past or present owners counts. If it is not, any principal that has used its id in a
+    /// request counts.
     pub(super) fn is_contested(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
         let registry = &self.shards[shard as usize];
         let known =
@@ -216,8 +216,9 @@ impl ShardRegistry {
         due: &[Id],
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        // One entry can expire a lease and create it again. So a lease that was past its deadline (`due`) and that the
-        // request refers to (`named`) counts as ended, even if its id still exists.
+        // A single entry can expire a lease and then recreate it under the same id, so an existing id does not prove
+        // that the lease survived. Count a lease as ended if it was past its deadline (`due`) and the entry's request
+        // refers to it (`named`).
         let is_over = |id: &Id| {
             machine.session_ttl(SessionId(*id)).is_none() || due.contains(id) && named.contains(id)
         };
@@ -283,8 +284,9 @@ impl ShardRegistry {
         Ok(())
     }
 
-    /// Updates `held` from the state machine. Checks that a simulated `Holder` client lost a grant only if its session
-    /// ended, or if the entry's request refers to that session (`named`).
+    /// Updates `held` from the state machine, and checks that no `Holder` client (a simulated well-behaved tenant) lost
+    /// a grant without cause. A grant may end only with its session, or through a request for that session. `named`
+    /// lists the sessions that the entry's request refers to.
     fn follow_grants(
         &mut self,
         machine: &Machine,

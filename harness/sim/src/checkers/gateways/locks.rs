@@ -32,14 +32,16 @@ pub(crate) type ClaimId = usize;
 pub(crate) struct LockChecker {
     locks: Vec<Lock>,
     claims: Vec<Claim>,
-    /// Maps (gateway, exchange number) to the claim, for each attempt that a live gateway has yet to finish.
+    /// The claim of each attempt that a live gateway has yet to finish. The key is the gateway and the number of the
+    /// caller's request (its exchange number).
     unfinished: BTreeMap<(u32, u64), ClaimId>,
     holds: Vec<Hold>,
     /// For each shard, the total time for which it could commit nothing.
     unavailable: Vec<Duration>,
     /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood was running.
     disturbed_at: Time,
-    /// The last time at which a split renewed the sessions of a shard.
+    /// The last time at which a shard resumed after a split. Resuming renews all of the shard's sessions, even those of
+    /// a dead gateway, so the `AFTER_DEATH` limit restarts then.
     resumed_at: Option<Time>,
     /// The extra time that deadlines allow for this run's slow disks and delayed messages.
     grace: Duration,
@@ -49,7 +51,8 @@ pub(crate) struct LockChecker {
 struct Lock {
     name: Vec<u8>,
     shard: u32,
-    /// False if the lock could not be read after the last entry, because the shadow state machine had work due.
+    /// True if `grants` and `waits` reflect the last applied entry. False if the shadow state machine could not answer
+    /// `LockShow`, because something had expired that no entry had removed yet. The checks skip the lock meanwhile.
     is_current: bool,
     /// The claims that hold the lock, by fencing token.
     grants: BTreeMap<u64, ClaimId>,
@@ -84,9 +87,9 @@ enum State {
     Open,
     /// The gateway abandoned its call at this time, because the caller disconnected or the deadline passed.
     Dropped(Time),
-    /// The call has ended, or must end by `at`. That deadline is extended by any time for which the shard is
-    /// unavailable later. To compute the extension, `unavailable` stores the shard's total unavailable time when this
-    /// state was set.
+    /// The call has ended, or must end by `at`. Time in which the shard is unavailable does not count towards that
+    /// deadline. `unavailable` is the shard's total unavailable time when this state was set, and any later increase is
+    /// added to `at`.
     Over {
         at: Time,
         unavailable: Duration,
@@ -243,7 +246,8 @@ impl LockChecker {
         self.resumed_at = Some(now);
     }
 
-    /// Records the token in a shard's reply, in case it is the fencing token of a grant.
+    /// Adds the token in a shard's reply to `announced`, for every lock of that shard. The reply does not say which
+    /// lock, if any, the token belongs to.
     pub(super) fn on_outcome(&mut self, shard: u32, outcome: &Outcome) {
         let Outcome::Done { token } = outcome else { return };
         for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
@@ -312,7 +316,8 @@ impl LockChecker {
             self.disturbed_at = now;
         }
         for lock in self.locks.iter().filter(|lock| lock.is_current) {
-            // Scale `keep` by 20/19, because the shard measures it on a clock that may run 5 % slow.
+            // After an attempt ends, its claim may stay queued for the attempt's `keep` time. Allow 20/19 of that time,
+            // because the shard's clock may run 5 % slow.
             let is_overdue = |it: &Attempt| match it.state {
                 State::Open => false,
                 State::Dropped(at) => {
