@@ -11,8 +11,8 @@
 //! 2. A node saves its readings in a *stamp*, together with its boot id, boot time and wall clock. It writes the stamp
 //!    again only when the saved one has become wrong, so a steady cluster writes nothing.
 //! 3. After a restart, a node continues its readings from the stamp: by boot time within one boot, else by the wall clock.
-//! 4. A new leader that may be behind asks the voters, and commits the time that a majority measured at least before it
-//!    serves (`shard/leader/base/outage.rs`).
+//! 4. A new leader whose expiry clock may be behind asks the voters for their readings. Before it serves, it commits
+//!    the latest time that a majority of those readings has reached (`shard/leader/base/outage.rs`).
 //!
 //! ```text
 //! stamp:  magic "TCST" | version u32 | cluster 16 | boot id 16 | boot time, ns u64 | Unix time, ms u64 | rows | CRC-32C u32
@@ -53,7 +53,8 @@ pub(crate) struct Reading {
     /// The clock's value at the moment `at`.
     pub time: Elapsed,
     pub at: Time,
-    /// True if this reading was extrapolated from a saved stamp, and no leader has reported since.
+    /// True if this reading was extrapolated after a restart from the one saved on disk (`Stamp`), and no leader has
+    /// reported since.
     pub is_from_stamp: bool,
 }
 

@@ -31,7 +31,8 @@ use wire::peer::{ClientsFull, Pulse};
 
 /// The interval between `Pulse` messages (heartbeats between engines), in nanoseconds.
 const PULSE_EVERY_NS: u64 = 100_000_000;
-/// The time for which a `ClientsFull` report stays valid, in milliseconds. It outlasts a few late pulses.
+/// The time for which a `ClientsFull` report stays valid, in milliseconds. The report is repeated with each pulse, so
+/// this spans several pulse intervals in case some arrive late.
 const FULL_VALID_MS: u32 = 500;
 /// The failure detector's phi value at or above which a peer is suspected of being dead. The probability of a false
 /// suspicion is 1 in 10^8.
@@ -59,8 +60,8 @@ pub(crate) struct Peers {
     pub suspected: BTreeSet<NodeId>,
     /// Whether this engine has almost no free slot for client connections.
     pub is_full: bool,
-    /// True if this engine has run out of slots for client connections. It is cleared only when pulses are sent while
-    /// `is_full` is false, so one closed connection does not reset it.
+    /// True if this engine has run out of slots for client connections. One closed connection does not clear it:
+    /// `Peers::pulse` does, once enough slots are free for `is_full` to be false.
     pub is_exhausted: bool,
     by_node: BTreeMap<NodeId, Peer>,
     /// The time at which the next pulse (heartbeat) is sent to the peers.

@@ -81,8 +81,9 @@ impl Machine {
                 if let Some((namespace, bytes_max)) = budget_in(request) {
                     let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
                     add(CacheNamespaces, before.is_none().into());
-                    // Do not count a budget that exceeds the whole capacity. The request then passes the share check,
-                    // and the state machine refuses it with an error that the client does not retry.
+                    // A budget that exceeds the whole capacity can never fit. Do not count it, so that the request
+                    // passes the share check. The state machine then refuses it with an error that the client does not
+                    // retry.
                     if bytes_max <= self.cache.budgets_fill().capacity {
                         add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
                     }

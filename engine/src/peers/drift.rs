@@ -14,8 +14,8 @@ use crate::time::{Duration, Time};
 
 /// The length of a sampling window. Only the most accurate sample of each window is kept.
 const WINDOW: Duration = Duration::from_secs(2);
-/// The divisor for the part of a sample's error bound that covers the hold time: the delay before the peer echoes our
-/// timestamp. The peer measures that delay with its own clock, which may drift.
+/// A sample's error bound includes the hold time divided by this number. The hold time is the delay before the peer
+/// echoes our timestamp. The peer measures it with its own clock, which may drift.
 const HELD_ERROR_DIVISOR: u64 = 8;
 
 /// Estimates the rate of one peer's clock relative to this node's.
@@ -123,11 +123,13 @@ mod tests {
 
     #[test]
     fn drift_is_detected_in_both_directions_although_it_distorts_hold_times() {
+        // Each case gives the peer's clock rate as a percentage of ours, and whether that must be reported as drift.
         // The network round trip takes 0.1 ms, and the peer waits up to 100 ms before it echoes a timestamp.
         for (percent, seen) in [(80, true), (120, true), (100, false), (107, false), (94, false)] {
             let mut drift = Drift::default();
             for pulse in 1..=60_u64 {
-                // These times are on the local clock, which is exact.
+                // `sent`, `held`, `read` and `now` are true times. The values that the peer reports are scaled by
+                // `percent`.
                 let (sent, held) = (pulse * 100_000_000, (pulse * 37 % 100) * 1_000_000);
                 let (read, now) = (sent + 50_000 + held, sent + 100_000 + held);
                 let theirs = 9_000_000_000 + read * percent / 100;

@@ -61,7 +61,7 @@ pub fn rebalance(
         nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voters);
     let (replicas, home) = (settings.replicas as usize, settings.leader_zone.as_str());
 
-    // The preferred leader comes first, so that it is the last replica to be dropped.
+    // List each group's preferred leader first, because `spread` drops the first replica in a list last.
     let voters_of = |group: &Replicas| {
         let others = group.nodes.iter().filter(|id| **id != group.preferred);
         indexes(&voting, core::iter::once(&group.preferred).chain(others))

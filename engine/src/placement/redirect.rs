@@ -20,12 +20,11 @@ pub struct Blocked {
     pub down: Vec<NodeId>,
 }
 
-/// Returns the group's placement with running nodes in place of the move targets that are down, or `None` if nothing
-/// can change.
+/// Replaces each node that is down and is still to receive a replica of the group with a running node. Returns the
+/// group's new placement, or `None` if nothing can change.
 ///
-/// A target for which there is no substitute stays in the placement, so the move keeps waiting. The exception is the
-/// meta group. It drops such a target if its running voters number at least `META_VOTERS_MIN` and at least
-/// `settings.replicas`.
+/// A node for which there is no substitute stays in the placement, so its move keeps waiting. The meta group instead
+/// drops that node if it has enough running voters: at least `META_VOTERS_MIN`, and at least `settings.replicas`.
 pub fn redirect(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -49,7 +48,8 @@ pub fn redirect(
     if before.nodes.iter().all(|node| chosen.contains(node)) {
         return None;
     }
-    // Choose the preferred leader. On a tie, `max_by_key` picks the last node, which is one of the substitutes.
+    // Keep the preferred leader if it is still chosen. Otherwise prefer a running node, and then one in the leader
+    // zone. On a tie, `max_by_key` picks the last node, so a substitute wins.
     let home = Some(settings.leader_zone.as_str());
     let rank = |it: &NodeId| (*it == before.preferred, is_up(it), zone_of(nodes, *it) == home);
     let preferred = chosen.iter().copied().max_by_key(rank)?;
@@ -73,8 +73,8 @@ fn substitute(
     let free = nodes.iter().filter(|(id, profile)| {
         profile.is_voting && !chosen.contains(id) && !blocked.down.contains(id)
     });
-    // Exclude the group's observers. `is_voting` does not rule them out, because during a split a node that has become
-    // voting is still placed as an observer.
+    // Exclude the group's observers, so that no node is both voter and observer. The `is_voting` filter above is not
+    // enough: a node whose profile becomes voting during a split is still placed as an observer.
     let observers = &placement[blocked.group.0 as usize].observers;
     let best = free.filter(|(id, _)| !observers.contains(id)).min_by_key(|(id, profile)| {
         let in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();

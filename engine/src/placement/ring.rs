@@ -191,7 +191,8 @@ mod tests {
             .zip(&after)
             .map(|(b, a)| b.nodes.iter().filter(|n| !a.nodes.contains(n)).count())
             .sum();
-        // At least a sixth of all replicas must move to the new node, and the load bound moves some more.
+        // Require that fewer than two fifths of the replicas move. The ideal is a sixth, the new node's share, but the
+        // limit on each node's load moves some more.
         assert!(moved * 5 < 96 * 3 * 2, "{moved} of {} moved", 96 * 3);
     }
 }

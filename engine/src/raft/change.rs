@@ -154,7 +154,8 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && was_sole_voter
         {
-            // As the only voter, the leader needed no replies until now, so restart its quorum timeout.
+            // Restart the quorum timeout. As the only voter, the leader needed no replies, so the time before this
+            // change must not count as time without a quorum.
             leader.since = self.now;
         }
         Ok(index)

@@ -16,8 +16,7 @@ use alloc::collections::VecDeque;
 pub(super) struct Durability {
     /// The last index emitted for the caller to append to the WAL.
     emitted: Index,
-    /// The last log index handed to the caller for appending. It is cleared when the caller reports the append's WAL
-    /// position.
+    /// The last emitted index, while the caller has not yet reported its WAL position with `on_appended`.
     waiting: Option<Index>,
     /// The WAL position and last index of each unsynced append, in order of position.
     marks: VecDeque<(Position, Index)>,

@@ -25,8 +25,9 @@ impl Raft {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
-            // Retry after one heartbeat interval, before another node's election timeout expires. The request may be
-            // dropped at bootstrap, because one end of a connection comes up before the other.
+            // The preferred leader of a new group retries after one heartbeat interval, so that it wins before another
+            // node's election timeout expires. Its first request may be dropped, because at bootstrap one end of a
+            // connection comes up before the other.
             self.campaign_at = self.now + self.heartbeat;
         }
         self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
@@ -68,19 +69,20 @@ impl Raft {
 
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
         // A candidate that this replica's configuration does not list may still get a vote. It may have been added
-        // while this replica lagged, and may be the only survivor with the full log. That is safe because the candidate
-        // decides which votes count. A vote only promises that no other is granted in the term.
+        // while this replica lagged, and may be the only survivor with the full log. Voting for it is safe, because the
+        // candidate's configuration decides which votes count. A vote only promises that this replica grants no other
+        // vote in the term.
         //
-        // The stored vote names a node but no incarnation. So once this replica has voted in a term, it refuses a
-        // candidate whose incarnation differs from the configured one. Safety does not depend on this check: a new
-        // incarnation campaigns only after the entry that added it is committed, so the old incarnation's log is out of
-        // date.
+        // The stored vote names a node but no incarnation, so it could be granted to two incarnations of one node. Once
+        // this replica has voted in a term, it therefore refuses any incarnation but the configured one. This check is
+        // only a precaution. A new incarnation campaigns only after the entry that added it is committed, and the old
+        // incarnation lacks that entry and so cannot win.
         let known = self.configuration().member(from);
         let other_incarnation =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
         let term = Term(m.term);
-        // Reply with a refusal, which tells the candidate the current term. Otherwise a candidate that is one term
-        // behind would ask for this term for ever.
+        // Send a refusal instead of ignoring the request, because the refusal carries the current term. A candidate
+        // that is one term behind would otherwise never learn it, and would repeat the same pre-vote for ever.
         if term < self.term || other_incarnation && term == self.term && self.vote.is_some() {
             self.refuse_vote(from, m.pre, out);
             return;

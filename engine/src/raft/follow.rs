@@ -112,8 +112,8 @@ impl Raft {
     /// Appends the entries of `run` that the log lacks, and returns true if there were any. `run` must have passed
     /// validation and the consistency check.
     ///
-    /// The log is truncated only at a conflicting entry, so a delayed message does not remove the entries that follow
-    /// its own.
+    /// The log is truncated only at a conflicting entry. For example, a delayed message with entries 5 and 6 must not
+    /// remove entry 7, which a later message has already delivered.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");

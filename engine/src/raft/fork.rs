@@ -143,8 +143,8 @@ impl Raft {
         self.reach_term(self.log.last_term(), out);
         self.emit_entries(out);
         self.commit = self.log.last_index();
-        // Mark the adopted entries as matching the leader's log, because every leader of the child shard has them. A
-        // leader that was about to send a snapshot then learns that none is needed.
+        // Mark the entries copied from the parent as matching the leader's log, because every leader of the child shard
+        // has them. The follower then acknowledges them, which tells the leader that no snapshot is needed.
         self.follower().agreed = self.commit;
         self.check();
     }

@@ -160,7 +160,8 @@ impl Raft {
         out: &mut Output,
     ) {
         if !self.configuration().has_replica(from, Incarnation(m.incarnation)) {
-            // A node has at most one replica per group, so a reply from another incarnation means that the member is gone.
+            // The sender is not a member. If the configuration lists another incarnation on its node, that member no
+            // longer exists, because a node has at most one replica per group. Count the reply as "no such replica".
             self.on_absent(from, Time(m.sent_at));
             return self.dismiss(from, Incarnation(m.incarnation), out);
         }

@@ -178,8 +178,8 @@ impl Log {
         &self.chunk(a.chunk).bytes[start..start + length]
     }
 
-    /// Returns the last index of the longest range of entries that starts at `first`, ends at or before `last`, and
-    /// fits in `bytes_max`. The range always has at least one entry.
+    /// Returns the last index of the longest range of entries that starts at `first`, ends at or before `last`, lies in
+    /// one chunk, and fits in `bytes_max`. The range always has at least one entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a run begins in memory");
         assert!(first <= last && last <= self.last.index, "a run ends in memory");
@@ -217,7 +217,8 @@ impl Log {
     pub(super) fn kept_from(&self, bytes: usize) -> Index {
         let keep = self.last_end.saturating_sub(bytes as u64);
         let count = self.places.partition_point(|p| p.begin <= keep);
-        // Entry number `count` is the last that begins at or before `keep`, so all earlier entries can be dropped.
+        // The first `count` entries in memory begin at or before byte `keep`. Keep the last of them, because it may
+        // extend past `keep`.
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
     }
 

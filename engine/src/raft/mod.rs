@@ -258,8 +258,8 @@ fn restored_log(restored: PersistentState, initial_members: Configuration) -> Lo
     log
 }
 
-/// Returns true if a restarted node may vote immediately, which is safe only if its group has never had a leader. A
-/// leader's lease may still rely on this node not voting.
+/// Returns true if a restarted node may vote immediately: its term is zero and its log is empty, so it has never
+/// followed a leader. Any other node must wait, because a leader's lease may still rely on it not voting.
 fn may_vote_at_once(term: Term, last: Index) -> bool {
     term == Term::ZERO && last == Index::ZERO
 }
@@ -393,8 +393,8 @@ impl Raft {
                 self.campaign_at = now + self.timeout;
                 match &mut self.role {
                     Role::Follower(follower) => follower.leader = None,
-                    // A learner campaigns only in the case that `must_campaign_as_learner` describes. That campaign has
-                    // timed out, so become a follower again.
+                    // This is a learner whose campaign (see `must_campaign_as_learner`) has timed out. A learner does
+                    // not retry by itself, so become a follower again.
                     _ => self.become_follower(self.term, None),
                 }
             }

@@ -129,7 +129,8 @@ impl PersistentState {
         if self.log.term_at(index) == Some(term) {
             self.log.drop_to(index);
         } else if index >= self.log.first_index() {
-            // Any entries at or after this index conflict with the snapshot, which is committed.
+            // The log ends before `index`, or has an entry of another term there. The snapshot is committed, so it
+            // replaces the whole log.
             self.log.reset(index, term, Configuration::UNKNOWN);
         }
     }

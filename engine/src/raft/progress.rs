@@ -42,7 +42,8 @@ pub struct Progress {
     pub echoed: Option<Time>,
     /// The time of the follower's last reply.
     pub heard_at: Option<Time>,
-    /// Rejections that echo a timestamp below this one are stale: the leader has already reacted to their cause.
+    /// The timestamp below which the follower's rejections are ignored. It is raised when the leader changes what it
+    /// sends, for example after a rejection, because replies to earlier messages would repeat the same problem.
     pub(super) floor: Time,
     /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
@@ -166,7 +167,8 @@ impl Progress {
     /// timestamp that the leader has issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
-        // A reply confirms leadership as of the time when the request was sent, not when the reply arrived.
+        // Store the request's send time in `echoed`, and not `now`. The follower may have moved on to another leader
+        // while its reply was in transit.
         let echo = Time(echo);
         if echo > Time::ZERO && echo <= stamp_last {
             self.echoed = self.echoed.max(Some(echo));

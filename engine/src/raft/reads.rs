@@ -21,7 +21,8 @@ use super::quiet::{QuietLeader, quorum_lost_at};
 use super::role::{Leader, Role};
 use crate::time::{Duration, Time};
 
-/// The leader stickiness period is divided by this number to get the read lease's margin for clock drift.
+/// The read lease is shorter than the stickiness period (the time for which followers refuse to vote) by `1 /
+/// LEASE_DRIFT_DIVISOR` of that period, to allow for clock drift.
 const LEASE_DRIFT_DIVISOR: u32 = 10;
 
 /// The mechanism that makes reads linearizable.

@@ -119,8 +119,8 @@ impl Raft {
                 *sent = (*sent).max(m.received);
                 *moved_at = now;
             } else if m.received < *sent && Time(m.sent_at) >= floor {
-                // A piece was lost, or the follower discarded its pieces: resume from its offset. Replies to pieces still in flight will
-                // repeat that offset, so mark them as stale.
+                // A piece was lost, or the follower discarded its pieces, so resume from the offset that it reports.
+                // Replies to pieces still in flight will report the same offset. Raise `floor` to ignore them.
                 *received = m.received;
                 *sent = m.received;
                 follower.floor = stamp + core::time::Duration::from_nanos(1);
@@ -188,7 +188,8 @@ impl Raft {
         assert!(index > self.commit, "nothing was committed meanwhile");
         assert!(!self.is_leader(), "a leader installs no snapshot");
         if index < self.log.last_index() {
-            // The entry at `index` conflicts with the committed snapshot, so all later entries do too.
+            // Remove the entries after `index` too. A snapshot is installed only if the log does not match it at
+            // `index`, so they follow a conflicting entry.
             self.truncate(index.next(), out);
         }
         self.durability.on_snapshot(index, self.commit);

@@ -34,7 +34,7 @@ pub struct QueueRoom {
     /// The size of a page of message bodies, in bytes.
     pub page_bytes: u32,
     /// The limit for the bodies of all queues, in bytes. `u64::MAX` means no limit, and is omitted from the encoding.
-    /// Feature level 12 never has a limit.
+    /// It is always `u64::MAX` below `Level::BACKLOG_BUDGETS`.
     pub bodies_bytes: u64,
 }
 
@@ -172,8 +172,11 @@ impl Queues {
     /// True if a queue may allocate the `MessageRow` that another delivery needs.
     ///
     /// A queue that exceeds its share of memory may still have `QUEUE_IN_FLIGHT_MIN` messages in flight or awaiting a
-    /// retry. Otherwise a full queue could never drain. Those messages keep their rows and become ready again by timer,
-    /// so a refusal never blocks the queue permanently.
+    /// retry, so that a full queue can drain.
+    ///
+    /// Returning false never blocks the queue permanently. Each message in flight or awaiting a retry is either
+    /// removed, or becomes ready again when its timer fires. It can then be redelivered, because it already has a
+    /// `MessageRow`.
     #[inline]
     pub(super) fn affords_delivery(&self, queue: u32) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);

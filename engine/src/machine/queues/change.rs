@@ -175,8 +175,8 @@ impl Queues {
         self.unlink(registry, message);
         let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
-        // The message rejoins its group, unless the group has moved to another partition. Such a move is possible only
-        // if the shard's feature level was below 14 when the message was dead-lettered.
+        // The message rejoins its group, unless the group has moved to another partition. From feature level 14 on, a
+        // dead letter sets `keeps_group` to prevent that move. Older dead letters do not.
         let joins = !name.is_empty()
             && (keeps_group
                 || !self.is_unmigrated_key(live, &name)

@@ -169,7 +169,8 @@ impl Queues {
     /// slot, if it exists.
     fn adopted_policy(&self, it: &QueueConfigure<'_>, found: Option<u32>) -> Result<Policy, Code> {
         let policy = decode_policy(it.policy)?;
-        // The queue's name may already belong to a partition of another topic, so refuse to change its partition index.
+        // Refuse the policy if the queue is already a partition with a different index, because it then belongs to
+        // another topic. Also refuse an index that is out of range.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != it.partition)
             || !(1..policy.partitions).contains(&it.partition)

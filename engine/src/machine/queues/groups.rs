@@ -53,8 +53,8 @@ pub(super) struct GroupState {
     pub(super) is_detached: bool,
     /// The id of the last message that was pushed to the group.
     pub(super) last: u64,
-    /// When one message's dead-lettering extends to its whole group, the group's messages up to this id must be
-    /// dead-lettered too.
+    /// The group's messages up to this id must be dead-lettered. Set when the policy (`OnFailure::Bury`) dead-letters a
+    /// whole group because one of its messages was dead-lettered.
     pub(super) dead_letter_through: u64,
     /// The time until which the group's deliveries are paused, or [`Elapsed::MAX`] if they are not. A timer ends the
     /// pause.

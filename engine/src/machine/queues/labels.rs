@@ -9,8 +9,8 @@ use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::QueueMark;
 
-/// The time by which a reader's offset outlives the retention period, because retained messages may expire slightly
-/// late.
+/// The extra time for which a reader's offset is kept beyond the retention period. The offset must outlive the retained
+/// messages, and they may expire slightly late.
 const POSITION_SLACK_MS: u32 = 1_000;
 
 /// The meaning of a memo's label: a deduplication id, or the name of a reader whose offset is stored.
@@ -53,8 +53,8 @@ impl Queues {
         (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
     }
 
-    /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There may be millions, so
-    /// their rows stay until their timers fire.
+    /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There may be millions of
+    /// them, too many to remove at once, so each row stays until its timer fires.
     pub(super) fn void_memos(&mut self, registry: &SessionRegistry, queue: u32) {
         if self.queues[queue].memos > 0 {
             self.save_queue(queue);

@@ -17,7 +17,7 @@ use wire::queues::Stage;
 /// The width of a message id in bits, which leaves room for a priority in the same `u64`.
 pub(super) const ID_BITS: u32 = 56;
 
-/// A message's entry in its queue's backlog. Most messages need nothing else in the state machine.
+/// A message's entry in its queue's backlog. Most messages have only this handle, and no `MessageRow`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct MessageHandle {
     pub(super) id: u64,

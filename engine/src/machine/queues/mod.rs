@@ -349,7 +349,8 @@ impl Queues {
             QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
-            // `apply/proxied.rs` unwraps the first two kinds. The others are reads, which are never proposed.
+            // None of these reaches this function. `apply/proxied.rs` unwraps `QueueReceiveAs` and `QueueSettleAs`. The
+            // other three are reads, which are never proposed.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
             | QueueRequest::QueueShow(_)
@@ -443,7 +444,7 @@ impl Queues {
     /// Like [`Queues::find`], but first tries the queue that the previous call used.
     ///
     /// # Errors
-    /// The probe with which to insert the queue, if it does not exist.
+    /// If the queue does not exist, returns the hash (`Probe`) under which to insert it.
     #[inline]
     fn find_cached(&mut self, name: &[u8], side: SubQueue) -> Result<u32, Probe> {
         if !self.queues.get(self.last).is_some_and(|row| row.side == side && *row.name == *name) {
@@ -465,8 +466,8 @@ impl Queues {
         self.queues.len() - SubQueue::ALL.len() * self.managed
     }
 
-    /// Checks that another partition can be created. Reservations are not counted, so partitions that were reserved
-    /// earlier may take the shard past the limit when they are created.
+    /// Checks that the shard has fewer than `SHARD_PARTITIONS_MAX` partitions. Partitions that a pending topic change
+    /// has only reserved are not counted, so creating them later may take the shard past the limit.
     fn validate_partition(&self) -> Result<(), Code> {
         if self.partitions < SHARD_PARTITIONS_MAX { Ok(()) } else { Err(Code::StateFull) }
     }

@@ -22,9 +22,9 @@ pub(super) struct BatchKey<'a> {
     key: &'a [u8],
     /// True if this request is a retry: the partition had already accepted the batch's first message.
     ///
-    /// If the partition lacks another message of the batch, the earlier attempt was made below feature level 15, where
-    /// each message was routed by its own id. That message may be in another partition, so it is reported as `Moved`
-    /// and not queued here.
+    /// A retry may include a message that this partition has not seen. That happens if the earlier attempt was made
+    /// below feature level 15, where each message was routed by its own deduplication id. The unseen message may then
+    /// be in another partition, so it is reported as `Moved` and not queued here.
     is_retry: bool,
 }
 
@@ -75,8 +75,8 @@ impl Queues {
             return Err(Code::BadMessage);
         }
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
-        // Detect a retry by the batch's key. An earlier attempt may have spread the messages over several partitions,
-        // and they must not be queued again.
+        // The request is a retry if this partition already remembers `key` as a deduplication id. The earlier attempt
+        // may have sent some of the messages to other partitions, and those must not be queued here again.
         let is_retry = self.queues.find(name).and_then(recall).is_some();
         let batch = Some(&BatchKey { prefix, key, is_retry });
         self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
@@ -156,8 +156,8 @@ impl Queues {
         })
     }
 
-    /// Validates a send within a batch of writes. A batch has no per-message receipts, so a moved or refused message
-    /// fails the whole send.
+    /// Validates a send within a batch of writes. A batch has no per-message receipts, so the whole send fails if any
+    /// message would get the status `Moved` or `Refused`.
     pub(super) fn validate_send_in_batch(
         &self,
         registry: &SessionRegistry,

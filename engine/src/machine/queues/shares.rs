@@ -108,8 +108,8 @@ impl Queues {
         }
     }
 
-    /// Calls `add` with the table growth that a topic change would cause. All new partitions are charged in the
-    /// coordinator's shard, because the other shards do not know the principal.
+    /// Calls `add` with the table growth that a topic change would cause. All new partitions are charged in the shard
+    /// of partition 0 (the coordinator), because the other shards do not know which principal made the request.
     fn topic_growth(&self, it: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
         if self.changes.contains_key(it.name) {
             return;

@@ -110,7 +110,8 @@ impl Queues {
             .side(SubQueue::Live)
             .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
         let mut from = from.max(read.map_or(0, |id| id.saturating_add(1)));
-        // Ids increase with push time, so a binary search finds the first message that is recent enough.
+        // Advance `from` past the messages that are older than `within_ms`. Ids increase with push time, so a binary
+        // search over ids finds the boundary.
         let mut young = if within_ms > 0 { registry.issued() + 1 } else { 0 };
         while from < young {
             let middle = from.midpoint(young);

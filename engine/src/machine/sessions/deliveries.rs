@@ -10,8 +10,8 @@ use super::window::CallState;
 use crate::machine::Outcome;
 use wire::queues::Receipt;
 
-/// The number of later calls after which a receive's outcome is first checked for ended deliveries. It is checked again
-/// each time that number doubles.
+/// A receive is first checked for ended deliveries when it is this many calls from the newest end of its session's
+/// window. It is checked again at twice that distance, at four times, and so on.
 const FIRST_CHECK_AGE: usize = 256;
 
 impl SessionRegistry {

@@ -1,10 +1,11 @@
-//! Idempotency records: the outcomes of keyed requests, which any gateway may repeat.
+//! Idempotency records: the outcomes of requests with an idempotency key, kept so that a retry through any gateway gets
+//! the same outcome.
 //!
 //! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot row. A batch
 //! takes records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never change.
 //!
-//! Each batch belongs to one principal, which alone sees its records. Everybody sees those of the anonymous principal, so a retry
-//! finds its record although its client has got a credential meanwhile.
+//! Each batch belongs to one principal, which alone sees its records. The anonymous principal's records are visible to
+//! all, so a retry finds its record even if the client has obtained a credential since the first attempt.
 //!
 //! ```text
 //! batch:  number u64 | deadline u64 | principal u32, from version 14 on

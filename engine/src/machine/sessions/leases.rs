@@ -3,7 +3,8 @@
 //! A lease is a row of the session table, so it owns things, is renewed and expires as a session does. It differs in its cost:
 //!
 //! - The call that first needs it creates it, and the entry that leaves it unused removes it.
-//! - Its id is not remembered afterwards. Only a gateway's call creates one, and that call is applied once.
+//! - Its id is not remembered after its removal. A retry cannot recreate it, because only a gateway's call creates a
+//!   lease, and the gateway's session deduplicates that call.
 //! - It belongs to the principal of the session whose call created it.
 //! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
 
@@ -67,8 +68,8 @@ impl SessionRegistry {
         Ok(slot)
     }
 
-    /// If `owner` is a lease, extends it to last a full lifetime beyond `until`, the end of its wait. The client cannot
-    /// renew the lease while it waits, because it has not received a token yet.
+    /// If `owner` is a lease, extends its deadline to a full TTL beyond `until`, the time at which its lock wait ends.
+    /// The client cannot renew the lease while it waits, because it has not received a token yet.
     pub(super) fn outlast_wait(&mut self, owner: u32, until: Elapsed) {
         let row = &self.sessions.table[owner];
         assert!(row.waits > 0, "it waits");

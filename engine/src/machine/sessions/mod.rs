@@ -241,7 +241,8 @@ impl SessionRegistry {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms an object's timer if it has not fired yet. Do not use this for sessions, messages or cache entries.
+    /// Disarms an object's timer if it has not fired yet. The timers of live sessions, messages and TTLs are in
+    /// separate maps, and need `disarm_session`, `disarm_message` or `disarm_expiry`.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);

@@ -78,8 +78,8 @@ impl SessionRegistry {
         self.principal_of(SessionId(call.session)).map_or(Setter::OTHERS, Setter)
     }
 
-    /// True if applying `call` lets its session forget an earlier call, because `call.answered_below` confirms the
-    /// reply to the oldest call in the same window.
+    /// True if applying `call` would remove an earlier call from its session's deduplication window. That happens if
+    /// `call.answered_below` confirms that the client has the reply to the window's oldest call.
     pub(in crate::machine) fn frees_call(&self, call: Call) -> bool {
         let session =
             self.find_caller(SessionId(call.session)).map(|slot| &self.sessions.table[slot]);

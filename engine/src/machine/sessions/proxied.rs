@@ -8,7 +8,7 @@
 //! # Invariants
 //!
 //! - A waiter has at most one call, and without one it has `keep_ms`.
-//! - Both the owner and the attached call's session list the waiter, so the end of either finds it.
+//! - Both the owner and the attached call's session list the waiter, so that it is found when either of them ends.
 //! - The waiter's deadline is the end of the attached call, or else the end of `keep_ms`.
 
 use super::waiters::{Waiter, Waiters};
@@ -107,9 +107,11 @@ impl SessionRegistry {
         self.waiters.rows[waiter].wait.proxy.as_ref().is_some_and(|proxy| proxy.keeps_place())
     }
 
-    /// The time at which a grant to this wait would lapse unless a gateway's poll claims it. Returns `None` if the
-    /// grant would need no claim: the wait is not proxied, a call is attached, or the feature level is below
-    /// `PROVISIONAL_GRANTS`.
+    /// If the lock were granted to this waiter now, returns the time by which a gateway's poll would have to claim the
+    /// grant. An unclaimed grant lapses at that time.
+    ///
+    /// Returns `None` if no claim would be needed: the wait is not proxied, a gateway's call is attached to receive the
+    /// grant, or the feature level is below `PROVISIONAL_GRANTS`.
     #[inline]
     pub(in crate::machine) fn provisional_until(&self, waiter: u32) -> Option<Elapsed> {
         let wait = &self.waiters.rows[waiter].wait;
@@ -195,8 +197,9 @@ impl SessionRegistry {
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
-        // Skip the lease renewal for a provisional grant. The owner's lease keeps the extended deadline that it had
-        // while waiting, so that it lasts until the gateway's next poll.
+        // A grant is provisional if no gateway call is attached to receive it. The owner's lease must then last until
+        // the gateway's next poll. So skip `renew` below, which would undo the extension that the lease got while
+        // waiting.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
         if self.is_session_over(owner, context.now) {
             // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that its own session has

@@ -35,11 +35,11 @@ impl SessionRegistry {
         self.sessions.table[slot].number
     }
 
-    /// Advances the clock past a pause of the shard and renews the sessions, because no client could renew its own
-    /// during the pause.
+    /// Advances the clock to `time`, the end of the pause that a split caused. Also renews the live sessions, because
+    /// their clients could not renew them during the pause.
     ///
-    /// A session that expired before the pause stays expired, because its locks may have gone to others. A lease is not renewed, because
-    /// its TTL is that of its lock.
+    /// A session that expired before the pause stays expired, because its locks may have gone to other owners. A lease
+    /// is not renewed, because its TTL is the TTL of its lock.
     pub(in crate::machine) fn resume_at(&mut self, time: Elapsed) {
         let rows = self.sessions.table.iter();
         let live = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));

@@ -44,9 +44,9 @@ pub(super) struct Sessions {
     /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit saves the keyed hash
     /// and two CPU cache misses. Each hit is verified against its row, so colliding ids only fall back to the table.
     ///
-    /// The slots are `Cell`s so that the leader's read-only check of a session's principal can fill the cache. That
-    /// check runs before a request is proposed. If only applying a request filled the cache, the check would keep
-    /// missing until then.
+    /// The slots are `Cell`s so that read-only lookups can fill the cache. The leader makes one before it proposes each
+    /// request, to check the session's principal. Without `Cell`s, those lookups would all miss until one of the
+    /// session's requests was applied.
     recent: Box<[Cell<u32>; RECENT]>,
     /// The ids of recently ended sessions, at old feature levels. Empty from `Level::BOUNDED_WORK` on.
     pub(super) ended: EndedIds,
@@ -232,9 +232,11 @@ impl SessionRegistry {
         if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
-        // If an ended session has just lost its last object, remove the deferred job that releases its objects. Levels
-        // below `LOCK_FIXES` leave the job listed. That is a defect: a replica that loads a snapshot meanwhile lacks
-        // the job, and so divides its step budget differently.
+        // If an ended session has just lost its last object, remove the deferred job that releases its objects.
+        //
+        // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in snapshots, so a
+        // replica that loads one lacks the leftover job. It then divides its step budget differently from the other
+        // replicas.
         if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
             self.note_ended(session);
         }
@@ -329,8 +331,9 @@ impl SessionRegistry {
         ttl_ms: u32,
         principal: PrincipalId,
     ) -> Outcome {
-        // Below feature level 15, a write with an idempotency key opens a session whose id is that key. Refuse the
-        // session if the key has a record, or the write would be applied twice.
+        // Refuse the session if its id is a recorded idempotency key. Below feature level 15, a write is deduplicated
+        // by opening a session whose id is the write's key. If the key has a record, the write was already applied, and
+        // a new session would let it be applied again.
         let is_recorded = self.recorded(principal, id.0).is_some();
         if self.sessions.ended.contains(id) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
@@ -377,10 +380,11 @@ impl SessionRegistry {
         self.sessions.expired += 1;
     }
 
-    /// Marks a session as ended. The caller must already have ended the waits in its ordinary call window.
+    /// Marks a session as ended. The caller must already have ended the waits in `Session::window`.
     ///
-    /// A deferred job, which may take several entries, then releases the session's objects and ends its separately
-    /// numbered and proxied waits. The row is kept for a while, so that later calls with this session id are refused.
+    /// A deferred job, which may take several entries, then releases the session's objects. It also ends the remaining
+    /// waits: those in `Session::separate`, and those that a gateway began for this session. The row is kept for a
+    /// while, so that later calls with this session id are refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
         let until = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
@@ -479,8 +483,9 @@ impl SessionRegistry {
         true
     }
 
-    /// Removes the calls below `below` from the session's wait window, which has its own sequence numbers. Stops at a
-    /// call that is still waiting, and returns its waiter for the caller to cancel.
+    /// Removes the calls with sequence numbers less than `below` from `Session::separate`, the window for calls that
+    /// may wait for a long time. Stops at a call that is still waiting, and returns its waiter for the caller to
+    /// cancel.
     pub(in crate::machine) fn take_answered_separate(
         &mut self,
         slot: u32,
@@ -554,8 +559,8 @@ pub(super) fn retention_deadline(now: Elapsed) -> Elapsed {
     now + millis(SESSION_ENDED_MS)
 }
 
-/// The time for which a session lives after a logged renewal: 1.25 times its TTL. The extra quarter is needed because
-/// the last logged renewal may lag that far behind the client's last heartbeat.
+/// The time for which a session lives after a logged renewal: 1.25 times its TTL. Not every heartbeat is logged, so the
+/// last logged renewal may be up to a quarter of the TTL older than the client's last heartbeat.
 pub(super) fn session_time(ttl_ms: u32) -> Duration {
     millis(ttl_ms) + millis(ttl_ms) / 4
 }

@@ -5,7 +5,7 @@
 //!
 //! Separate maps keep the common cases cheap:
 //!
-//! - Sessions are many and seldom move, while the timers of calls change often, in a map that stays small.
+//! - Session timers are many, and seldom change. The timers of calls change often, so they have a separate, small map.
 //! - Messages that are delivered together share a deadline and have adjacent ids, so each takes one bit.
 //! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages ([`crate::outage`]). An
 //!   outage moves all of them at once.
@@ -45,7 +45,7 @@ pub(in crate::machine) enum Timer {
 /// The timers of the queue service that do not belong to a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum QueueTimer {
-    /// A message group's pause ends.
+    /// A message group's pause ends, or a group that is being dead-lettered moves its next message.
     Group,
     /// A circuit breaker closes, or retained messages expire.
     Partition,

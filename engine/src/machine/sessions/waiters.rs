@@ -261,8 +261,8 @@ impl SessionRegistry {
         waiters
     }
 
-    /// Returns the slots of a session's waiting calls, in ticket order. Calls that are numbered outside the session's
-    /// main window are excluded.
+    /// Returns the slots of the waiting calls in a session's `Session::window`, in ticket order. Calls in
+    /// `Session::separate` are not included.
     pub(in crate::machine) fn waits_of(&self, session: u32) -> Vec<u32> {
         let session = &self.sessions.table[session];
         if session.waits == 0 {

@@ -54,9 +54,10 @@ impl Window {
         assert!(self.calls.len() as u64 <= most, "the window is bounded");
     }
 
-    /// Removes and returns the oldest call if its sequence number is below `below`. `answered_below` never advances
-    /// past a call that is still in the window, so the caller can stop early and remove the remaining calls in a later
-    /// entry.
+    /// Removes and returns the oldest call if its sequence number is less than `below`.
+    ///
+    /// Also advances `answered_below` towards `below`, but never past a call that is still in the window. The caller
+    /// may therefore stop at any point, and remove the remaining calls in a later log entry.
     pub(super) fn take_below(&mut self, below: u64) -> Option<CallState> {
         let next = self.calls.front().map_or(u64::MAX, |(sequence, _)| *sequence);
         self.answered_below = self.answered_below.max(below.min(next));

@@ -21,17 +21,22 @@
 //!
 //! # How it works
 //!
-//! [`Machine::snapshot_begin`] fixes the moment: it writes the head and starts a walk on every table. [`Machine::snapshot_slice`]
-//! writes some rows between any two entries, until none is owed. Code that changes an owed row saves it first: a session
-//! before its call, a lock before a grant, a message before it moves. Anything that a row refers to, such as a session's id or a lock's
-//! name, is removed only after that row has changed. So the bytes represent that one moment, however long they take to write.
+//! A snapshot shows the state at the moment of [`Machine::snapshot_begin`], however long it takes to write. That call
+//! writes the head and starts a walk on every table. [`Machine::snapshot_slice`] then writes a few rows at a time,
+//! while log entries continue to be applied.
+//!
+//! Code that is about to change a row that is not written yet first saves a copy for the snapshot. For example, a
+//! session is saved before its call, a lock before a grant, and a message before it moves. Anything that a row refers
+//! to, such as a session's id or a lock's name, is removed only after that row has changed, and so has been saved.
 //!
 //! # Cost
 //!
 //! - A write checks once whether a walk is running, and if so copies at most its own row. A read pays nothing.
-//! - Beginning writes the ended ids. A running snapshot needs a bit per slot and the saved rows, which are at most its own size.
-//! - A slice ends with the first row that exceeds its budget, however the keys were chosen. A lock may have as many grants as there are
-//!   sessions, so they are written one by one.
+//! - Up to version 3, `snapshot_begin` writes the ids of all ended sessions at once.
+//! - A running snapshot needs memory for a bit per slot, and for the saved rows. Those take at most the snapshot's
+//!   size.
+//! - A slice ends with the first row that exceeds its budget, however the keys were chosen. A lock may have as many
+//!   grants as there are sessions, so its grants are written one by one.
 //! - Only one snapshot is written at a time.
 
 pub(super) mod backup;

@@ -7,8 +7,9 @@
 //! payload:  ( table u8 | length u16 | name | length u16 | label )...
 //! ```
 //!
-//! An entry drops as much as its steps allow, and the leader repeats its walk until a whole pass finds nothing. No foreign row can
-//! appear behind the walk, so that pass proves that none is left, whichever entries were lost or repeated.
+//! An entry drops as many rows as its step budget allows, and the leader repeats its walk until a whole pass finds
+//! nothing. No foreign row can appear in a slot that the walk has passed. An empty pass therefore proves that no
+//! foreign row is left, even if some `SPLIT_DROP` entries were lost or repeated.
 
 use super::{Machine, Phase};
 use crate::entry::kind;
@@ -93,8 +94,9 @@ pub struct SplitCursor {
 }
 
 impl Machine {
-    /// Continues the leader's scan for foreign rows by one slice. Returns the kind of the entry to propose next, and
-    /// writes its payload to `payload`. Returns `None` if the slice found nothing, or the shard has no foreign rows.
+    /// Continues, by one slice, the leader's scan for foreign rows: those that a split has moved to another shard.
+    /// Returns the kind of the entry to propose next, and writes its payload to `payload`. Returns `None` if the slice
+    /// found nothing, or the shard has no foreign rows.
     pub fn next_split_entry(
         &self,
         cursor: &mut SplitCursor,
@@ -136,7 +138,8 @@ impl Machine {
                     payload.put_u8(cursor.table as u8);
                     put_key(payload, row.name);
                     put_key(payload, row.label);
-                    // If this log entry has too few steps left to drop the whole row, the cursor stays at the row.
+                    // If the `SPLIT_DROP` entry will run out of steps before it has dropped this whole row, stop
+                    // without advancing the cursor. The next entry then lists the row again.
                     let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
                     steps_left = left;
                 }

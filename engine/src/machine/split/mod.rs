@@ -46,7 +46,7 @@ pub struct Cut {
     pub range: Range,
     /// The index of the [`SPLIT`](kind::SPLIT) entry.
     pub index: u64,
-    /// An opaque number that the proposer passes with the entry.
+    /// The Raft term of the leader that proposed the entry. The state machine stores it without interpreting it.
     pub epoch: u64,
     /// The payload of the child's first [`MEMBERS`](kind::MEMBERS) entry.
     pub members: Box<[u8]>,

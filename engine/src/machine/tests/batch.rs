@@ -110,8 +110,8 @@ fn entries_that_are_written_together_evict_others_and_never_each_other() {
     for key in ["{t}a", "{t}b", "{t}c"] {
         token(kit.put(1, key, b"1"));
     }
-    // The cache is full, and "{t}a" is its oldest entry. The batch also increments "{t}a", so its put must evict "{t}b"
-    // instead.
+    // The cache is full, so the batch's put must evict an entry. "{t}a" is the oldest, but the same batch increments
+    // it. So "{t}b" must be evicted instead.
     let count = CacheIncrement { call: CALL, by: 1, ttl_ms: 0, key: b"{t}a" };
     assert_eq!(apply_batch(&mut kit, "{t}", [put("{t}d", b"1"), count.into()]), done(0));
     assert_eq!(kit.get(b"{t}a").expect("it is there").1, b"2");

@@ -102,10 +102,10 @@ fn a_session_with_many_locks_has_ended_for_everybody_with_the_first_entry() {
     kit.answered_below = 0;
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
     assert!(kit.machine.status().locks > 10_000, "most of it is still to be given back");
-    // A lock that the ended session has not released yet can be acquired at once.
+    // Session 1 has ended, but its cleanup has not reached lock "18000" yet. Session 3 must still get it at once.
     token(kit.acquire(3, "18000", EXCLUSIVE, 0, 0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
-    // A waiter for another of the session's locks gets that lock eventually.
+    // Finish the cleanup. Session 2, which waits for another of session 1's locks, must then have been woken.
     let ticks = tick_until_idle(&mut kit);
     assert!(ticks >= 15, "{ticks} ticks");
     let wakes: BTreeSet<u8> = kit.wakes().into_iter().map(|(session, ..)| session).collect();
@@ -141,7 +141,7 @@ fn a_lock_that_lets_thousands_in_does_so_over_entries_and_in_their_order() {
     assert_eq!(kit.release(1, "l", fence), done(0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
     kit.machine.verify();
-    // A newcomer cannot overtake the waiters.
+    // The release admitted only some of the 5,000 waiters. Session 2's new calls must not overtake the rest.
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 0, 0), refused(Code::Busy));
     assert_eq!(kit.acquire(2, "l", SHARED, 60_000, 0), Applied::Waiting);
     tick_until_idle(&mut kit);
@@ -312,9 +312,9 @@ fn acquire_within(
 
 #[test]
 fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
-    // Sessions 2 and 3 end together with session 1, and all their locks have waiters. They use part of each entry's
-    // step budget, so an entry releases only some of session 1's locks. For some values of `locks`, session 1 is left
-    // with exactly one lock, which session 4 then acquires.
+    // The test needs session 1 to be left with exactly one lock after it is closed, so that session 4 takes the last
+    // one. Cleaning up sessions 2 and 3 uses part of each entry's step budget, so only some of session 1's locks are
+    // released. The exact number depends on the budget, so try a range of lock counts.
     for locks in 170..190 {
         let mut kit = Kit::open_to(4);
         kit.verify = Verify::Never;

@@ -194,8 +194,9 @@ impl Checker {
                 }
             }
             (Applied::Done(Outcome::Refused { code: Code::NotHolder, .. }), None) => {}
-            // Applying the release may have expired another grant, and passed the lock to this session's waiting call.
-            // The release then has the wrong fence, because the checker has not seen the new grant yet.
+            // The checker knows of no grant, but the session may just have got one. The release's entry first fires
+            // overdue timers, which can pass the lock to this session's waiting call. The release does not carry that
+            // new grant's fence, so it gets `StaleFence`.
             (Applied::Done(Outcome::Refused { code: Code::StaleFence, .. }), None) => {}
             (Applied::Done(Outcome::Refused { code: Code::SessionUnknown, .. }), None) => {
                 assert!(!self.lives(session));

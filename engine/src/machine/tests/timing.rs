@@ -145,7 +145,7 @@ fn timing_of_locks() {
             if held > 0 {
                 script.run(&format!("acquire and keep, lease {lease_ms}"), &mut machine);
             }
-            // Fencing tokens are consecutive, so they can be predicted.
+            // The releases are encoded before their acquires run, so predict the fencing tokens, which are consecutive.
             let mut fence = last_number(&machine);
             for chunk in 0..CALLS / SESSIONS {
                 for n in 0..SESSIONS {
@@ -253,7 +253,7 @@ fn timing_of_queues() {
 fn timing_of_queues_that_are_short() {
     let mut script = Script::new();
     let mut machine = machine(&mut script);
-    // Message ids are consecutive, so they can be predicted.
+    // The acks are encoded before their pushes run, so predict the message ids, which are consecutive.
     let mut last = last_number(&machine);
     for _ in 0..CALLS / SESSIONS {
         (0..SESSIONS).for_each(|n| push(&mut script, n));

@@ -308,7 +308,7 @@ impl Cluster {
         assert!(node.raft.is_none(), "a node is started once");
         let restored = node.disk.restore(world.chunk_bytes);
         let snapshot = restored.snapshot_index();
-        // Delete the snapshot files that the WAL does not refer to, because they count as incomplete.
+        // Keep only the snapshot file that the WAL refers to. Any other is older, or its WAL record was not durable.
         node.disk.files.retain(|index, _| *index == snapshot);
         node.machine = Machine::default();
         if snapshot > Index::ZERO {

@@ -169,8 +169,9 @@ impl Queues {
     }
 
     /// The body position of the newest message that `self` and `other` both have, with the same id and arrival time.
-    /// Both logs contained the entry that added this message, and so all earlier entries. The two states therefore
-    /// agree on every body up to this position.
+    ///
+    /// The Raft logs that produced the two states both contained the entry that added this message. Logs that share an
+    /// entry also share all earlier entries, so the two states agree on every body up to this position.
     pub(in crate::machine) fn last_shared_body(&self, other: &Queues) -> Option<BodyAt> {
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
             let theirs = &other.queues[other.find(&row.name, row.side)?].backlog;

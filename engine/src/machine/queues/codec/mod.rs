@@ -56,8 +56,8 @@ use wire::queues::{Body, Row, SubQueue};
 
 /// The offset of the queue reference in an encoded row.
 const QUEUE_AT: usize = 8;
-/// The number of written messages that are charged as one row to the work budget (`Slice`) of a snapshot step. Messages
-/// are adjacent in memory, so they are cheaper to write than other rows.
+/// Writing this many messages costs one row of a snapshot step's work budget (`Slice`). Messages are adjacent in
+/// memory, so they are cheaper to write than other rows.
 const MESSAGES_PER_ROW: usize = 12;
 
 /// The snapshot tables that store queue state, in the order in which they are written.

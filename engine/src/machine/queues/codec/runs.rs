@@ -27,8 +27,9 @@ const BEFORE_FIRST: MessageHandle =
     MessageHandle { id: 0, body: BodyAt(0), pushed: Elapsed::ZERO, group: NIL, packed: 0 };
 
 impl MessageHandle {
-    /// Returns this message's id, body position, push time, and packed size and priority, with `offset` added to the
-    /// first two. An offset of 1 predicts the fields of the next message of the same send.
+    /// Returns the four numbers that a run encodes for this message: id, body position, push time, and packed size and
+    /// priority. `offset` is added to the id and the body position, so an offset of 1 predicts the next message of the
+    /// same send.
     fn numbers(&self, offset: u64) -> [u64; 4] {
         [self.id + offset, self.body.0.wrapping_add(offset), self.pushed.0, self.packed.into()]
     }

@@ -143,7 +143,8 @@ impl Queues {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // Return `MessageUnknown` for a retained message, to match retained messages that have no `MessageRow`.
+            // A retained message that has no `MessageRow` gets `MessageUnknown` above. Return the same code for a
+            // retained message that has a row.
             let is_retained = self.queues[message.queue].side == SubQueue::Kept
                 && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
@@ -252,8 +253,9 @@ impl Queues {
             extras.failures = extras.failures.saturating_add(1);
             extras.is_suspect |= is_lost;
             let (failures, policy) = (extras.failures, self.queues[queue].policy());
-            // Dead-letter the message once it reaches the delivery limit. The exception is a message that timed out or
-            // lost its consumer along with others: it may not have been the cause, so it gets another try.
+            // Dead-letter the message once its failures reach `deliveries_max`. A timeout or a lost consumer
+            // (`is_lost`) ends it only if it was delivered alone (`is_sole`). Otherwise another message may have been
+            // the cause.
             let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
@@ -301,8 +303,9 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        // Discard instead of dead-lettering if the queue is plain, or is a managed partition with `dead_max` expired
-        // dead letters. Expired messages never halt a queue, so nothing else bounds their number.
+        // Discard the message if the queue is plain, and so has no dead letters. Also discard it if a managed partition
+        // already has `dead_max` expired dead letters. Expired dead letters do not halt a managed partition, so they
+        // would otherwise pile up without limit.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
@@ -362,8 +365,9 @@ impl Queues {
 /// True if the sessions `by` and `consumer` belong to different principals, neither of them anonymous. Always false
 /// below `Level::PROVISIONAL_GRANTS`.
 ///
-/// The leader's check before proposing is not enough. A client can guess the receipt of a delivery whose entry is not
-/// applied yet, and the leader does not know that delivery's consumer.
+/// The leader also compares the principals before it proposes an acknowledgement, but that is not enough. A client can
+/// guess the receipt of a delivery whose entry is not applied yet, and whose consumer the leader therefore does not
+/// know.
 #[inline(never)]
 fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
     let (by, consumer) = (registry.principal(by), registry.principal(consumer));

@@ -6,7 +6,8 @@
 //!
 //! 1. The call starts a [`Change`] and is answered `busy`. Its client retries.
 //! 2. Each affected partition votes. If it agrees, it *holds* its name, and accepts no message (`participant.rs`).
-//! 3. Once all have agreed, the retried call commits. After a refusal it is refused. Without a retry the change times out.
+//! 3. Once all partitions have agreed, the retried call commits the change. If a partition has refused, the retried
+//!    call gets that error. If the client does not retry, the change times out.
 //! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is released.
 //!
 //! Any other policy change needs only step 4. Calls send no control messages. They mark work as due, and a
@@ -17,7 +18,7 @@
 //! - A policy names a partition only after that partition was reserved, so no client mistakes another queue for a partition.
 //! - A topic is deleted only while all its partitions are empty and held.
 //! - A topic has one change at a time, and the next starts after the result was announced. The outbox preserves that order.
-//! - Only a change's own result ends its holds.
+//! - A partition that is held for a change stays held until the result of that same change is announced.
 
 use super::control::{Control, Verb, partitions_named};
 use super::{Partition, PolicyId};
@@ -62,8 +63,8 @@ impl Queues {
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
-    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` is given when the topic is
-    /// recreated for an orphaned partition.
+    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` is given only by `on_inquiry`,
+    /// which recreates a missing topic for a partition that is still in use.
     ///
     /// # Errors
     /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the reservation, its error
@@ -160,9 +161,9 @@ impl Queues {
         (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
     }
 
-    /// True if the topic has a change that has ended, or a deletion in progress. That change will announce the policy
-    /// to the partitions, so the caller must not. During a deletion, an extra announcement would make the sealed
-    /// partitions accept messages again.
+    /// True if a pending `Change` will announce the topic's policy to the partitions, so that the caller must not. This
+    /// is the case for a change in `Phase::Ended`, and for any deletion. During a deletion, an extra announcement would
+    /// make the sealed partitions accept messages again.
     fn will_announce(&self, topic: &[u8]) -> bool {
         self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
     }
@@ -187,9 +188,9 @@ impl Queues {
     /// Handles a partition's question whether it still belongs to `topic`. `orphan` is the partition's incarnation and
     /// policy, or `None` if the partition is empty.
     ///
-    /// If the topic no longer includes a partition that is not empty, the topic is recreated or grown to include it. A
-    /// topic change commits only when its request is repeated. Here the partition's next inquiry takes the place of a
-    /// client's retry.
+    /// If the partition is outside the topic and is not empty, the topic is recreated or grown to include it. A topic
+    /// change takes two calls: one starts the vote, and a later one commits. Normally a client's retry is the later
+    /// call. Here it is the partition's next inquiry.
     ///
     /// Returns `Release` if the partition stays outside the topic and no change is pending. Otherwise there is no
     /// reply.

@@ -29,8 +29,9 @@ pub(super) struct Partition {
     /// feature level 14.
     pub(super) incarnation: u64,
     pub(super) version: u64,
-    /// True if the policy was set at feature level 14 or later. Expired messages then do not halt delivery, and a
-    /// message group cannot move to another partition while it has dead letters in this one.
+    /// True if the topic's coordinator (partition 0) set the policy, as it does from feature level 14 on. In a managed
+    /// partition, expired dead letters do not count towards halting delivery. Also, a message group cannot move to
+    /// another partition while it has dead letters in this one.
     pub(super) is_managed: bool,
     /// The time of the next control message: partition 0 announces its policy, and any other partition asks whether it
     /// still belongs to the topic. [`Elapsed::MAX`] = never.
@@ -39,9 +40,9 @@ pub(super) struct Partition {
     pub(super) place: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
-    /// Bounds on the unmigrated keys, which are still here although the policy assigns them to another partition. The
-    /// first value is the highest message id that may have such a key. The second is the time by which all
-    /// deduplication ids of such keys have expired.
+    /// Tracks the routing keys that are still in this partition although the topic has grown and the policy assigns
+    /// them to another. The first value is the highest message id that may have one of these keys. The second is the
+    /// time by which all their deduplication ids have expired.
     pub(super) unmigrated_keys: (u64, Elapsed),
     /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
@@ -80,7 +81,8 @@ impl Partition {
         }
     }
 
-    /// True if a policy version belongs to an earlier, deleted topic with the same name.
+    /// True if this partition's topic was created after policy `version` was issued. That version then belongs to an
+    /// earlier, deleted topic with the same name.
     pub(super) fn is_newer_than(&self, version: u64) -> bool {
         (1..self.incarnation).contains(&version)
     }
@@ -167,8 +169,8 @@ impl Queues {
         if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
-        // Cap `settled` at the current partition count, because no key can have migrated yet to the partitions that
-        // this policy adds.
+        // `settled` is the number of partitions over which all keys have already been spread. Cap it at the current
+        // count, because no key can have moved yet to the partitions that this policy adds.
         if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
@@ -330,8 +332,8 @@ impl Queues {
         Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
     }
 
-    /// The deadline for a partition's timer. Retention deadlines are rounded up, so that fewer timer entries are
-    /// needed.
+    /// The deadline for a partition's timer: when its open circuit breaker closes or its oldest retained message
+    /// expires, whichever is first. The expiry time is rounded up, so that one firing drops many messages.
     pub(super) fn partition_deadline(&self, row: &Queue) -> Elapsed {
         let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(RETENTION_LATE_MS_MAX * 1_000_000));
         let retained = self.oldest_retained(row).map_or(Elapsed::MAX, |(.., until)| round(until));

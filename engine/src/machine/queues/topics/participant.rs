@@ -69,8 +69,9 @@ impl Queues {
         self.queues.find(name).filter(is_it)
     }
 
-    /// True if a name belongs to a topic, or to a plain queue with messages or schedules. Waiting consumers do not
-    /// count, because those of a deleted topic keep waiting.
+    /// True if this queue's name is unavailable for a new partition: the queue is already a partition, or has messages
+    /// or schedules. Waiting consumers do not count. They keep waiting after their topic is deleted, and must not
+    /// prevent its recreation.
     pub(in crate::machine::queues) fn is_taken(&self, queue: u32) -> bool {
         self.queues[queue].partition.is_some() || self.is_in_use(queue)
     }
@@ -97,8 +98,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Applies the coordinator's policy to a partition. If the partition is missing after a restore, this shard creates
-    /// it without first voting on the change, because clients already use its name.
+    /// Applies the coordinator's policy to a partition, and creates the partition if necessary. No earlier `Reserve` is
+    /// required: after a restore, a partition may be missing although clients already use its name.
     fn adopt(
         &mut self,
         registry: &mut SessionRegistry,
@@ -113,8 +114,8 @@ impl Queues {
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
-        // While this shard was below feature level 14, a client may have set a newer policy. Keep it: the coordinator's
-        // message for the newer policy will follow.
+        // Skip the coordinator's policy if the partition already has a newer one, which a client may have set while
+        // this shard was below feature level 14. The coordinator will send the newer policy too.
         if before.is_none_or(|it| it.version <= id.version) {
             if before.is_none_or(|it| it.is_replaced_by(id)) {
                 self.void_memos(registry, queue);
@@ -154,8 +155,8 @@ impl Queues {
         let verb = Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy };
         let name = &self.queues[queue].name;
         let topic = partition::topic(name, it.place);
-        // Below feature level 14, a client could make a queue with any name a partition. If the name contains no topic
-        // name, there is no coordinator to ask, so stop inquiring.
+        // The topic's name is derived from the partition's name. That can fail, because below feature level 14 a client
+        // could turn a queue of any name into a partition. There is then no coordinator to ask, so stop inquiring.
         let has_topic = (1..name.len()).contains(&topic.len());
         if has_topic {
             send(Control { topic, place: it.place, verb });
@@ -186,8 +187,9 @@ impl Queues {
         }
     }
 
-    /// Answers a client's request to delete a partition. Succeeds if the partition is empty or gone. A client sends
-    /// this request twice: before and after it deletes partition 0.
+    /// Answers a client's request to delete a partition, without changing anything: only the coordinator deletes
+    /// partitions. Succeeds if the partition is empty, is gone, or belongs to a newer topic of the same name. A client
+    /// sends this request twice: before and after it deletes partition 0.
     pub(in crate::machine::queues) fn await_deletion(
         &self,
         it: &QueueConfigure<'_>,

@@ -104,7 +104,8 @@ fn the_leader_evicts_unread_entries() {
     for number in [0, 1, 2] {
         assert!(kit.get(key(number).as_bytes()).is_some());
     }
-    // Keys 0 to 2 were read, a near cache has key 3, and key 4 is overwritten before the eviction is applied.
+    // The leader must spare keys 0 to 2, which were read, and key 3, which a near cache holds. It chooses key 4, but
+    // key 4 is overwritten before the eviction is applied, and so must survive too.
     let payload = choose(&mut kit, "03");
     let chosen: Vec<&[u8]> = read_victims(&payload[8..]).map(|(_, key)| key).collect();
     assert_eq!(chosen, [b"04", b"05", b"06"]);

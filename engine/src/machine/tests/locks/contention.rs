@@ -26,8 +26,8 @@ fn every_cycle_is_broken_at_once_by_its_youngest() {
         }
         for _ in 0..60 {
             let (session, op) = (rng.u32(1..5) as u8, contended_op(&mut rng));
-            // `step` compares each outcome with the reference model's, which checks that only members of a cycle are
-            // refused.
+            // `step` compares each outcome with the reference model's. That proves that only members of a cycle are
+            // refused. The assertion adds that no cycle is missed.
             trio.step(Step::Call { session, again: 0, forget: u64::MAX, op });
             assert!(!trio.oracle.has_cycle(), "seed {seed}: a cycle remains");
         }

@@ -110,7 +110,7 @@ fn slices_give_the_rows_of_their_beginning_whatever_is_written_meanwhile() {
     for seed in 0..12 {
         let mut busy = Busy::new(seed);
         let (rows, between) = (1 + busy.draw(60) as usize, busy.draw(30));
-        // Write two snapshots, one after the other.
+        // Write two snapshots in turn, to check that the first leaves no state that affects the second.
         for _ in 0..2 {
             let (whole, mut bytes) = (busy.kit.snapshot(), Vec::new());
             busy.kit.machine.snapshot_begin(&mut bytes);
@@ -188,7 +188,7 @@ fn a_machine_is_restored_in_slices_from_pieces_of_any_size() {
         let mut again = Vec::new();
         machine.snapshot(&mut again);
         assert!(again == bytes, "pieces of {size}");
-        // A state machine can be freed in slices, even in the middle of a snapshot.
+        // Also check that freeing the state machine in slices finishes, even while a snapshot is in progress.
         machine.snapshot_begin(&mut Vec::new());
         (0..1_000_000)
             .find(|_| machine.free_slice(Slice::SHORT) == SliceProgress::Done)

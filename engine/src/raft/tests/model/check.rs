@@ -44,7 +44,8 @@ impl History {
                 ));
             }
             *elected = name as u8;
-            // A leader of an older term may be elected late, so require only the entries committed before its term.
+            // Check that the new leader has the entries committed in earlier terms. It may lack those of later terms,
+            // because delayed votes can elect it after a later term has begun.
             let before = self.counted().iter().take_while(|c| **c < after.term).count();
             if !after.log.starts_with(&self.committed_log()[..before]) {
                 return Err(format!(
@@ -53,8 +54,8 @@ impl History {
                 ));
             }
         }
-        // Also count a node that led before this step, because a leader that is not a voter commits and steps down in
-        // the same step.
+        // Record the entries that a leader committed in this step. The node need not lead any more: a leader that is
+        // not a voter commits and steps down in the same step.
         let led = after.leads() || before.leads() && before.term == after.term;
         if led && after.commit > self.committed {
             self.commit(name, after)?;
@@ -94,8 +95,8 @@ pub fn holds(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that each committed entry is durable on a majority of the three initial voters. Every quorum includes such a
-/// majority, whether or not the fourth node votes.
+/// Checks that each committed entry is durable on two of the three initial voters. This must hold even if the fourth
+/// node votes, because a quorum is then three of four, and so still includes two initial voters.
 fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     let committed_log = history.committed_log();
     for upto in 1..=committed_log.len() {

@@ -15,8 +15,8 @@ use super::survivors::Survivors;
 use super::{Beats, Scope};
 use std::collections::BTreeMap;
 
-/// The amount that a crash adds to a state's progress score, which orders the search. It exceeds all the progress that
-/// a crash can undo.
+/// The amount that a crash adds to a state's progress score. The search expands states with lower scores first. A crash
+/// loses unsynced state, which lowers the score, so this amount is large enough to outweigh any loss.
 const CRASH_PROGRESS: u32 = 1 << 12;
 
 /// A state of the whole cluster.
@@ -108,7 +108,8 @@ pub struct Explorer {
     visited: QuickMap<u64, Vec<Net>>,
     /// Maps each state's number to its predecessor's number and the action that led from there.
     reached: Vec<(u32, Action)>,
-    /// For each state number, true if a later state covers that state.
+    /// For each state number, true if a later state covers that state: it has the same nodes and history, and a
+    /// superset of the messages in flight.
     covered: Vec<bool>,
     /// The states that remain to be expanded. They are ordered by ascending progress score (or depth, if the number of
     /// steps is limited), and then by descending number of messages.
@@ -182,7 +183,8 @@ impl Explorer {
     }
 
     fn expand(&mut self, state: &State) -> Result<(), Violation> {
-        // With a step limit, expand covered states too, because the covering state may have fewer steps left.
+        // Skip this state if another covers it, that is, differs only by having more messages in flight. With a step
+        // limit, skip nothing, because the covering state may have fewer steps left.
         let is_covered =
             |it: &Explorer| it.covered[state.number as usize] && !it.scope.is_limited();
         if is_covered(self) {

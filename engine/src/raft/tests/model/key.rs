@@ -18,8 +18,8 @@ use wire::peer;
 pub type Renaming = [u8; SLOTS];
 pub const RENAMINGS: [Renaming; 6] =
     [[0, 1, 2, 3], [0, 2, 1, 3], [1, 0, 2, 3], [1, 2, 0, 3], [2, 0, 1, 3], [2, 1, 0, 3]];
-/// The model summarizes each entry's payload as one byte. For a configuration entry, that byte is `MEMBERS + 8 *
-/// members + voters`.
+/// The base of a configuration entry's code. The model summarizes each entry's payload as a one-byte code.
+/// A configuration's code is `MEMBERS + 8 * members + voters`, from its numbers of members and voters.
 pub const MEMBERS: u8 = 0x80;
 
 /// Returns the key that identifies a node's state, after renaming the nodes according to `to`. The omitted fields are

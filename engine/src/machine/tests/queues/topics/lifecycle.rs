@@ -191,8 +191,9 @@ fn a_group_stays_with_its_dead_letters_and_is_redriven_in_order() {
         kit.raise(Level::NEWEST);
         kit.deliver_control_messages();
         kit.restored();
-        // Messages that were dead-lettered below feature level 14 do not keep their group in this partition. They are
-        // still redriven in order, but the group's new message "a3" is reported as moved.
+        // A dead letter keeps its group in this partition only if it was dead-lettered at feature level 14 or later.
+        // Otherwise group "a" moves when the topic grows: "a1" and "a2" are still redriven here in order, but the new
+        // message "a3" is reported as moved.
         let stays = level == Level::NEWEST;
         assert_eq!(kit.standing().has_strays, stays);
         kit.asks(1, QueueChange { action: Action::Redrive, side: SubQueue::Dead, ..PURGE });
@@ -250,7 +251,8 @@ fn receipts_of_deliveries_that_ended_are_not_remembered_without_bound() {
         rows(kit.apply(kind, &ask))
     };
     for sequence in first..first + 300 {
-        // The second message is delivered first, so the receipts are not consecutive and must be stored as a list.
+        // Only receipts that are stored as a list are ever freed. Give the second message the more urgent priority, so
+        // that the receipts' ids are out of order and need a list.
         rows(kit.send(NAME, &[draft("-"), Draft { priority: 0, ..draft("-") }]));
         let taken = receive(&mut kit, sequence);
         if sequence > first {

@@ -549,7 +549,7 @@ fn a_run_of_similar_messages_takes_three_snapshot_bytes_each() {
     let (mut kit, mut bytes) = (Kit::topic(ONE, ""), Vec::new());
     kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNLIMITED }.encode());
     (0..10).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); 1_000])));
-    // Close the session, so that the snapshot has no remembered receipts.
+    // Close the session, so that the receipts of its sends do not add to the snapshot's size.
     kit.close(1);
     kit.machine.snapshot_whole(&mut bytes);
     assert!(bytes.len() < 3 * 10_000, "{}", bytes.len());
