@@ -38,8 +38,8 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     assert!(taken.status.success(), "{taken:?}");
     let told: serde_json::Value = serde_json::from_slice(&taken.stdout).expect("JSON");
     assert_eq!((&told["shards"], &told["groups"]), (&4.into(), &5.into()));
-    // The old cluster keeps running after the backup. The fencing tokens, versions and ids that it issues now are not
-    // in the backup, but must not be reused.
+    // Keep writing to the old cluster, so that it issues fencing tokens, versions and ids that are not in the backup.
+    // The restored cluster must not issue them again.
     load.wait_for_keys(acknowledged.len() + 100);
     let issued = load.end();
     assert!(issued > before.newest(), "fences and versions went on");
@@ -103,7 +103,8 @@ impl Before {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
 
-        // Resend the call as if its reply had been lost. It must be neither applied again nor reported as successful.
+        // Resend the old session's push, as if its reply had been lost. The restored cluster must refuse it, even if
+        // the client first tries to reopen the session.
         let again = push(restored, self.session, Opens::Nothing);
         assert_eq!(again, Err(Some(Code::SessionUnknown)));
         let again = push(restored, self.session, Opens::Session);

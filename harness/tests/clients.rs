@@ -13,7 +13,7 @@ fn measure(cluster: &Cluster, scenario: Scenario, connections: usize) -> LoadRep
         scenario,
         connections,
         depth: 1,
-        // Each HTTP client must reach all three services, also on a busy host.
+        // Run the HTTP scenario longer, so that each client uses locks, queues and the cache even on a busy host.
         measure: Duration::from_millis(if scenario == Scenario::Http { 3_000 } else { 500 }),
         warmup: Duration::from_millis(100),
         payload_bytes: 128,

@@ -46,7 +46,8 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     near.flush().expect("nothing is lost");
     let shown = cache.show("back/alone").wait().expect("it answers");
     assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
-    // The owner writes the key back every 0.4 s, so a slower host uses more versions.
+    // The 40,000 writes must have created only a few versions in the cluster. The limit grows with the elapsed time,
+    // because the owner writes the key back every 0.4 s.
     let versions_max = 100 + 5 * begun.elapsed().as_secs();
     assert!(shown.version - first < versions_max, "from version {first} to {shown:?}");
     let it = near.stats();
@@ -87,8 +88,8 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
         assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
         took
     };
-    // An owner would keep its keys for 800 ms unless the cluster recalled them, so a fast attempt proves the recall.
-    // Require only one fast attempt, because a busy host may slow the others.
+    // Check that the cluster recalls the keys from their owner. Without a recall, the owner would keep them for 800 ms,
+    // so an attempt that takes under 200 ms proves it. One of five suffices, because a busy host may slow the others.
     let took = [0, 1, 2, 3, 4].map(recall);
     println!("two recalls took {took:?}");
     assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
@@ -96,8 +97,8 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
 
 fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
     let (client, near) = connect_near_cache(cluster);
-    // Fill the session's wait window. It cannot advance past the unanswered acquire, so `WINDOW_WAITS_MAX` further
-    // calls use up its sequence numbers.
+    // Use up the session's wait window, which is its range of sequence numbers for calls that may wait. The window
+    // cannot advance while `_waits` is unanswered, so `WINDOW_WAITS_MAX` further acquires fill it.
     let _held = client.lock("long").acquire().wait().expect("it is free");
     let _waits = client.lock("long").wait(10 * LONG).acquire();
     for _ in 0..WINDOW_WAITS_MAX / 128 {
@@ -105,7 +106,8 @@ fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cac
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
     }
     count(&[&near], "back/window", 2);
-    // Send more calls than fit in the session's window of unanswered calls.
+    // Fill the session's ordinary window of 256 unanswered calls too. These increments wait until `near` writes the key
+    // back, so the write-back must get through although both windows are full.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
     more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
@@ -166,8 +168,9 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
         cluster.signal(1, Signal::STOP).expect("it stands still");
         std::thread::sleep(Duration::from_millis(2_500));
         cluster.signal(1, Signal::CONT).expect("it goes on");
-        // If the update succeeds, repeat the whole attempt. On a slow host, the near cache may have given up its
-        // ownership before the pause, so nothing was lost.
+        // The update should fail with `NotOwner`, because the key was lost during the pause. On a slow host, the near
+        // cache may have given the key up before the pause. Nothing was lost then, so the update succeeds and the test
+        // tries again.
         match update() {
             Ok(value) => assert!(value.len() > 1, "it began again without an error"),
             Err(error) => return error.code() == Some(Code::NotOwner),
@@ -212,8 +215,8 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
     let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
     let closed_beyond = |before| {
         let begun = Instant::now();
-        // Wait for the node status to show the new delay. Give up after a second, because a delay of under a
-        // millisecond never appears there.
+        // Wait until `closed_ms` in the nodes' status includes the time for which the new leader delayed writes. Give
+        // up after a second, because a delay of under a millisecond does not change the counter.
         until("the status is new", || closed() > before || begun.elapsed().as_secs() > 0);
         closed() - before
     };

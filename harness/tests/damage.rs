@@ -65,7 +65,7 @@ fn a_snapshot_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
     let before = wait_for_incarnations(&cluster, |_| true);
 
     cluster.stop_node(DAMAGED).expect("a node stops");
-    // Damage all snapshots, because one may be obsolete but not yet removed.
+    // Damage every snapshot file. A single one might be an obsolete file that the node no longer reads.
     snapshots(&cluster).iter().for_each(|path| flip_in_the_middle(path));
     cluster.restart(DAMAGED, &[]).expect("it starts all the same");
     assert_named(&cluster, "E102");
@@ -124,8 +124,8 @@ fn without_the_newest_segment(test: &str, lose: impl Fn(&Path)) {
 #[test]
 fn an_engine_whose_directory_is_gone_is_refused_instead_of_bootstrapped_again() {
     let mut cluster = start("engine-gone", &[]);
-    // Wait until the manifest lists the cluster's nodes. That list proves that the node has served, so a missing engine
-    // directory cannot be mistaken for a first start.
+    // Wait until the manifest lists the cluster's nodes. The restarted node infers from that list that it has served
+    // before. Without the list, it would take the missing engine directory for a first start.
     let manifest = engine_dir(&cluster).with_file_name("MANIFEST");
     let since = Instant::now();
     while !fs::read_to_string(&manifest).is_ok_and(|text| text.contains("\nnodes = ")) {

@@ -84,8 +84,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Writes until the node with the small disk exits. Checks that the others continue, and that it rejoins once it has
-/// space.
+/// Writes until the node with the small disk exits, and checks that its log contains `says`. Then checks that the other
+/// nodes keep serving, and that the node rejoins once it has space.
 ///
 /// The first `overwrites` puts go to one key. They fill the WAL, but keep snapshots small.
 fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says: &str) {
@@ -119,7 +119,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     assert_eq!(status.code(), Some(EXIT_DISK_FULL));
     let last = tail.lines().last().expect("it said why");
     assert!(last.starts_with("tercetd: E202 the disk is full: "), "{last}");
-    // Search the whole log tail, because a second write may fail before the node stops, and be reported last.
+    // `says` need not be in the last line, because another write may fail and be logged before the node stops.
     assert!(tail.contains(says), "{tail}");
 
     // Without free space, the node exits again with the same code.

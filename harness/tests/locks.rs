@@ -96,7 +96,7 @@ fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     // "b" without waiting.
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
-    // The failed call has released the locks that it had acquired.
+    // Check that the failed `acquire_all` has released "a", which it acquired before it waited for "b".
     two.lock("a").wait(LONG).acquire().wait().expect("it is free").release().wait().expect("held");
     drop(taken);
     let names =
@@ -276,7 +276,8 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
     while acquires() > 1 {}
-    // Make a round trip, so that a second release, if the dropped downgrade sent one, has arrived.
+    // Dropping `downgrade` must release the lock only once. Acquire and release it here, so that a wrong second release
+    // would reach the server before the check below.
     one.lock("pages")
         .shared()
         .acquire()

@@ -82,7 +82,7 @@ fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, 
     // Use a key in a shard from which no other near cache holds a key, so that only `dead` can delay the write.
     other.cache().put("a", "1").wait().expect("it is written");
     await_cached(&near, "a");
-    // The client goes silent, as if its process had stopped.
+    // `detach` stops the client without telling the cluster, as if its process had died.
     dead.detach();
     drop(near);
     let begun = Instant::now();
@@ -127,8 +127,8 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let (lets_go, held) = channel::<()>();
     let follower = Arc::clone(&by_hand);
     let follower = std::thread::spawn(move || {
-        // This thread invalidates the `by_hand` map. It blocks before handling its first change, until the test drops
-        // `lets_go`.
+        // `by_hand` is a plain local map, which this thread invalidates from a watch. To simulate a late invalidation,
+        // the thread blocks before its first change until the test drops `lets_go`.
         follower.follow(changes.inspect(|_| {
             let _ = held.recv();
         }));
@@ -146,7 +146,7 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     // blocked.
     change("4");
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["4", "3"]);
-    // The shop's client is disconnected, so its near cache returns an error instead of a stale price.
+    // Disconnect `shop`. Its near cache must then return an error, whereas `by_hand` still returns a stale price.
     await_cached(&near, TEA);
     shop.detach();
     change("5");

@@ -58,7 +58,8 @@ fn until(proxy: &Proxy, line: &str, body: &[u8], is_done: impl Fn(&Answer) -> bo
     }
 }
 
-/// Sends a repeatable request, which must succeed. A slow machine may cause elections, so 5xx is retried.
+/// Sends a request that is safe to repeat, and asserts that it succeeds. Retries after a 5xx, because a slow host may
+/// cause elections.
 #[track_caller]
 fn succeeds(proxy: &Proxy, line: &str, body: &[u8]) -> Answer {
     let answer = until(proxy, line, body, |it| it.status < 500);

@@ -83,7 +83,8 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
     let dir = cluster.data_dir().to_owned();
     until(|| Ok(disk_bytes(&dir, "/pages/") > 3 * (12 << 20)));
 
-    // A consumer survives a restart of all nodes, and the loss of its session.
+    // Check that a consumer survives a restart of all nodes. Its session has a short TTL, so that the client also loses
+    // the session during the outage.
     let mortal = Config::new(on.0.clone()).session_ttl(Duration::from_secs(1)).connect()?;
     let (session, mut idle) =
         (mortal.session(), mortal.topic("idle").without_creating().consumer(AHEAD));
@@ -440,8 +441,8 @@ fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestRes
     assert!(matches!(client.topic("build#1").delete().wait(), Err(Error::Invalid { .. })));
     topic.delete().wait()?;
     assert_eq!(third.stats().wait()?.total.ready, 1);
-    // Give the queue `build#1` a schedule but no messages. The client then does not notice that the name of partition 1
-    // is taken, so the server must refuse to create the topic.
+    // Check that the server also refuses a topic if a partition's queue name is taken. Give `build#1`, the name of
+    // partition 1, a schedule but no messages, so that the client's own check misses the conflict.
     let hourly = Schedule::every(Duration::from_secs(3_600), "x");
     client.topic("build#1").without_creating().schedule("tick", hourly).wait()?;
     assert_eq!(code(topic.create(FEW).wait()), Some(Code::PolicyUnfit));

@@ -28,7 +28,7 @@ fn a_client_made_from_the_document_alone_is_served_by_every_node() {
     let config = ClusterConfig { cores: 2, shards: Some(6), ..three_nodes("raw-client") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let servers = servers(&cluster);
-    // The script finds each key's leader from any starting node.
+    // Start the script at each node in turn. It must find each key's leader from there.
     let mut fence = 0;
     for (at, server) in servers.iter().enumerate() {
         for key in 0..6 {

@@ -48,7 +48,7 @@ fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
         sleep(Duration::from_millis(200));
         hands.heal().expect("the node has started");
     }
-    // The fault must be injected now that the node serves. Retry, because the injector also skips a node that is slow
-    // to report its status, which can happen on a busy host.
+    // The injector skips `TakeFiles` while a node is starting. Check that it does inject the fault now that the node
+    // serves. Retry, because it also skips a node that reports its status slowly, as on a busy host.
     assert!((0..20).any(|index| hands.begin(index, &take_files).unwrap().is_some()));
 }

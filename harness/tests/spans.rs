@@ -38,8 +38,8 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     guard.release().wait().unwrap();
     drop(waiter.wait().unwrap());
 
-    // Collect spans until the last traced call, the acquire, has a span with a log index. The name alone does not
-    // suffice, because an attempt that an election interrupted has spans too.
+    // Collect spans until those of the last traced call, the acquire, have arrived. Require the log index
+    // (`tercet.index`), to skip the spans of an attempt that an election interrupted.
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
@@ -118,8 +118,8 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let counted = || {
         sum(&cluster.nodes()[leader as usize - 1..][..1], "tercet_core_slow_requests_total") as u64
     };
-    // On a busy host the setup requests are slow too. Wait until they are logged, so that the next log line excludes
-    // them.
+    // On a busy host, the setup requests may count as slow too. One log line summarizes several slow requests, so wait
+    // until they are logged. Later lines then cover only the puts below.
     eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
     let (logged_before, index_before) = (all_lines().len(), last_index().expect("it answers"));
 

@@ -80,7 +80,8 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     load.assert_no_violation();
     written_keys.assert_present(&client);
 
-    // If the feature level has risen, a node with the older version is now refused, and keeps its data.
+    // Try to roll node 3 back. If the upgrade raised the feature level, the older version must refuse to start, and
+    // must leave the node's data intact.
     cluster.serve_with(older);
     cluster.stop_node(3).expect("a node stops");
     if older_level == Some(Level::NEWEST.0.into()) {

@@ -150,7 +150,8 @@ impl Load {
         }
     }
 
-    /// Measures puts with and without a concurrent snapshot. This changes the state, so only the first run does it.
+    /// Measures puts with and without a concurrent snapshot. Only the first run calls this, and only after its other
+    /// measurements, because the puts change the state.
     fn measure_with_puts(&mut self, rows: u64) {
         let (mut turns, mut n) = (Laps::default(), 0);
         for _ in 0..2_000 {

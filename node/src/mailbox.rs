@@ -22,8 +22,9 @@ pub const CONTROL_MAILBOX_MAX: usize = 4096;
 pub const TIMINGS_MAX: usize = 2048;
 /// The maximum bytes of [`ToCore::Across`] frames in one mailbox.
 const ACROSS_BYTES_MAX: usize = 64 << 20;
-/// The minimum number of bytes that one frame counts towards `ACROSS_BYTES_MAX`. Frames can therefore fill only half of
-/// the mailbox's slots, which leaves the rest to messages that must not be lost.
+/// The minimum number of bytes that one `ToCore::Across` frame counts towards `ACROSS_BYTES_MAX`. It is chosen so that
+/// small frames use up that budget when they fill half of the mailbox's slots. The other half stays free for messages
+/// that must not be lost.
 const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 
 /// The byte budget for [`ToCore::Across`] frames in one mailbox. It is needed because a split sends a shard's whole
@@ -144,7 +145,8 @@ pub enum ToControl {
         /// The operation.
         job: PageJob,
     },
-    /// An event for logs and telemetry. The data plane itself forwards leader changes between its engines.
+    /// An event for logs and telemetry. The control plane need not pass a leader change on to the other engines,
+    /// because the data threads do that themselves.
     Note {
         /// The reporting engine.
         engine: u32,
@@ -173,7 +175,8 @@ pub enum ToControl {
         /// Dropping it frees the slot.
         permit: Arc<()>,
     },
-    /// Answer a roll call, which may come from a member of any cluster.
+    /// Answer a roll call, in which another node says that its cluster expects a member at this node's address. The
+    /// caller may belong to any cluster.
     RollCall {
         /// The caller's connection, which the data plane hands over to the control plane.
         caller: Socket,
@@ -187,7 +190,7 @@ pub enum ToControl {
     Linked(std::collections::BTreeSet<engine::ids::NodeId>),
     /// Save a changed member list in the manifest. The data plane itself distributes the list to its engines.
     Nodes {
-        /// A snapshot of the meta group's state.
+        /// The member list, encoded as a snapshot of the meta group's state.
         nodes: Arc<[u8]>,
     },
     /// The answer to [`ToCore::Status`].

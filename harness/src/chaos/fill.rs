@@ -23,8 +23,8 @@ const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause after a failed connection attempt.
 const REST: Duration = Duration::from_millis(20);
-/// The interval between opening connections that send nothing. It keeps a burst below the node's limit on connections
-/// without a hello.
+/// The pause between opening two silent connections. A node limits the number of connections that have not sent a
+/// hello, and the pause keeps them from arriving in one burst that exceeds this limit.
 const SILENT_EVERY: Duration = Duration::from_millis(2);
 /// The interval for checking which connections are still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

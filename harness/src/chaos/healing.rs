@@ -83,8 +83,8 @@ pub struct Healing {
     /// The fault whose allowed recovery time is used as the time limit.
     pub fault: Fault,
     probes: Arc<Probes>,
-    /// The long-running clients' success count when the faults ended. `standing` is the time from then until their next
-    /// success.
+    /// The number of operations that the load's long-running clients had completed when the faults ended. The next
+    /// field, `standing`, is the time from the end of the faults until they completed another one.
     standing_ops: u64,
     standing: Option<Duration>,
 }
@@ -92,7 +92,8 @@ pub struct Healing {
 /// The progress of the wait for each shard's first successful write after the faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Every shard has acknowledged its first write after the fault.
+    /// The cluster has recovered: every shard has acknowledged a write since the faults ended. After `Fault::CutAll`,
+    /// the load's long-running clients have also completed an operation.
     Came {
         /// The time until a new client had written to the slowest shard.
         slowest: Duration,
@@ -100,9 +101,9 @@ pub enum Outcome {
         /// they have not completed one yet.
         standing: Option<Duration>,
     },
-    /// Some shards have not yet acknowledged their first write after the fault.
+    /// The cluster has not recovered yet, and the time limit has not passed.
     Awaited,
-    /// Some shards did not acknowledge their first write within the time limit.
+    /// The cluster did not recover within the time limit.
     Late,
 }
 

@@ -47,7 +47,7 @@ pub struct Cut {
 /// A test network of Linux network namespaces and the links between them. Dropping it removes them all.
 #[derive(Debug)]
 pub struct Network {
-    /// The number of this network within the process.
+    /// A number that distinguishes this network from the others that this process creates.
     number: u32,
     nodes: u32,
     net: u8,
@@ -218,7 +218,8 @@ impl Network {
         tool(&["ip", "-n", &space, "addr", "add", &format!("{ip}/24"), "dev", "eth0"])
     }
 
-    /// Adds this delay and loss to packets between nodes. Packets between a node and a client get half.
+    /// Adds the delay and loss in `impairment` to packets between nodes. Each node's link adds half of it, so packets
+    /// between a node and a client get only half.
     ///
     /// # Errors
     /// [`ChaosError::Tool`], most often because vde is not installed.
@@ -226,7 +227,7 @@ impl Network {
         (1..=self.nodes).try_for_each(|node| self.impair_node(node, impairment.half()))
     }
 
-    /// Adds this delay and loss to packets to and from one node.
+    /// Adds the delay and loss in `impairment` to all packets to and from `node`.
     ///
     /// # Errors
     /// As [`Network::impair`].

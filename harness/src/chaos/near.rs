@@ -3,8 +3,8 @@
 //! # How it works
 //!
 //! 1. One thread per key writes increasing numbers through an ordinary client.
-//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less than was known when
-//!    it began ([`RisingCheck`](crate::checks::RisingCheck)).
+//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less than the
+//!    highest number that was acknowledged or read before it began ([`RisingCheck`](crate::checks::RisingCheck)).
 //! 3. Each process in turn is paused (SIGSTOP) for longer than its lease, while the writes continue. Every fourth time,
 //!    it is killed and replaced instead.
 //!
@@ -108,7 +108,7 @@ impl NearReport {
         text
     }
 
-    /// Describes the failures, and each expected event that never happened.
+    /// Returns the reasons to fail the run: `failures`, and a message for each expected event that never happened.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = self.failures.clone();
         for (what, count) in [

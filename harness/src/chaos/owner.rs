@@ -4,8 +4,10 @@
 //! same keys. The checker treats a write as complete even if it is only in the owner's memory. A later read must return
 //! at least that number, or find the key missing because its owner failed.
 //!
-//! Each write is conditional on the key's version. A missing key is recreated with the number 0. That write may be
-//! delayed until the key has been created and lost again, so the checker ignores reads of 0.
+//! Each write is conditional on the key's version, and a missing key is recreated with the number 0. The checker
+//! ignores reads of 0, because a 0 can legitimately follow higher numbers. For example, the write of 0 is delayed,
+//! while another process creates the key, counts up and loses the key. The delayed write then finds the key missing,
+//! and succeeds.
 
 use super::reader::{self, Board, Reads, number};
 use client::{Error, NearCache};
@@ -48,7 +50,7 @@ fn write_key(near: &NearCache, board: &Board, index: usize, writes: u32) -> Resu
             board.report(&violation);
         }
     };
-    // The read below forces the current owner to give the key up.
+    // Start with a read. If another process owns the key, the read forces that process to give up its ownership.
     sleep(WRITE_EVERY);
     let (floor, found) = (check.floor(index), near.get(&key)?);
     judge(floor, found.as_ref().map(|it| &it.value[..]));
@@ -63,8 +65,8 @@ fn write_key(near: &NearCache, board: &Board, index: usize, writes: u32) -> Resu
         check.confirm(index, number(&written));
         let (floor, found) = (check.floor(index), near.get(&key)?);
         judge(floor, found.as_ref().map(|it| &it.value[..]));
-        // Count the write as not yet written back if the version is unchanged. The version changes only when a write
-        // reaches the cluster.
+        // Count the read as `modified` if the key's version is the same as in the previous round. The version changes
+        // only when a write reaches the cluster, so the value just read has not been written back yet.
         let before = std::mem::replace(&mut version, found.map(|it| it.version));
         board.add(Reads {
             modified: u64::from(before.is_some() && before == version),

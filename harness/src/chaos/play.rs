@@ -60,10 +60,11 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// Begins and ends the faults at their times, then heals everything.
+    /// Begins and ends each fault of `schedule` at its time. Then undoes any remaining fault, and waits for the cluster
+    /// to recover.
     ///
     /// # Errors
-    /// [`ChaosError`].
+    /// [`ChaosError`] if a fault cannot be injected or undone, or the run is interrupted.
     pub fn run(mut self, schedule: &Schedule) -> Result<(), ChaosError> {
         let mut transitions: Vec<(Duration, bool, usize)> = Vec::new();
         for (index, event) in schedule.events.iter().enumerate() {
@@ -93,7 +94,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         Ok(())
     }
 
-    /// Waits for a split that faults have delayed.
+    /// Waits up to `START_MAX` for any shard split that is still in progress. A split that does not finish fails the
+    /// run.
     fn finish_split(&mut self) -> Result<(), ChaosError> {
         let until = Instant::now() + START_MAX;
         while self.injector.splits.splitting().is_some() && Instant::now() < until {

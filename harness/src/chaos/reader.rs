@@ -39,8 +39,9 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The capacity of a near cache, which is enough for all keys.
 const COPIES_BYTES: usize = 1 << 20;
 
-/// The number of shared-memory cells in a `Board` that hold checker state: two per key, with the write-back keys last.
-/// `COUNTS` counters follow them.
+/// The number of shared-memory cells at the start of a `Board` that belong to `RisingCheck`. Each key has two: the
+/// lower and the upper bound of a valid read. The write-back keys have the highest indices. The board's remaining
+/// `COUNTS` cells are the counters of `Reads`.
 const KEY_CELLS: usize = 2 * (KEYS + owner::KEYS);
 const COUNTS: usize = 7;
 
@@ -92,7 +93,7 @@ impl Board {
         self.0.file()
     }
 
-    /// Returns the checker for the keys.
+    /// Returns the checker that detects stale reads. Its state is in this board, so all processes share it.
     pub fn checker(&self) -> RisingCheck<'_> {
         RisingCheck::new(&self.0[..KEY_CELLS])
     }

@@ -77,7 +77,8 @@ impl Drop for Scratch {
     }
 }
 
-/// The facilities for fault injection that are available on this host.
+/// The network namespaces and small disks with which faults are injected, as far as this host supports them. `not_run`
+/// lists the requested faults that it cannot inject.
 struct Facilities {
     network: Option<Network>,
     disks: Option<Disks>,
@@ -272,7 +273,8 @@ fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig 
         disks::SEGMENTS_MAX,
         "--queue-memory",
         QUEUE_MEMORY,
-        // Set an explicit limit, because the run fills disks on purpose and the whole backlog may be in one shard.
+        // Set the queues' disk budget explicitly. The default is a fraction of the file system's size, and these disks
+        // are small so that the run can fill them. One shard's share of the budget must fit the whole backlog.
         "--queue-disk",
         "1GiB",
         "--state-check-ms",

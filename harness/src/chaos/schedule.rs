@@ -171,7 +171,7 @@ impl Fault {
             Fault::FillConnections => (4_000, 8_000),
             // Outlast the vanished clients' sessions, which expire within 1.5 TTLs plus a second.
             Fault::VanishClients => (ttl_ms * 3 / 2 + 2_000, ttl_ms * 3 / 2 + 4_000),
-            // This is the time until the next fault. The split itself cannot be undone.
+            // A split cannot be undone, so its length only sets the time until the next fault begins.
             Fault::Split => (100, 1_000),
         }
     }

@@ -13,8 +13,8 @@ use wire::layout::Layout;
 pub const SHARDS: u32 = 4;
 /// The highest number of shards in a run.
 ///
-/// To get a name in shard `s`, the harness picks one that hashes to `s` at this shard count. The name is then in shard
-/// `s` at every lower count at which that shard exists, so later splits do not move it.
+/// To get a name in shard `s`, the harness picks one that hashes to `s` with `SHARDS_MAX` shards, so that no split
+/// moves it. For example, a name that is in shard 3 of 16 is also in shard 3 of 4 and in shard 3 of 8.
 pub const SHARDS_MAX: u32 = 4 * SHARDS;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -77,8 +77,8 @@ pub struct TopicReport {
     pub delivered: u64,
     /// The number of redeliveries.
     pub redelivered: u64,
-    /// The number of redeliveries that came before the visibility timeout, but after the previous consumer knew that
-    /// its session had ended.
+    /// The number of messages that were redelivered before their visibility timeout, but after the previous consumer
+    /// knew that its session had ended. These early redeliveries are not violations.
     pub orphaned: u64,
     /// The number of consumers that died with unacked messages.
     pub deaths: u64,
@@ -165,7 +165,8 @@ impl Traffic {
             State { groups: vec![GroupCheck::default(); PRODUCERS * GROUPS], ..State::default() };
         let shared = Arc::new(Shared { config, since: Instant::now(), state: Mutex::new(state) });
         let producers = (0..PRODUCERS).map(|at| {
-            // Each producer has its own handle, so each must discover the added partitions.
+            // Give each producer its own `Topic` handle, so that each must discover by itself when the topic gains
+            // partitions.
             let topic = client.topic(TOPIC);
             shared.spawn(move |it| it.produce(&topic, at * GROUPS))
         });
@@ -304,8 +305,8 @@ impl Shared {
             visibility,
             ..ConsumerOptions::DEFAULT
         });
-        // The time within which a redelivery would be too early: the visibility timeout, less a tenth for clock drift.
-        // It is 0 with prefetch, because the time of delivery is then unknown.
+        // A message must not be redelivered within `safe_ms` of being requested. That is the visibility timeout, less a
+        // tenth for clock drift. With prefetch the time of delivery is unknown, so 0 turns the check off.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
         while self.state().phase < Phase::Over {

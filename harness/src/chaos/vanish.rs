@@ -47,8 +47,10 @@ const WAIT_MS: u32 = 60_000;
 const ENDED_MAX: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 2_000);
 /// The minimum time after which a session may expire: its TTL, less 5 % to allow for a fast clock.
 const ENDED_MIN: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 19 / 20);
-/// The deadline for closing a vanished client's connection: the 60 s TCP timeout, plus 1.5 session TTLs during which
-/// replies can restart it, plus 8 s for kernel timers.
+/// The time limit for a node to close a vanished client's connection. It is the sum of:
+/// - the 60 s TCP timeout;
+/// - 1.5 session TTLs, during which the node may still send a reply, which restarts the TCP timeout;
+/// - 8 s, because kernel timers may fire late.
 const GONE_MAX: Duration = Duration::from_millis(60_000 + SESSION_TTL_MS as u64 * 3 / 2 + 8_000);
 /// The time limit for closing a vanished client's connection if other faults interfere. They may cause one more send,
 /// which restarts the node's one-minute TCP timeout.
@@ -107,8 +109,7 @@ struct Held {
     waiter_seen: Instant,
 }
 
-/// The locks and connections of the host's clients. Once the link is gone, closing the connections does not reach the
-/// nodes.
+/// The locks and open connections of the clients on the host that will vanish.
 #[derive(Default)]
 struct Clients {
     held: Vec<Held>,
@@ -388,7 +389,8 @@ fn hold(
         name,
     };
     waiter.send(QueuePop::KIND, shard, |out| pop.encode(out))?;
-    // The heartbeat's reply shows that the two waiting requests before it have arrived.
+    // Send a heartbeat on the same connection. The acquire and the pop get no reply while they wait, but the
+    // heartbeat's reply proves that the node has received both.
     let waiter_seen = Instant::now();
     waiter.call(Heartbeat::KIND, 0, |out| Heartbeat { session }.encode(out))?;
     open.extend([holder, waiter]);
@@ -440,14 +442,15 @@ fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Opt
                 Ok(()) => {
                     let at = Instant::now();
                     let close = SessionClose { session };
-                    // If this fails, the session ends when its TTL expires.
+                    // Close the session, which releases the lock. Ignore an error, because the session then expires.
                     let _ = ask.call(SessionClose::KIND, shard, |out| close.encode(out));
                     return Some(at);
                 }
                 Err(AskError::Refused { code: Some(wire::Code::LockHeld), .. }) => {
                     sleep(RETRY_INTERVAL)
                 }
-                // Retry with a new session, perhaps at another leader. Any grant to this session expires with it.
+                // Retry with a new session, perhaps at another leader. If the failed acquire did get the lock, the lock
+                // is released when the abandoned session expires.
                 Err(_) => break,
             }
         }

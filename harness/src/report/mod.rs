@@ -77,7 +77,7 @@ pub struct ClusterReport {
     pub startup_ms: Vec<f64>,
     /// The time from the last node's start until every shard had a leader, in milliseconds.
     pub leaders_ms: f64,
-    /// Anonymous memory after the load, in bytes.
+    /// Each node's resident anonymous memory after the load, in bytes.
     pub rss_anon_bytes: Vec<u64>,
     /// The peak total anonymous memory of all nodes, in bytes. It is sampled after each load of the suite's main table.
     pub rss_anon_bytes_max: Option<u64>,
@@ -93,8 +93,8 @@ pub struct ClusterReport {
     pub write_bytes: Vec<u64>,
     /// The size of the WAL on disk after the load, in bytes.
     pub wal_bytes: Vec<u64>,
-    /// The longest time that any core spent on one slice of a snapshot, in milliseconds of CPU time. It is 0 if there
-    /// was no snapshot.
+    /// For each node, the longest CPU time that one incremental step of snapshot work took on a data thread, in
+    /// milliseconds. It is 0 if there was no snapshot.
     pub snapshot_stall_ms_max: Vec<f64>,
     /// Before the load: anonymous memory of the idle nodes, in bytes.
     pub idle_rss_anon_bytes: Vec<u64>,
@@ -124,7 +124,8 @@ pub struct Latency {
     pub mean: f64,
 }
 
-/// The results of one step or span of a scenario.
+/// The results of one step or span of a scenario. A step is one kind of request, such as a put. A span is the time from
+/// one request to the reply to another, such as from a release to the next grant.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StepReport {
     /// The number of successful operations per second.
@@ -173,9 +174,9 @@ pub struct ScenarioReport {
     pub violations_total: u64,
     /// Descriptions of the first correctness violations that were found.
     pub violations: Vec<String>,
-    /// Latencies of all steps.
+    /// The latencies of all the scenario's kinds of request together.
     pub latency_us: Latency,
-    /// The results of each step of the scenario, by step name.
+    /// The results of each step (kind of request) of the scenario, by step name.
     pub steps: BTreeMap<&'static str, StepReport>,
     /// The results of each [`Span`], such as the time from a release to the next grant.
     pub spans: BTreeMap<&'static str, StepReport>,
@@ -195,9 +196,11 @@ pub struct ScenarioReport {
     pub hit_rate: Option<f64>,
     /// The highest possible hit rate, given that each write invalidates its key in every near cache.
     pub hit_rate_max: Option<f64>,
-    /// The throughput divided by that of the same load without near caches, in the same run.
+    /// The speedup from near caches: this load's throughput, divided by that of the same load without near caches. Both
+    /// are measured in the same run.
     pub ops_of_off: Option<f64>,
-    /// The p99 time from send to delivery, divided by that of the same load without the noisy tenant, in the same run.
+    /// The slowdown that a noisy tenant causes: this load's p99 time from send to delivery, divided by the p99 of the
+    /// same load without that tenant. Both are measured in the same run.
     pub p99_of_alone: Option<f64>,
     /// A key that is kept for compatibility with the released JSON format. It is always null, which means that the
     /// scenario has no goal.
@@ -218,8 +221,8 @@ pub struct ScenarioReport {
     pub redelivered: u64,
     /// The number of messages that were left in the queues and drained at the end.
     pub drained: u64,
-    /// The number of requests that an open loop scheduled but never started, because no slot became free before the
-    /// end.
+    /// The number of requests that were due in an open-loop load but were never sent, because the pipelines were still
+    /// full when the load ended.
     pub unserved: u64,
     /// The number of deadlock cycles that were created on purpose.
     pub circles: u64,

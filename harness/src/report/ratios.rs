@@ -4,8 +4,8 @@ use super::grouped;
 use super::table::Grid;
 use paired::{Comparison, Goal};
 
-/// Renders a table with one line for each side of each comparison. A sample's first value is the main result. `details`
-/// has the column headings for its further values, such as CPU time.
+/// Renders a table with one row for each variant (side) of each comparison. Each measurement is a list of values, and
+/// the first value is the main result. `details` has the column headings for the other values, such as CPU time.
 pub fn render(comparisons: &[Comparison], details: &[&'static str]) -> String {
     let head = [&["row", "side", "median", "ratio", "range", "goal"], details].concat();
     let rows = comparisons.iter().flat_map(|it| (0..it.sides().len()).map(|side| row(it, side)));

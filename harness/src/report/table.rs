@@ -171,9 +171,11 @@ fn checks(it: &ScenarioReport) -> String {
     }
 }
 
-/// Formats the "of floor" cell, which compares a result with the hardware's limit. It compares the p50 if one request
-/// is in flight at a time, and otherwise the throughput. A scenario that has a baseline scenario is compared with that
-/// baseline instead.
+/// Formats the "of floor" cell, which compares a result with the best that the hardware allows. It compares the p50 if
+/// one request is in flight at a time, and otherwise the throughput.
+///
+/// If the scenario has a baseline, such as the same load without near caches, the cell compares with the baseline
+/// instead.
 fn floor(scenario: &ScenarioReport) -> String {
     if let Some(over) = scenario.ops_of_off {
         return format!("{over:.2} x without near caches");

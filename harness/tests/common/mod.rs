@@ -16,8 +16,8 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the configuration of three nodes with one core and one shard each, in an empty directory that is private to
-/// the test.
+/// Returns the configuration of a single-shard cluster of three nodes, with one core each. Its data directory is empty
+/// and private to the test.
 pub fn three_nodes(test: &str) -> ClusterConfig {
     let data_dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
     // Remove any directory that a failed run left behind.

@@ -232,7 +232,7 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
     );
     assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None, "{command} does the same");
     assert_eq!(browser.complaints(), json!([]));
-    // Even injected markup must not run.
+    // Inject markup directly into the page, as if escaping had failed. Its script must still not run.
     browser.eval(
         "document.body.insertAdjacentHTML('beforeend', '<img src=x onerror=\"window.ran=1\">')",
     );
@@ -300,7 +300,8 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     let leads = "document.querySelector('.map tbody tr:nth-child(2) .is-leader')";
     scene.browser.until(leads);
     scene.browser.until_shown("#health", "Healthy");
-    // Record the timestamp in the browser, because polling through the browser driver adds delay.
+    // Let the page itself record when it first shows node 2's failure, because polling through the browser driver would
+    // add delay.
     let is_shown = format!("!{leads} && health.innerText.includes('Node 2 at')");
     scene.browser.eval(&format!(
         "new MutationObserver(() => {is_shown} && (window.shown ??= Date.now()))\

@@ -68,7 +68,8 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
     let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
-    // Neither an emptied Redis database nor keys in another namespace may cause the warning.
+    // `split` must not warn about Redis keys yet: database 0 is empty again, and the namespace `redis16` is not a Redis
+    // database.
     assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
     assert_eq!(redis.call(&["DEL", "a"]).unwrap(), Reply::Integer(1));
     let policy = Policy { bytes_max: 1 << 20, ..Policy::DEFAULT };

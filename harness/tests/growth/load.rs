@@ -122,7 +122,7 @@ impl Load {
         }
     }
 
-    /// Starts a worker that calls `step` with each name's index in turn.
+    /// Starts a worker thread called `name`, which calls `step` with each index in `0..NAMES`, over and over.
     fn spawn(
         &mut self,
         name: &'static str,

@@ -132,7 +132,8 @@ fn await_healthy(cluster: &Cluster) -> Value {
     await_status(cluster, |status| status["settled"] == true)
 }
 
-/// Waits until every data replica has taken part in a state check, and asserts that none has diverged.
+/// Waits until the periodic comparison of replica states has covered every replica of a data shard. Asserts that no
+/// replica has diverged.
 fn assert_replicas_agree(cluster: &Cluster) {
     let is_checked = |group: &Value| group["group"] == 0 || group["checked_index"] != 0;
     for node in cluster.nodes() {

@@ -49,8 +49,8 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
     for ((prefix, watch), stored) in watches.iter_mut().zip(stored) {
         let mut expected = written.clone();
         expected.retain(|key, _| key.starts_with(prefix.as_bytes()));
-        // Resume from two positions: one saved before the splits, and one taken after them from a watch that has not
-        // noticed them yet.
+        // Resume from two positions, which must both yield every change. `stored` was saved before the splits. The
+        // other is taken now from `watch`, which has not been read and so has not noticed the splits.
         for position in [stored.parse::<Position>().unwrap(), Watch::position(watch)] {
             let mut resumed = cache.watch_from(*prefix, &position).wait().unwrap();
             assert_eq!(changes(&mut resumed, 3 * expected.len()), expected, "from {position}");

@@ -23,7 +23,7 @@ pub fn check_guarantees(any: &Balancer) {
 fn a_refusal_names_the_holder(any: &Balancer) {
     let fence = any.is(200, "POST /v1/locks/owned?note=host-7", "").text("/fence");
     for (code, query) in [("lock-held", ""), ("lock-timeout", "?wait=10ms")] {
-        // Retry, because a slow node omits the holder from its refusal.
+        // Retry until the refusal names the holder. A node omits the holder if looking it up takes too long.
         let line = format!("POST /v1/locks/owned{query}");
         let refused = any.until(&line, |answer| answer.text("/holder/fence") == fence);
         assert_eq!((refused.status, &*refused.text("/title")), (409, code));
@@ -197,7 +197,8 @@ fn the_younger_transaction_of_a_cycle_is_refused(any: &Balancer) {
     assert_eq!(waits.answer().expect("it is answered").status, 200);
 }
 
-/// All locks are in one shard, so the session's calls through different gateways constantly overtake each other.
+/// Several threads share one session, and send their calls through different nodes. All locks are in one shard, so that
+/// the calls often reach that shard out of order.
 fn one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any: &Balancer) {
     let (session, holder) = (any.session("5m"), AtomicU64::new(0));
     let caller = |number: u64| {

@@ -48,7 +48,8 @@ fn a_session_finds_a_grant_whose_response_was_lost(any: &Balancer) {
     let acquire = |name: &str| format!("POST /v1/locks/{name}?session={session}");
     let mut tokens: Vec<_> =
         (0..9).map(|n| any.is(200, &acquire(&format!("own-{n}")), "").text("/token")).collect();
-    // Retry, because a slow node omits the token from its refusal.
+    // Acquire a lock again that the session already holds. The refusal must contain the existing grant's token. Retry,
+    // because a node omits the token if looking up the holder takes too long.
     any.until(&acquire("own-0"), |refused| refused.text("/token") == tokens[0]);
     let list = format!("GET /v1/sessions/{session}/locks");
     let page = any.is(200, &list, "");

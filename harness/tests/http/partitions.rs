@@ -130,8 +130,8 @@ fn a_node_follows_a_topic_that_changed_through_another(any: &Balancer) {
     configure(&other, "changing", 9);
     let id = each(&push(&other, "changing", "", &last(9)), "id");
     assert_eq!(each(&messages(&poll.answer().expect("it is answered").json()), "id"), id);
-    // The node `stale` last saw 9 partitions. Its pushes must use the current count after another node deletes the
-    // topic, and again after that node recreates it.
+    // The node `stale` last saw 9 partitions. Delete the topic through `other`, and then recreate it with 3. After each
+    // change, a push through `stale` must use the current partition count.
     other.is(204, "DELETE /v1/queues/changing", "");
     assert_eq!(partitions(&push(&stale, "changing", "", &last(9))), [0].into());
     configure(&other, "changing", 3);

@@ -33,7 +33,8 @@ fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients
     wait("node 1 leads", TIMEOUT, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
     written_keys.put(&client, 20, b"moved".into());
 
-    // Node 3's --peers still has node 1's old address. With node 2 down, node 3 must find node 1 to form a majority.
+    // Restart node 3, whose `--peers` still has node 1's old address. Node 2 stays down, so there is a majority only if
+    // node 3 finds node 1 at its new address.
     cluster.kill(2).expect("a node dies");
     cluster.kill(3).expect("a node dies");
     cluster.restart(3, &[]).expect("it finds node 1");

@@ -22,7 +22,8 @@ struct Shared {
 }
 
 impl Steady {
-    /// Starts the thread. Concurrent instances need different labels.
+    /// Starts the thread, which names its lock, key and queue after `label`. Threads that run at the same time need
+    /// different labels.
     pub fn begin(servers: &Servers, label: &str) -> Steady {
         let client = servers.config().deadline(TIMEOUT).connect().expect("a client connects");
         let (shared, name) = (Arc::<Shared>::default(), format!("app/{label}"));

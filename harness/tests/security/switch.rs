@@ -47,7 +47,8 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
         holder.detach();
         let resumed = secure.servers(&app).config().deadline(TIMEOUT).resume(session).connect();
         let holder = resumed.expect("the session is resumed with a token");
-        // A resumed session is renewed only in the shards that the client writes to.
+        // Write a key in the lock's shard, to keep the session and its lock alive there. A client renews a resumed
+        // session only in the shards that it has written to.
         holder.cache().put(LOCK, "").wait().expect("the session is alive in the lock's shard");
 
         for node in 1..=3 {

@@ -1,7 +1,7 @@
 //! Measures durable appends with the WAL's own writers, as a lower bound for the latency of a write.
 //!
-//! An appender is one thread with a ring and a WAL segment. Like an engine, it writes to fresh pages and has one write in
-//! flight at a time. All its writes have the same size.
+//! One thread appends to one WAL segment through its own I/O ring. Like an engine, it starts each write on the next
+//! page, and has one write in flight at a time. All writes have the same size.
 
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
 use crate::storage::wal::{PAGE_BYTES, Wal, Writer, segments};

@@ -138,8 +138,9 @@ impl Streams {
         timeout: Duration,
         mut on: impl FnMut(usize, Event<'_>),
     ) -> io::Result<()> {
-        // A send normally completes during submission. Pass the number of new sends to `wait`, so that their
-        // completions alone do not end the wait. Pass 0 if an earlier send is still blocked.
+        // A send normally completes during submission, which would end the wait at once. `inline` tells `wait` how many
+        // of these completions to disregard. It is 0 while an earlier send is still blocked, so that any completion
+        // ends the wait.
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;
@@ -239,7 +240,8 @@ impl Drop for Streams {
             }
         }
         for stream in self.streams.iter_mut().filter(|stream| stream.sending) {
-            // The kernel may still read the buffer, so leak it.
+            // This send has not completed, so the kernel may still read its buffer. Leak the buffer instead of freeing
+            // it.
             std::mem::forget(std::mem::take(&mut stream.in_flight));
         }
     }

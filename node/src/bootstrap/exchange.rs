@@ -50,7 +50,8 @@ pub enum ExchangeError {
 }
 
 impl From<io::Error> for ExchangeError {
-    /// Converts a TLS failure to a refusal, so that a node that is waiting for its peer reports the cause.
+    /// Converts a TLS failure to `Refused`, and any other I/O error to `Unreachable`. A node that waits for a peer
+    /// reports the text of a refusal, so the operator sees why TLS failed.
     fn from(error: io::Error) -> ExchangeError {
         match tls::Error::of(&error) {
             Some(tls) => {
@@ -114,7 +115,8 @@ fn required_engines(security: Option<&Security>, address: &str, time: Duration) 
     level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
-/// Sends a roll call to the node at `address`, and returns its reply.
+/// Sends a roll call to the node at `address`, and returns its reply. A roll call tells that node that this cluster
+/// expects a member there.
 pub fn call(
     security: Option<&Security>,
     address: impl ToSocketAddrs,
@@ -393,9 +395,9 @@ impl Exchange {
                     return self.refuse(0, Code::BadFrame);
                 };
                 request = question.request;
-                // `tercet cluster add-node` asks the new node for its id and incarnation. A node without a cluster
-                // cannot verify the caller's token. It answers anyway, because neither value is a secret. It does not
-                // parse the request's body.
+                // Answer with this node's hello, because `tercet cluster add-node` needs the new node's id and
+                // incarnation. A node without a cluster cannot verify the caller's token. Answering is still safe:
+                // neither value is a secret, and the request's body is not parsed.
                 if question.kind == PeerHello::KIND
                     && let Some(own) = driver.feed(|it, _| it.hello())
                     && own.cluster == ClusterId::NONE.0

@@ -145,8 +145,8 @@ struct State {
 struct Running {
     bootstrap: Bootstrap,
     dir: Arc<DataDir>,
-    /// The manifest as read at startup. Its cluster record may be stale, so `with_record` substitutes the record from
-    /// `bootstrap` before the manifest is saved or returned.
+    /// The manifest as read at startup. It is not updated when the node joins a cluster. `with_record` therefore adds
+    /// the current membership state from `bootstrap` before the manifest is saved or returned.
     manifest: Manifest,
 }
 

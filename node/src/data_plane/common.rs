@@ -17,12 +17,13 @@ pub(super) struct Common {
     pub plan: Plan,
     pub addresses: AddressBook,
     pub posts: Vec<Post<ToCore>>,
-    /// The limit on cross-engine frames in each thread's mailbox, indexed by thread.
+    /// For each data thread, the byte budget for the frames in its mailbox that engines on other threads have sent.
     pub across: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
     /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
-    /// The job queue of the thread that writes each engine's `stamp` file, from which outages are measured.
+    /// The job queue of the thread that writes each engine's `stamp` file. The file contains clock readings, from which
+    /// a restarted engine computes how long it was down.
     pub stamps: Sender<stamps::Job>,
     /// True once [`Common::stop`] was called. This is a flag rather than a message, so that a full mailbox cannot lose
     /// it.

@@ -236,8 +236,8 @@ impl DataPlane {
                 result = result.and(Err(fatal));
             }
         }
-        // `None` tells the stamp-writing thread to exit. Wait for that, so that all queued clock stamps are saved.
-        // Ignore errors, because a panic of that thread was already reported.
+        // Send `None`, which makes the thread that writes the `stamp` files exit after its queued jobs, and wait for
+        // the thread. Ignore errors, because a panic of that thread was already reported.
         let _ = self.common.stamps.send(None);
         let _ = self.stamper.join();
         result

@@ -39,12 +39,14 @@ impl Repair {
         self.lock().clone()
     }
 
-    /// True if the engine has ever been reset. Such an engine must not bootstrap its Raft groups.
+    /// True if `reset` has ever discarded the engine's data. The engine has then forgotten its Raft votes, so it must
+    /// not bootstrap its Raft groups again.
     pub fn was_reset(&self, engine: u32) -> bool {
         !repair::may_found_groups(&self.lock().record(), engine)
     }
 
-    /// True if the engine may start without a WAL.
+    /// True if the engine may start without a WAL, as on the node's first start or after a repair. If false, a missing
+    /// WAL means that data was lost.
     pub fn may_be_new(&self, engine: u32) -> bool {
         repair::may_start_empty(&self.lock().record(), engine)
     }

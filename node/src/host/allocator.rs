@@ -58,7 +58,8 @@ fn map_small_pages() -> *mut u8 {
     }
 }
 
-// SAFETY: the layout alone selects the allocator, so `dealloc` uses the same one. A mapping is page-aligned and zeroed.
+// SAFETY: the layout alone decides between `mmap` and mimalloc, so `dealloc` makes the same choice as `alloc`. Memory
+// from `mmap` is page-aligned and zeroed.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -74,7 +75,7 @@ unsafe impl GlobalAlloc for Allocator {
         if is_glommio_buffer(layout.size(), layout.align()) {
             return map_small_pages();
         }
-        // SAFETY: as above.
+        // SAFETY: the caller's guarantees are exactly what mimalloc requires.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
@@ -112,10 +113,12 @@ unsafe impl GlobalAlloc for Allocator {
 /// # Errors
 /// Any error from the operating system.
 pub fn start() -> io::Result<()> {
-    // SAFETY: both take plain numbers; mimalloc's options may be read and set at any time.
+    // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
     let was = unsafe { mi_option_get(PURGE_DELAY) };
     if was != 1000 {
-        return Ok(()); // Set by hand, or the options of another mimalloc: left as it is.
+        // The delay is not mimalloc 3's default. Either the user has set it, or this version of mimalloc numbers its
+        // options differently. Leave purging to mimalloc.
+        return Ok(());
     }
     let give_back = || {
         // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on its first
@@ -130,7 +133,8 @@ pub fn start() -> io::Result<()> {
         }
     };
     std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
-    // SAFETY: as above. The option is set only after the thread has started, or nothing would ever purge.
+    // Disable automatic purging only now, so that it stays on if the thread could not be started.
+    // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
     unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };
     Ok(())
 }

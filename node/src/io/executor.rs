@@ -53,8 +53,8 @@ where
         let tasks = ManuallyDrop::new(LocalExecutor::new());
         CURRENT.with(|current| {
             let executor = current.get_or_init(|| Executor { tasks, calls, panics });
-            // Spawn `main` as a task so that it is scheduled fairly. Otherwise it would be polled only once per 200
-            // polls of other tasks.
+            // Spawn `main` as a task so that it is scheduled fairly. `LocalExecutor::run` polls the future that is
+            // passed to it only once per 200 polls of its tasks.
             async_io::block_on(executor.tasks.run(spawn(main()).or(resume_first(panicked))))
         })
     })

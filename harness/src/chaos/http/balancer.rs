@@ -5,8 +5,8 @@ use crate::cluster::http::{Answer, Http};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The timeout of one attempt. It exceeds any wait that the workers request. It is deliberately shorter than a long
-/// node pause, to test a resumed node with requests that their senders have abandoned.
+/// The timeout of one attempt. It is longer than any `wait` parameter that the workers send. It is deliberately shorter
+/// than a long node pause, so that a node that resumes finds requests whose senders have already given up.
 const ATTEMPT_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Balancer {

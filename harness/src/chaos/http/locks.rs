@@ -74,10 +74,10 @@ fn release(worker: &mut Worker, name: u32, token: &str) {
     worker.call(&format!("POST {}/release?token={token}", path(name)), "");
 }
 
-/// Waits for a random lock, with up to 3 long polls. Returns the lock's number and the reply if it was granted.
+/// Waits for a random lock, with up to 3 long polls. Returns the lock's number and the reply if the lock was granted.
 ///
-/// If `is_keyed`, the request has an idempotency key. Half of those requests keep their place in the wait queue between
-/// polls. Some are resent after the grant, as if the reply had been lost.
+/// If `is_keyed`, the request has an idempotency key. Half of the keyed requests use `keep_place`, to stay in the wait
+/// queue between polls. One in `DROPPED_ONE_IN` is sent again after the grant, as if the reply had been lost.
 fn acquire(worker: &mut Worker, owner: &str, is_keyed: bool) -> Option<(u32, Reply)> {
     let name = worker.random.u32(0..NAMES);
     let mut line = format!("POST {}?wait=700ms&{owner}", path(name));
@@ -178,8 +178,9 @@ impl Session {
     /// Inspects a lock, and returns the fencing token of its grant if this session is the holder.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
         let holder = show(worker, name)?["held"].get(0)?.clone();
-        // Ignore provisional grants, which the session's listing omits. They are the only grants with a deadline,
-        // because no worker asks for a lease.
+        // Ignore a provisional grant, because the session's listing omits it too. A grant is provisional if it was made
+        // between two polls, and no poll has claimed it yet. Only provisional grants have `left_ms` here, because no
+        // session asks for a lease.
         fence_of(&holder)
             .filter(|_| holder["left_ms"].is_null())
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))

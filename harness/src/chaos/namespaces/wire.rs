@@ -4,7 +4,8 @@
 //!   node's port -- a bridge -- tap A -- vde_switch -- wirefilter -- tap B -- the network's bridge
 //! ```
 //!
-//! It does what netem does, in programs: not every kernel has netem. Debian's packages are `vde-switch` and `vde-wirefilter`.
+//! User-space programs emulate the link, because not every kernel has netem.
+//! Debian's packages are `vde-switch` and `vde-wirefilter`.
 
 use crate::chaos::ChaosError;
 use crate::chaos::tool::tool;

@@ -22,7 +22,7 @@ const RELEASE: &str = "
     if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end
     return redis.call('del', KEYS[1])";
 
-/// The hashes of the two scripts, as `SCRIPT LOAD` returned them.
+/// The hashes of the scripts `EXTEND` and `RELEASE`, as `SCRIPT LOAD` returned them.
 struct Hashes {
     extend: String,
     release: String,

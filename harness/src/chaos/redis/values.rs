@@ -35,8 +35,10 @@ pub fn write_registers(mut worker: Worker) {
     read_all(&mut worker, REGISTERS, key, |index, value| checks[index].read(value));
 }
 
-/// Increments a counter until the run ends. Switches to a new counter after each increment with an unknown outcome,
-/// which could otherwise hide a later increment that is applied twice.
+/// Increments a counter until the run ends, and switches to a new counter after each increment with an unknown outcome.
+///
+/// After an unknown outcome, the checker must accept a sum that is one higher. On the same counter, it could therefore
+/// miss a later increment that is applied twice.
 pub fn increment(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-counter-{id}-{index}");

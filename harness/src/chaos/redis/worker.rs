@@ -203,8 +203,8 @@ impl Worker {
     }
 }
 
-/// Classifies the reply to the command `name` as a result or a failure. Only a `TIMEOUT` error leaves the outcome
-/// unknown.
+/// Classifies the reply to the command `name` as a result or a failure. The outcome is unknown after a `TIMEOUT` error,
+/// or a reply that `parse` rejects. Any other error is a refusal.
 fn classify<T>(
     name: &str,
     reply: &Reply,

@@ -213,8 +213,8 @@ fn a_lone_node_bootstraps_a_cluster_once() {
 #[test]
 fn a_lone_node_whose_id_another_cluster_calls_does_not_bootstrap() {
     let (m, peers) = hosts();
-    // Send the roll call before the node starts. It waits in the listener's backlog, so the node receives it in time
-    // even on a slow host.
+    // `call` sends a roll call in which another cluster says that it expects node `to` at this address. It runs before
+    // the node starts, so the frame waits in the listen backlog and arrives in time even on a slow host.
     let call = |to| {
         let call = RollCall { cluster: [5; 16], from: 2, to };
         let mut frame = Vec::new();
@@ -391,7 +391,8 @@ fn a_removed_node_reports_its_removal() {
     let error = wire::message::Error { code, retry_ms: 0, node: 0, engine: 0, text };
     let mut out = Vec::new();
     wire::frame(&mut out, &Header::new(wire::message::Error::KIND, 0), |b| error.encode(b));
-    // A restarting node waits only briefly for a peer, so restart the node until it receives the refusal.
+    // Answer node 3 with `WrongCluster` from node 1's address. A restarting node waits only briefly for its peers and
+    // may miss the answer, so try up to 20 starts.
     let refused = (0..20).find_map(|_| {
         let third = m[2].start(3, &peers);
         let (mut stream, _) = m[0].listener.accept().unwrap();
@@ -411,7 +412,8 @@ fn a_wiped_node_joins_only_after_its_new_incarnation_is_registered() {
     let hello = ask_identity(&m[0]);
     assert_ne!(hello.incarnation, bootstrapped[0].incarnation.0);
 
-    // Node 3 dials the wiped node. At first, node 3's member list still has the wiped node's old incarnation.
+    // Announce the cluster to the wiped node, as node 3 would. The wiped node must refuse a member list that has its
+    // old incarnation or an unrelated one, and accept the list that has its new incarnation.
     let from_three = |nodes: &[u8]| announce(&m[0], &bootstrapped[2], nodes);
     assert!(from_three(&nodes(&bootstrapped[2], &[])).is_err());
     let other = [(1, Incarnation([5; 16]), m[0].address())];

@@ -398,12 +398,12 @@ fn a_bad_connection_is_closed_without_affecting_others() {
 #[test]
 fn a_fatal_error_is_reported_despite_a_full_mailbox() {
     let fixture = TestCluster::new(1, 1);
-    // A mailbox with one slot, which nobody drains.
+    // Give the control plane a mailbox with one slot, and fill it. Nothing drains it.
     let (post, inbox) = mailbox(1).unwrap();
     assert!(post.send(ToControl::Report { engine: 0 }).is_ok());
     let plane = start(fixture.plan(0, 1, post.clone())).unwrap();
     assert!(post.send(ToControl::Report { engine: 0 }).is_err(), "the mailbox is full");
-    // Cause a fatal error: this segment does not exist.
+    // Cause a fatal error by reporting that a nonexistent WAL segment is ready.
     assert!(plane.send(0, ToCore::SegmentReady { engine: 0, slot: 999 }).is_ok());
     let since = Instant::now();
     while plane.broken().is_none() {
@@ -593,7 +593,8 @@ fn a_node_joins_a_running_cluster_and_is_forgotten_by_it() {
         let (incarnation, address) = (incarnation.0, address.as_bytes());
         NodeAdd { incarnation, node: id, engines: 2, replaces: 0, address }.encode(body);
     });
-    // Every member, not only the leader, now sends the new node the member list and the bootstrap record.
+    // Connect to each member as the new node. Every member, not only the leader, must now answer with the member list
+    // (`Nodes`) and the bootstrap record (`Birth`).
     for node in 0..3 {
         let since = Instant::now();
         let member_list = loop {
@@ -701,7 +702,8 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
     let fixture = TestCluster::new(2, 1);
     let stranger = fixture.listeners[0].try_clone().unwrap();
     let two = fixture.start(1, 1);
-    // Node 1 is down. Something else answers at its address, once, and then hangs up.
+    // Node 1 is not running yet. Accept node 2's connection in its place, answer the hello with the wrong kind of
+    // frame, and hang up.
     let (socket, _) = stranger.accept().unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stranger = Client { socket, request: 0 };
@@ -709,7 +711,8 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
     stranger.send(Done::KIND, 0, |body| Done { token: 1, index: 1 }.encode(body));
     assert_eq!(stranger.closing_error(), Code::BadMessage);
     drop(stranger);
-    // Open and close other connections, so that connection slots are reused.
+    // Open and close client connections, so that node 2 reuses the slot of the failed connection. It must still dial
+    // node 1 again.
     for _ in 0..3 {
         drop(fixture.client(1, 0));
     }
@@ -731,7 +734,8 @@ fn a_peer_can_connect_at_the_client_limit() {
     let mut refused = Client::connect(fixture.address(0));
     refused.send_hello(CLUSTER, 0);
     assert_eq!(refused.closing_error(), Code::Busy);
-    // The peer must get through despite 20 connections that send no hello, and clients that keep retrying.
+    // Node 2 must establish its link to node 1, although 20 connections send no hello and refused clients keep
+    // retrying.
     let silent: Vec<Client> = (0..20).map(|_| Client::connect(fixture.address(0))).collect();
     let insists = Instant::now();
     let two = fixture.start(1, 1);
@@ -769,7 +773,8 @@ fn pipelined_large_reads_are_all_answered_and_do_not_block_other_clients() {
     for _ in 0..GETS {
         greedy.send(CacheGet::KIND, shard, |body| CacheGet { key }.encode(body));
     }
-    // The greedy client does not read. Its queued output is bounded, and other clients are still served.
+    // `greedy` does not read its replies yet. The node must keep serving `other`, and must limit the output that it
+    // queues for `greedy` instead of disconnecting it.
     for _ in 0..20 {
         assert_eq!(get(&mut other, key), large);
     }

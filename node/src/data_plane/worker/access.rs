@@ -46,8 +46,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Starts TLS on a connection to a peer, unless this node runs without security or that peer has just answered in
-    /// plain text.
+    /// Starts TLS on a connection that this node has dialled to a peer. Does nothing if this node runs without
+    /// security, or if the link is falling back to plain text because the peer answered the previous attempt without
+    /// TLS.
     pub(super) fn secure_dialed(&mut self, index: u32, link: usize) {
         if let Some(security) = &self.common.plan.security
             && !self.links.take_fallback(link)

@@ -191,7 +191,8 @@ impl Worker {
             }
         }
         for (thread, post) in self.common.posts.iter().enumerate() {
-            // Drop a leader hint if the mailbox is full. That only costs a client one more redirect.
+            // If the mailbox is full, drop the update. It is only a hint about a shard's leader, so losing it costs a
+            // client one more redirect.
             if thread != self.thread && post.send(ToCore::Update(update.clone())).is_err() {
                 let shard = match update {
                     EngineUpdate::Leader { group, .. } => {

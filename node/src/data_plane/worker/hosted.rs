@@ -244,7 +244,8 @@ impl Hosted {
     }
 }
 
-/// Gives a newly opened engine the wall-clock time and its last saved timestamp, from which it measures the outage.
+/// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The engine compares them
+/// to compute how long it was down.
 fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
     let (boot, stamp) = (stamps::boot_id(), &stamps::load(dir));
     // Read the wall clock first, so that a delay between the two reads can only shorten the measured outage.
@@ -314,8 +315,8 @@ impl Control {
     /// Sends a message to the control plane. Appends it to the backlog instead if the mailbox is full, or if earlier
     /// messages are still waiting.
     ///
-    /// No limit is checked here, because an engine's outstanding requests are already bounded by its WAL segments, Raft
-    /// groups and in-memory snapshots.
+    /// This function does not limit the backlog. An engine's requests concern its WAL segments, Raft groups and
+    /// in-memory snapshots. It has a bounded number of each, so only a bounded number of requests can be outstanding.
     pub fn send(&mut self, message: ToControl) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(message);

@@ -101,7 +101,7 @@ pub(super) struct Worker {
     learned: Vec<EngineUpdate>,
     /// Buffers that split an engine's outgoing frames among its links to one peer, indexed by the peer's engine number.
     routed: Vec<Vec<u8>>,
-    /// For each thread, the member list that still has to be sent to it.
+    /// For each other data thread, the member list that `broadcast_members` has yet to put into its mailbox, if any.
     unsent_members: Vec<Option<Arc<[u8]>>>,
     /// The deadline for stopping, once a stop has been requested.
     stop_by: Option<Time>,
@@ -360,7 +360,8 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // The buffers of the engines and connections are freed next, so no operation may still refer to them.
+        // Cancel all I/O before the fields are dropped, because operations in flight point into the buffers of the
+        // engines and connections.
         self.ring.cancel_all(STOP_MAX);
     }
 }

@@ -78,7 +78,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Marks a peer address as stale: the one that `link` dialled most recently.
+    /// Records that the peer was not found at the address that `link` dialled last. The next attempt uses the peer's
+    /// next address, and its host name is resolved again.
     pub(super) fn mark_address_stale(&self, link: usize) {
         if let Some((peer, tried)) = self.links.tried(link) {
             self.common.addresses.mark_stale(peer, tried);
@@ -98,8 +99,8 @@ impl Worker {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
-        // `link` is used only to avoid logging the same refusal repeatedly. For an incoming connection, any link to
-        // that peer therefore suffices.
+        // Each link remembers its last refusal, so that a repeated refusal is logged only once. `link` is needed only
+        // for that, so an incoming connection can use any link to the same peer.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
         match (self.identity.check_hello(hello), dialed) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),

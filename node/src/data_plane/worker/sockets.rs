@@ -67,7 +67,8 @@ pub(super) struct ClientHello {
     pub request: u64,
     /// The negotiated protocol version.
     pub version: u8,
-    /// The client's name. `None` for an operator's tool that asks for the node's status or administers the cluster.
+    /// The client's name. `None` if the client is an operator's tool, which asks for the node's status or administers
+    /// the cluster.
     pub name: Option<String>,
     pub credential: Verified,
     pub session: SessionId,
@@ -133,8 +134,8 @@ impl Worker {
         self.on_greeting(now, index)
     }
 
-    /// Registers a new connection. If too many connections have not sent a hello or are closing, the oldest of them is
-    /// closed first.
+    /// Registers a new connection. Connections that have not sent a hello share one limit with those that are closing.
+    /// If that limit is reached, the oldest of them is closed first.
     fn add_newcomer(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
         while let Some(oldest) = self.net.newcomer_to_evict() {
             self.counters.connections_refused.add(1);
@@ -423,7 +424,7 @@ impl Worker {
         match self.net.role(index) {
             Role::Client { local } => self.engines[local].on(now, Input::Closed { conn }),
             Role::Dialing { link } | Role::Dialed { link } => {
-                // After any failed attempt, the next one uses the peer's next address.
+                // The connection ended before the link was established, so try the peer's next address.
                 self.mark_address_stale(link);
                 self.links.on_down(now, link, conn);
             }

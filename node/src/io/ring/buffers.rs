@@ -63,8 +63,8 @@ impl BufferRing {
         if let Driver::Uring(uring) = &ring.0 {
             let entries = MmapMut::map_anon(usize::from(count) * size_of::<BufRingEntry>())?;
             let (submitter, address) = (uring.ring.submitter(), entries.as_ptr() as u64);
-            // SAFETY: the entries are page-aligned, large enough, and live as long as this value, which
-            // outlives the ring, as its documentation demands.
+            // SAFETY: `entries` is page-aligned, has room for `count` entries, and lives as long as the `BufferRing`.
+            // The documentation of `BufferRing` requires the caller to drop `ring` first.
             unsafe { submitter.register_buf_ring_with_flags(address, count, group, 0)? };
             buffers.shared = Some(SharedRing { entries, count, tail: 0 });
         }
@@ -82,8 +82,8 @@ impl BufferRing {
         let start = self.pool.address(completion.buffer()?);
         let length = usize::try_from(completion.result).ok()?;
         assert!(length <= self.pool.size, "a completion fills one buffer");
-        // SAFETY: the range lies in the mapping. The ring does not write to the buffer before it is given back, which
-        // needs `&mut self`.
+        // SAFETY: the range lies within the pool's memory. The ring does not write to this buffer until `give_back` is
+        // called. That needs `&mut self`, so it cannot happen while the slice is borrowed.
         Some(unsafe { std::slice::from_raw_parts(start, length) })
     }
 

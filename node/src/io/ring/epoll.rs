@@ -289,7 +289,7 @@ impl Input {
             Input::Receive { pool, is_multishot } => {
                 return receive(fd, token, pool, is_multishot.then_some(ready), done);
             }
-            // SAFETY: the target has the 8 bytes that are read.
+            // SAFETY: the call writes at most 8 bytes, into a temporary `u64` that outlives it.
             Input::Event => retrying(|| unsafe { libc::read(fd, [0u64].as_mut_ptr().cast(), 8) }),
         };
         if last != -EAGAIN {

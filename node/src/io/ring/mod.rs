@@ -63,7 +63,7 @@ pub struct Sizes {
 
 /// The queue sizes of a data thread's ring.
 pub const CORE_SIZES: Sizes = Sizes { submissions: 2048, completions: 16_384 };
-/// The queue sizes of the rings that probes and benchmarks use.
+/// The queue sizes of a ring with few operations in flight, as in startup checks, benchmarks and tests.
 pub const SMALL_SIZES: Sizes = Sizes { submissions: 64, completions: 256 };
 
 /// The result of a submitted operation.

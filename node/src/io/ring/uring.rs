@@ -99,7 +99,7 @@ impl Uring {
             return Ok(());
         }
         self.enter(0, None)?;
-        // SAFETY: as above.
+        // SAFETY: the caller keeps the entry's memory and descriptors valid.
         unsafe { self.ring.submission().push(entry) }
             .map_err(|_| io::Error::other("the submission queue stays full"))
     }
@@ -121,7 +121,7 @@ impl Uring {
             .buf_group(buffers.group())
             .build()
             .flags(squeue::Flags::BUFFER_SELECT);
-        // SAFETY: as for recv_multi.
+        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the ring.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -147,7 +147,7 @@ impl Uring {
 
     pub fn read_event(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let entry = opcode::Read::new(Fd(fd), EVENT_COUNT.as_ptr().cast(), 8).build();
-        // SAFETY: the target is static, and only the kernel ever accesses it.
+        // SAFETY: the read's buffer, `EVENT_COUNT`, is static, and only the kernel ever accesses it.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
