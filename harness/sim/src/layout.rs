@@ -68,7 +68,7 @@ impl Layout {
         let regrouped = Default::default();
         let engines = match (shape, seed % SEVERAL_TWO_IN) {
             (Shape::Drawn | Shape::Auth, 2) => 2,
-            // Gateway runs get several engines per node less often, because those make a run slow and matter little to
+            // Gateway runs use several engines per node less often. Extra engines slow a run down, and matter little to
             // a gateway.
             (Shape::Gateways, 2) if seed % 3 == 2 => 2,
             (Shape::Drawn, 4) => rng.u32(2..=ENGINES_MAX),
@@ -98,7 +98,7 @@ impl Layout {
         self.regrouped[node as usize].unwrap_or(self.engines)
     }
 
-    /// Whether any node has changed its number of engines.
+    /// True if any node has changed its number of engines.
     pub(crate) fn has_regrouped(self) -> bool {
         self.regrouped.iter().any(Option::is_some)
     }

@@ -19,7 +19,8 @@ const ENDING_MAX: Duration = Duration::from_secs(5);
 /// The time that the cluster gets to recover from a node or link fault. Checks that assume a healthy cluster are
 /// skipped until it has passed.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
-/// The interval for polling the locks and connections of vanished clients.
+/// The interval for polling the locks and connections of vanished clients, whose host a fault has dropped off the
+/// network.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The changes that an active fault has made, recorded so that they can be undone.
@@ -189,7 +190,7 @@ impl<'a> Injector<'a> {
             }
         }
         for (pid, before) in active.bounded {
-            // If the process has exited, there is no limit to restore.
+            // Ignore a failure: if the process has exited, there is no limit to restore.
             let _ = limit_files(pid, before);
         }
         for node in active.filled {
@@ -425,8 +426,8 @@ impl<'a> Injector<'a> {
 
     /// Lowers a node's open-file limit to its current use. Returns its process id and the previous limit.
     ///
-    /// A node that is still starting is spared, because it rightly exits with E306 if it cannot open its files. It reports its
-    /// status only once it has opened them.
+    /// Returns `None` for a node that does not report its status yet. That node may still be opening its files, and
+    /// would rightly exit with E306 if it could not.
     fn take_files(&self, node: u32) -> Option<(u32, Rlimit)> {
         self.cluster.status(node)?;
         let pid = self.cluster.pid(node)?;

@@ -6,10 +6,10 @@
 //! 1. Holders write under a lock, with the fencing token of their grant. This process owns the file, and refuses a
 //!    token lower than the highest that it has seen.
 //! 2. Each holder in turn is paused (SIGSTOP) for longer than its session TTL. Other holders get its locks and write.
-//! 3. The holder resumes and writes, unaware of the pause. Only after the refusal does it ask its guard, which must
-//!    report the lock as lost.
+//! 3. The holder resumes and writes, unaware of the pause. Only after the refusal does it check its lock guard, which
+//!    must report the lock as lost.
 //!
-//! So every run has late writers, independently of the node faults, which continue meanwhile.
+//! So every run has writes with stale tokens, whatever node faults are injected at the same time.
 
 use super::ChaosError;
 use super::holder::{CYCLES, HOLD, NAMES};
@@ -193,7 +193,8 @@ impl Holders {
             .ok_or_else(|| failed(io::Error::other("no tercet-bench beside this program")))?;
         let file = File::create(dir.join("fenced.log")).map_err(failed)?;
         let fenced = Arc::new(Mutex::new(Fenced::new(file)));
-        // Create `holders` first, so that an error below kills the processes that have already started.
+        // Create `holders` before starting the processes. If an error below returns early, dropping `holders` kills
+        // those that have already started.
         let mut holders =
             Holders { children: Vec::new(), fenced, pauses: Arc::default(), stopper: None };
         for holder in 0..HOLDERS {
@@ -269,7 +270,7 @@ fn stop_in_turn(pids: Vec<Pid>, pauses: &Pauses) {
     };
     for pid in pids.into_iter().cycle() {
         wait(PAUSE_INTERVAL);
-        // The signal fails only if the process has exited. The reader of its pipe detects that exit.
+        // Stop pausing holders if the signal fails, which happens only if the process no longer exists.
         if is_over() || kill_process(pid, Signal::STOP).is_err() {
             return;
         }

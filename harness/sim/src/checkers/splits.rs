@@ -71,8 +71,8 @@ pub(crate) struct Splits {
     reached: BTreeSet<(Layout, Step, GroupId)>,
     /// The split steps that the fault injector has not seen yet.
     pub(crate) new_steps: Vec<Progress>,
-    /// Maps (node, child group) to the incarnation of the node's last replica of that child before the split was
-    /// committed.
+    /// The incarnation of each child replica, as last seen before its split was committed. The key is (node, child
+    /// group).
     forming: BTreeMap<(u32, GroupId), Incarnation>,
     /// The replicas of child shards that had a durable copy of the parent's state before the split took effect.
     seeded: BTreeSet<Incarnation>,
@@ -228,7 +228,8 @@ impl Splits {
             (applied.next()..=shard.applied()).contains(&fork.index)
                 && raft.log().entry(fork.index).is_none()
         };
-        // Count the `SPLIT` entries skipped by a snapshot. Ignore a newly started replica (`applied` is zero).
+        // Count the splits that this replica passed by installing a snapshot, instead of applying the `SPLIT` entry.
+        // Ignore a newly started replica (`applied` is zero).
         for fork in self.forks.iter().filter(is_skipped).filter(|_| applied > Index::ZERO) {
             match number {
                 _ if number == fork.parent => self.cells.add("cut", "skipped by a snapshot"),
@@ -238,8 +239,8 @@ impl Splits {
         }
     }
 
-    /// True if all cross-shard messages that a replica received since the last call were for its own shard, not for its
-    /// parent.
+    /// Returns false if this child replica may have applied entries of its parent's log since the last call. The
+    /// cross-shard messages in those entries were for the parent, so the caller must not count them for the child.
     pub(crate) fn takes_own_messages(&mut self, node: u32, group: GroupId) -> bool {
         !self.were_inheriting.remove(&(node, group))
     }

@@ -26,8 +26,8 @@ struct Staged {
 
 /// The requests of one shard that stopped being staged in this loop iteration.
 struct Unstaged {
-    /// The unstaged requests that have had no reply so far. Refused requests are excluded, because one may share its
-    /// call id with a proposed request and be mistaken for it.
+    /// The unstaged requests that have had no reply so far, and must therefore be in `logged`. A refused request is
+    /// removed from this list, because it may share its call id with a logged request and be mistaken for it.
     calls: Vec<(Awaited, Caller, CallId)>,
     /// The calls that were appended to the log in this iteration. Empty if the leader has changed.
     logged: Vec<CallId>,
@@ -67,7 +67,8 @@ impl Staging {
             if let Some(before) = before {
                 let stayed = raft.is_leader() && raft.term() == before.term;
                 let logged = if stayed { calls_after(shard, before.last) } else { Vec::new() };
-                // No answer is owed on a closed connection.
+                // Collect the requests that are no longer staged. Skip those on closed connections, which need no
+                // answer.
                 let left = before.calls.into_iter().filter(|(_, caller, _)| {
                     engine.is_connected(caller.conn) && calls.iter().all(|it| it.1 != *caller)
                 });

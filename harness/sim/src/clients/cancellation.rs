@@ -28,7 +28,8 @@ pub(crate) struct Cancellations {
     abandoned: BTreeSet<CallId>,
     /// The deliveries that abandoned pops received: shard, message id and delivery number.
     deliveries: Vec<(u32, u64, u32)>,
-    /// A session that may hold a lock, because one of its calls has an unknown outcome.
+    /// The id of a session that may hold a lock without the client's knowledge, because one of the session's calls has
+    /// an unknown outcome.
     uncertain: Option<Id>,
 }
 
@@ -45,9 +46,10 @@ impl Client {
             // Do not abandon a finished call: the core is about to report its result.
             let is_over = self.core.request(self.open[at].call).is_none();
             let waits = self.open[at].action.waits();
-            // Never abandon these calls, because the client needs their replies. A conversion returns the new fencing
-            // token. A handoff may fail. A release that stores a value must be repeated without the value if the
-            // cluster is too old.
+            // Never abandon these calls, because the client must act on their replies:
+            // - A conversion returns the new fencing token.
+            // - A handoff may fail.
+            // - A release that stores a value is repeated without the value if the feature level is too low.
             let asks = matches!(
                 self.open[at].action,
                 Action::Convert { .. }

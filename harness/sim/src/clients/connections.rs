@@ -41,8 +41,8 @@ pub(crate) struct Attempt {
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
-    /// True if the client imitates an old version that is unaware of shard splits, so its `LayoutFollow` request never
-    /// reaches a node.
+    /// True if the client imitates an old version that is unaware of shard splits. The simulator then replaces the
+    /// core's `LayoutFollow` request with one of an unknown kind.
     pub is_fixed: bool,
     conns: BTreeMap<EngineId, Connection>,
     generation: u32,

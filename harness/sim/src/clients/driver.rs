@@ -85,7 +85,8 @@ pub(crate) struct Held {
     /// True during a conversion or a handoff, when the fencing token may be about to change.
     pub(crate) converts: bool,
     pub(crate) exclusive: bool,
-    /// True if other clients may resume the lock, so its mode must not change.
+    /// True if this grant was offered to other clients, which may resume it. The holder does not convert an offered
+    /// grant.
     pub(crate) is_offered: bool,
     /// The number of permits, if the lock is a semaphore.
     pub(crate) weight: u32,
@@ -95,7 +96,8 @@ pub(crate) struct Held {
     handed_at: Time,
     pub(crate) fence: u64,
     from: Time,
-    /// The latest end time of the acquires that have been removed from `guards`.
+    /// The latest time at which a released acquire was certainly still held. It covers the acquires that have been
+    /// removed from `guards`.
     until: Time,
     /// The reentrant acquires under this fencing token. Each is released once.
     guards: Vec<Guard>,
@@ -354,8 +356,9 @@ impl Client {
         history: &mut History,
     ) -> Option<ClientRequest> {
         let is_due = |guard: &Guard| now >= guard.release_at || !works;
-        // Under a lock-heavy load, a waiting transaction keeps its locks, so deadlocks persist. Under other loads it
-        // releases them, so a deadlock may dissolve just as it is detected.
+        // Under a lock-heavy load, a transaction that waits for a lock keeps the locks that it holds, so deadlocks
+        // persist. Under other loads it releases them when they are due, so a deadlock may dissolve just as it is
+        // detected.
         let keeps = |held: &Held| self.load.lock_heavy && self.waits_in(held.by);
         let is_cut_off = works && self.following.keeps_locks(now);
         let free = |held: &Held| !held.converts && !keeps(held) && !is_cut_off;
@@ -385,7 +388,7 @@ impl Client {
         }))
     }
 
-    /// Whether a transaction waits for a lock.
+    /// True if the transaction is waiting for a lock.
     fn waits_in(&self, transaction: u64) -> bool {
         let converts = |held: &Held| held.converts && held.by == transaction;
         let acquires =
@@ -520,7 +523,8 @@ impl Client {
                 }
                 seen
             }
-            // These refusals occur during a rolling upgrade. The call had no effect, so the history omits it.
+            // A node refuses a request that is too new for it, as happens during a rolling upgrade. The call had no
+            // effect, so the history omits it.
             Outcome::Refused { code: Code::UnknownKind | Code::LevelTooLow, .. } => {
                 history.too_new += 1;
                 self.mark_converted(&open.action, None);
@@ -632,7 +636,8 @@ impl Client {
                 // After an unknown outcome the lock may still be held, so close the session to free it.
                 self.memory.must_close |= seen == Seen::Unknown;
             }
-            // The fencing token may have changed, so close the session to free the lock.
+            // The conversion may have replaced the fencing token. The client cannot release the lock without the new
+            // token, so it closes the session to free the lock.
             (Action::Convert { .. }, Seen::Unknown) => self.memory.must_close = true,
             (Action::Acquire { .. } | Action::Resume { .. }, Seen::Done { token, .. }) => {
                 self.on_granted(now, open, token, offers);
@@ -640,7 +645,8 @@ impl Client {
             (Action::Release { lock, fence, .. }, _) if !self.may_hold(*lock) => {
                 self.memory.on_released(*lock, *fence);
             }
-            // The lock may have been granted before the call was cancelled, so close the session to free it.
+            // An earlier attempt of this cancelled acquire may have been granted without the client's knowledge. Close
+            // the session to free the lock.
             (Action::Acquire { .. }, Seen::Unknown) if open.given_up && open.tries > 1 => {
                 self.memory.must_close = true;
             }
@@ -664,7 +670,8 @@ impl Client {
         else {
             unreachable!("only an acquire or a resume is granted")
         };
-        // The client with a fixed layout holds locks longer, so that it often holds one during a split.
+        // The client that imitates a release without shard splits holds locks longer, so that it often holds one during
+        // a split.
         let factor = if self.conns.is_fixed { 5 } else { 1 };
         let keeps = self.up_to(self.load.hold_millis_max * factor);
         let release_at = if open.given_up { now } else { now + keeps };
@@ -730,7 +737,8 @@ impl Client {
         let Some(at) = self.holding.iter().position(same) else { return };
         let Held { by, shard, .. } = self.holding[at];
         let guards = std::mem::take(&mut self.holding[at].guards);
-        // Record the old hold's end time now, because its acquires are moving to the new hold.
+        // The acquires in `guards` move to the new hold, so `end_hold` cannot see their leases. Store the old hold's
+        // end time in `until` first.
         self.holding[at].until = guards.iter().map(|it| now.min(it.lease)).fold(Time(0), Time::max);
         self.end_hold(now, at, history);
         let (fence, from, until, converts) = (token, now, Time(0), false);

@@ -52,7 +52,7 @@ impl Client {
         let is = |of: &Listing| (of.shard, of.cursor, of.of_keys) == (shard, cursor, of_keys);
         let mut reading = match self.reading.take() {
             Some(reading) if is(&reading) => reading,
-            // A duplicate reply for an earlier page.
+            // Ignore a duplicate reply for an earlier page, and keep the current listing.
             Some(reading) => {
                 self.reading = Some(reading);
                 return Ok(());

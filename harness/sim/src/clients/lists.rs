@@ -127,8 +127,8 @@ impl Client {
         Action::Apply { purpose, ops }
     }
 
-    /// Builds a check that a key is absent: either just now or, like Redis's `WATCH`, ever since the client last read
-    /// it.
+    /// Builds an operation that checks that `key` is absent. `Op::Check(0)` requires that it is absent now.
+    /// `Op::AbsentSince`, like Redis's `WATCH`, requires that it has been absent since the client last read it.
     fn check_absence(&mut self, key: &[u8]) -> Op<&'static [u8]> {
         let mark = self.lists.marks.get(key).filter(|_| self.rng.u32(..3) > 0);
         mark.map_or(Op::Check(0), |mark| Op::AbsentSince(*mark))

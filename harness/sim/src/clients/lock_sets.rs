@@ -28,7 +28,7 @@ pub(crate) struct LockSet {
     asked: Option<CallId>,
 }
 
-/// Whether a transaction acquires all its locks together.
+/// True if this transaction id belongs to a transaction that acquires all its locks together, as a `LockSet`.
 pub(crate) fn acquires_set(transaction: u64) -> bool {
     transaction >= NUMBERED_FROM
 }

@@ -180,7 +180,7 @@ impl Clients {
     }
 
     pub fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
-        // Other actors, such as the operator, have connection indexes beyond the clients'.
+        // Return `None` for other actors, such as the operator. Their connection indexes are outside `self.clients`.
         self.clients.get(client as usize)?.conns.connected(to)
     }
 
@@ -413,8 +413,8 @@ impl Clients {
         if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
         }
-        // Check against the shard that owns the name now. Its model has the name's whole history, so a stale reply from
-        // the owner before a split is caught too.
+        // Check against the model of the shard that owns the name now, even if another shard replied. That model has
+        // the name's whole history, so it also catches a stale reply from the parent of a split.
         let at = if *is_named { owner(models, &action.name()) } else { *shard as usize };
         if at == *shard as usize && action.is_call() {
             models[at].count_answer((*session, *sequence));
@@ -422,7 +422,8 @@ impl Clients {
         let client = &self.clients[id as usize];
         let unknown = seen == Seen::Refused(Code::SessionUnknown) && action.is_call();
         if !opened && (unknown || matches!(action, Action::Close { .. })) {
-            // Skip the check against the model, because the call may have overtaken its `SessionOpen`.
+            // The call was sent before the shard confirmed the session, so it may have arrived before the `SessionOpen`
+            // and found no session. Count the reply, but do not check it against the model.
             client.count(*call, action, seen, &mut self.history.cells);
             return Ok(());
         }

@@ -26,8 +26,8 @@ const WANTS_ONE_IN: u32 = 6;
 const USES_ONE_IN: u32 = 2;
 /// The pause before the next poll of a shard that granted no lease.
 const PAUSE: Duration = Duration::from_millis(15);
-/// After 1 lease in this many, the client stops polling for `STALL` but keeps reading its cache. With no newer poll,
-/// the client and the server both measure the lease from the same request.
+/// After one in this many leases, the client stops polling for `STALL` but keeps reading its cache. This tests the end
+/// of a lease: no newer poll extends it on the server, so both sides measure it from the same request.
 const STALLS_ONE_IN: u32 = 16;
 const STALL: Duration = Duration::from_millis(600);
 /// The near cache's capacity in bytes. It is too small to hold all keys at once.
@@ -150,7 +150,8 @@ impl Client {
     /// Replaces the client's near cache with a new one. References to old entries are kept, as application threads
     /// might keep them.
     pub(crate) fn close_near_cache(&mut self, now: Time) {
-        // Skip seeds with ownership, because owned keys would have to be written back first.
+        // Do nothing if clients own keys in this run (`Load::owns`), because the owned keys would have to be written
+        // back first.
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.ready && !self.load.owns) else {
             return;
         };
@@ -237,7 +238,7 @@ impl Client {
     ) -> Result<(), String> {
         let Some(cache) = &mut self.near_cache else { return Ok(()) };
         match asked.action {
-            // The reply is processed either now or in the client's next step.
+            // Delay half of the fill replies until the client's next step, and process the rest now.
             Action::Fill { .. } if kind == CacheCopy::KIND => {
                 let Some(fill) = cache.fills.remove(&asked.call) else { return Ok(()) };
                 let CacheCopy { version, keep_ms, value } =

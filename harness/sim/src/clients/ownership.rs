@@ -16,7 +16,7 @@ use wire::message::{Eviction, NearCacheMode, OnFull};
 /// The length of a period of the ownership workload, in nanoseconds. In every third period, clients contend for all of
 /// `POLICY_KEYS`. In the other periods, each client uses only the key that matches its id.
 const PERIOD_NANOS: u64 = 1_500_000_000;
-/// The odds, 1 in N, that a key-owning client sets a TTL on a write.
+/// One in this many writes by a client that owns keys sets a TTL.
 const TTL_ONE_IN: u32 = 64;
 
 impl Client {
@@ -59,7 +59,8 @@ impl Client {
             *NearCacheMode::ALL.get(self.rng.usize(..8)).unwrap_or(&NearCacheMode::WriteBack);
         // Choose the namespace's budget: none, enough for two short entries, or enough for many.
         let bytes_max = [0, 0, 230, 50_000][self.rng.usize(..4)];
-        // Give the namespace no budget if the cache is small, so that room remains for keys outside the namespace.
+        // In runs with eviction the cache is small. Give the namespace no budget of its own, so that room remains for
+        // keys outside the namespace.
         let bytes_max = if self.load.evicts { 0 } else { bytes_max };
         let eviction = if self.rng.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
         let (ttl_ms, jitter_ms) = (self.zero_or(100..1_200), self.zero_or(1..300));

@@ -27,8 +27,8 @@ pub(crate) struct Following {
     known: Option<Layout>,
     /// The time at which `known` last changed.
     pub(super) since: Time,
-    /// The parent and the child of a split, and the time until which the client keeps its locks and cannot reach the
-    /// child.
+    /// The parent and child shards of a split, and the time until which the client is cut off from the child. The
+    /// client keeps its locks until then.
     cut_off: ([u32; 2], Time),
     /// The time at which the client restarts, once its fixed layout is outdated.
     restart_at: Option<Time>,
@@ -62,8 +62,8 @@ impl Clients {
         }
     }
 
-    /// Makes clients list the locks or keys of a shard that has just resumed after a split. At that point the shard
-    /// still stores names that now belong to the split's other shard.
+    /// Makes clients list the locks or keys of a shard that has just resumed after a split. The shard still stores the
+    /// names that now belong to the split's other shard, and must not list them.
     pub fn list_at_once(&mut self, now: Time, shard: u32) {
         for client in &mut self.clients {
             if client.ready && shard < client.core.layout().count() && client.reading.is_none() {
@@ -139,8 +139,8 @@ impl Client {
                 held.lock
             );
         }
-        // Skip the client with a fixed layout. It may open a session in the parent shard after the split, and the child
-        // shard would not have that session.
+        // Check that no shard has ended a session that the client still relies on. Skip the client with a fixed layout:
+        // it may open a session in the parent shard after the split, and the child shard would not have that session.
         for model in models.iter().filter(|_| self.ready && !self.conns.is_fixed) {
             let shard = model.range.shard;
             let until = self.core.until(SESSION, self.core.layout().shard_of_hash(shard.into()));

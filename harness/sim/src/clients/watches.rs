@@ -24,8 +24,8 @@ pub(crate) struct Watching {
     /// The index of the watched prefix in [`WATCHED`].
     watched: usize,
     cursor: u64,
-    /// The watcher's possible positions in the model's log of changes. The next reported change must follow one of
-    /// them.
+    /// The watcher's possible positions in the model's log of changes. There may be several, because the exact moment
+    /// at which the watch began is unknown. The next reported change must follow one of them.
     places: BTreeSet<usize>,
     paused_until: Time,
 }

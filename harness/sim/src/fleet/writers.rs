@@ -94,7 +94,7 @@ impl Writers {
         }
     }
 
-    /// Whether every writer has received an acknowledgement for a write that it began after `time`.
+    /// True if every writer has received an acknowledgement for a write that it began after `time`.
     pub(super) fn have_all_written_since(&self, time: Time) -> bool {
         self.writers.iter().all(|writer| writer.written_at > time)
     }

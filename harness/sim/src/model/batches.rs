@@ -7,7 +7,7 @@ use wire::{Code, Request, batch};
 
 impl Model {
     pub(super) fn write_together(&mut self, by: (Id, u64), m: &CacheBatch<'_>) -> Answer {
-        // Only the fuzzer sends malformed or empty batches.
+        // Refuse a malformed or empty batch. Only the fuzzer sends one.
         let writes: Result<Vec<Request<'_>>, Code> = batch::read(m.writes).collect();
         let Some(writes) = writes.ok().filter(|writes| !writes.is_empty()) else {
             return Answer::Refused(Code::BadMessage, None);

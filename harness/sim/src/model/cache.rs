@@ -64,7 +64,7 @@ impl Model {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
-            // The request is either a read, or a kind that must be added to the model before clients use it.
+            // Reads never reach the log. A new kind of write must be added to this match before clients use it.
             other => unreachable!("the model does not know how to {}", Request::Cache(other)),
         }
     }
@@ -113,8 +113,8 @@ impl Model {
             return Answer::Refused(Code::StateFull, None);
         }
         let fresh = self.span(self.effective_ttl_ms(key, ttl_ms));
-        // If the write keeps the key's expiry, the deadline stays but the creation number is new. So the key expires
-        // after other items with the same deadline.
+        // A write that keeps the key's expiry reuses the old deadline, but takes a new `Span::number`. That number
+        // breaks ties, so the key now expires after existing items with the same deadline.
         let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
         Answer::Done(Some(self.write(key, bytes, span)))
     }
@@ -197,8 +197,8 @@ impl Model {
         self.note_end(&entry.key, ChangeKind::Evicted);
     }
 
-    /// Evicts the keys that the leader chose. `payload` starts with the log index of that choice, and a key written
-    /// since is kept.
+    /// Evicts the keys that the leader chose. `payload` starts with the log index at which the leader chose them. A key
+    /// that was written after that index is kept.
     pub(super) fn evict_chosen(&mut self, payload: &[u8]) {
         let (seen, victims) = payload.split_first_chunk().expect("a leader names that entry");
         let seen = u64::from_le_bytes(*seen);

@@ -55,7 +55,8 @@ impl Model {
         self.changes.iter().rfind(|it| it.number == Some(version))?.is
     }
 
-    /// The range of lengths that the change log had between the times `begun` and `over`.
+    /// Returns the positions in the change log at which a watch may have started, if it started between the times
+    /// `begun` and `over`. These are the lengths that the log had in that period.
     pub fn places_during(&self, (begun, over): (Time, Time)) -> RangeInclusive<usize> {
         let before = |until: Time| self.changes.partition_point(|changed| changed.at < until);
         before(begun)..=before(Time(over.0 + 1))
@@ -80,7 +81,8 @@ impl Model {
         let next: BTreeSet<usize> = places.iter().filter_map(next).collect();
         let is: Vec<usize> =
             next.iter().copied().filter(|at| self.is_change(*at, reported)).collect();
-        // Record the reported change number in the model only if exactly one candidate change matches.
+        // `is` lists the candidate changes that match the report. Learn the reported number only if there is exactly
+        // one, because otherwise it is unknown which change has that number.
         match (&is[..], next.last()) {
             ([], Some(last)) => {
                 Err(format!("{reported:?} was told, and {:?} comes next", self.changes[*last]))

@@ -41,7 +41,8 @@ impl Model {
     pub fn check_reply(&mut self, call: &Answered<'_>) -> Result<(), String> {
         let (session, sequence, seen) = (call.session, call.sequence, call.seen);
         let explained = match call.action {
-            // Skip these replies: the watching client checks them against the replies that it received earlier.
+            // The reply to `Announce` is not checked. `Client::on_changes` checks the reply to `Changes`, because that
+            // check needs the watcher's earlier replies.
             Action::Announce { .. } | Action::Changes { .. } => return Ok(()),
             Action::Poll { cache_id, .. } => return self.check_lease(cache_id, call),
             Action::Read { .. } => return self.check_multi_read(call),
@@ -81,7 +82,8 @@ impl Model {
                     self.learn(made, id)?;
                     answer == Answer::Delivered { id: made, delivery, value }
                 }
-                // A retried pop cannot return the payload once the delivery has ended.
+                // The log says that this pop delivered a message. Accept `MessageUnknown` if that delivery has ended,
+                // because a retry of the pop can then no longer return the payload.
                 (
                     Seen::Refused(Code::MessageUnknown),
                     Some(Answer::Delivered { id, delivery, .. }),
@@ -230,7 +232,8 @@ impl Model {
                 || format!("a key that exists was read as missing: {used:?}, and {history:?}");
             return was.any(|was| was.is_none()).then_some(()).ok_or_else(error);
         };
-        // An evicted value may still be read, until the key is written again or some client has seen it missing.
+        // A near cache may keep serving a value that the shard has evicted. Accept such a read, unless the key was
+        // written again, or some client saw it missing, before the read began.
         let seen_missing =
             self.gone.get(&used.action.name()).is_some_and(|reported| *reported < used.invoked);
         let evicted = self.evicted.get(&used.action.name()).is_some_and(|(at, was)| {

@@ -1,9 +1,9 @@
 //! Checks that no read returns a key after its deadline, even if the entry that expires the key is not committed yet.
 //!
-//! This needs the leader's clock at the time of the read, which the log does not record. But each entry gives a lower
-//! bound. The entry got its timestamp before it was seen to be committed. So the clock shows at least that timestamp
-//! plus the time since the commit, at the slowest allowed clock rate. The bound is valid only for reads that began and
-//! ended in the entry's term.
+//! This needs the leader's clock at the time of the read, which the log does not record. But each log entry gives a
+//! lower bound, because the leader stamps an entry before it is committed. If an entry stamped `T` was seen to be
+//! committed 10 ms before the read, then the clock shows at least `T` plus 10 ms at the slowest allowed clock rate. The
+//! bound is valid only for reads that began and ended in the entry's term.
 
 use super::compare::Answered;
 use super::{Model, Token};
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn a_key_that_is_read_between_its_deadline_and_its_expiry_entry_is_caught() {
         let mut log = Log::new();
-        // This put is committed at 1 ms.
+        // This put is committed at 1 ms, so its TTL ends at 101 ms, between the two reads below.
         log.call_of(
             SESSION,
             1,

@@ -32,7 +32,7 @@ pub(super) struct Lists {
     /// The time at which the shard's latest `SPLIT` entry was committed.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
-    /// For each key, the shard's watermark just after the log entry that last wrote the key.
+    /// For each key, the shard's watermark (`Machine::mark`) just after the log entry that last wrote the key.
     written: BTreeMap<Vec<u8>, u64>,
     /// The shard's watermark after the first log entry that contained an [`Op::AbsentSince`]. Writes are tracked only
     /// from then on.
@@ -48,8 +48,9 @@ impl Lists {
         self.written.insert(key.to_vec(), THIS_ENTRY);
     }
 
-    /// True if a key was not written after `mark`. The engine tracks this by hash bucket, so no two simulated keys may
-    /// share a bucket.
+    /// True if `key` was not written after the watermark `mark`, and writes were already tracked at `mark`. The engine
+    /// tracks writes by hash bucket rather than by key, so it agrees with the model only if no two simulated keys share
+    /// a bucket.
     fn is_unwritten_since(&self, key: &[u8], mark: u64) -> bool {
         self.written.get(key).into_iter().chain(&self.tracked_from).all(|at| *at <= mark)
     }

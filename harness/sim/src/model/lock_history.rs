@@ -105,15 +105,16 @@ impl Model {
         reaches_ms: u64,
     ) -> Result<(), String> {
         let all: Vec<&Ended> = self.lock_history.iter().filter(|over| over.lock == lock).collect();
-        // The reply's rows must end at a position from `first` to `last`, which are the history's lengths at the start
-        // and at the end of the call.
+        // The reply shows the newest records as of some moment during the call. At that moment the history's length was
+        // between `first`, its length when the call began, and `last`, its length when the call ended.
         let first = all.iter().take_while(|over| over.at < call.invoked).count();
         let last = all.iter().take_while(|over| over.at <= call.replied).count();
         let same = |upto: usize| {
             let Some(from) = upto.checked_sub(stays.len()) else { return false };
             let mut shown = all[from..upto].to_vec();
             stays.iter().all(|stay| {
-                // Records of the same log entry may be in any order.
+                // Match the row with any unmatched record of the newest remaining log entry, because one entry's
+                // records may be listed in any order.
                 let last = shown.last().map(|over| over.index);
                 let same = |over: &&Ended| Some(over.index) == last && over.is(stay, self);
                 shown.iter().rposition(same).map(|at| shown.remove(at)).is_some()

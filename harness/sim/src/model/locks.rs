@@ -602,7 +602,8 @@ impl Model {
     /// each wait in the cycle.
     fn cycle(&self, owner: Owner) -> Option<Vec<u64>> {
         let mut paths: Vec<(Owner, Vec<u64>)> = vec![(owner, Vec::new())];
-        // A shortest path uses no wait twice, which bounds the search.
+        // Each iteration extends the paths by one wait. A shortest path uses no wait twice, so the number of waits
+        // limits the iterations.
         for _ in 0..=self.waits.len() {
             let mut longer = Vec::new();
             for (last, path) in paths {

@@ -141,8 +141,8 @@ pub struct Session {
     pub ttl_ms: u32,
     pub span: Span,
     below: u64,
-    /// The highest `answered_below` in the session's wait window (see `Call::is_in_wait_window`). `below` is the same
-    /// value for ordinary calls.
+    /// The highest `answered_below` of the session's calls that may wait. Those calls have their own range of sequence
+    /// numbers (see `Call::is_in_wait_window`). `below` is the equivalent for all other calls.
     below_waits: u64,
 }
 
@@ -272,7 +272,8 @@ pub struct Model {
     pub index: Index,
     /// The shard's clock, in nanoseconds.
     clock: u64,
-    /// The total duration of all outages. The expiry clock is `clock + downtime`.
+    /// The total duration of all outages. The state machine measures TTLs and message delays on `clock + downtime`,
+    /// which it calls the expiry clock.
     downtime: u64,
     made: u64,
     tokens: u32,
@@ -495,14 +496,15 @@ impl Model {
     /// Executes a call, and returns its reply.
     fn answer(&mut self, by: (Id, u64), request: Request<'_>) -> Answer {
         match request {
-            // The topic model checks these requests. The fuzzer's topics never get a message.
+            // Ignore topic requests. The topic model checks those of the topic workload, and the topics that the fuzzer
+            // creates never get a message.
             _ if workload::topics::is_topic_workload(&request)
                 || request.facts().level == workload::topics::LEVEL =>
             {
                 Answer::Done(None)
             }
-            // In runs with this model, only the fuzzer sends gateway requests. They have no effect, because they name
-            // no existing owner and enclose no valid request.
+            // Ignore gateway requests. In runs with this model only the fuzzer sends them, and its requests have no
+            // effect: they name no existing owner and enclose no valid request.
             _ if workload::gateways::KINDS.contains(&request.facts().kind()) => Answer::Done(None),
             Request::Lock(LockRequest::LockAcquire(m)) => {
                 let LockAcquire { call, wait_ms, lease_ms, mode, name } = m;
@@ -536,7 +538,7 @@ impl Model {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
             Request::Cache(request) => self.answer_cache(by, request),
-            // The request is either a read, or a kind that must be added to the model before clients use it.
+            // Reads never reach the log. A new kind of write must be added to this match before clients use it.
             other => unreachable!("the model does not know how to {other}"),
         }
     }
@@ -684,7 +686,7 @@ impl Model {
             return;
         }
         let answer = op(self);
-        // A `busy` call had no effect, so its retry must be executed.
+        // Do not store a `Busy` refusal as the call's answer. The call had no effect, so its retry must be executed.
         if answer != Answer::Refused(Code::Busy, None) {
             self.answers.insert((session, sequence), answer);
         }

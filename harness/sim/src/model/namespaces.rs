@@ -43,7 +43,8 @@ impl Model {
     }
 
     pub(super) fn budget(&self, pool: Option<&[u8]>) -> usize {
-        // Budgets are scaled down if they no longer fit, because the cache was made smaller.
+        // If the cache was made smaller, the namespaces' budgets may add up to more than `assignable`. Scale them down
+        // so that they fit.
         let (assigned, fitting) = (self.assigned().max(1), self.assigned().min(self.assignable()));
         let share = |policy: &Policy| policy.bytes_max as usize * fitting / assigned;
         let common = || self.cache_bytes_max - self.policies.values().map(share).sum::<usize>();
@@ -61,7 +62,8 @@ impl Model {
         self.policies.values().map(|it| it.bytes_max as usize).sum()
     }
 
-    /// The total cost of the cache entries in a pool, in bytes.
+    /// The total cost, in bytes, of the cache entries that are charged to `pool`: a namespace's budget, or the common
+    /// budget for `None`.
     pub(super) fn taken_of(&self, pool: Option<&[u8]>) -> usize {
         self.entries
             .iter()
@@ -74,8 +76,8 @@ impl Model {
         self.budgets.never_evicting.contains(name::namespace(key))
     }
 
-    /// True if leaders have finished enforcing budgets: each entry is in its namespace's pool, and no evictable pool is
-    /// over its budget.
+    /// True if leaders have finished enforcing budgets. Each entry is then charged to the budget that its namespace's
+    /// policy requires, and no budget that allows eviction is exceeded.
     pub fn meets_budgets(&self) -> bool {
         self.entries.iter().all(|entry| {
             let pool = entry.pool.as_deref();

@@ -18,7 +18,8 @@ impl Model {
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {
-            // Deadlines that would fall below zero keep their relative order.
+            // Use the span's position in the sorted list as a floor. Otherwise all deadlines that fall below zero would
+            // become 0, and lose their order.
             span.deadline = span.deadline.saturating_sub(outage).max(place);
         }
         while let Some(due) = self.first_due() {

@@ -104,7 +104,8 @@ impl Model {
                 && (value == HIDDEN) == (shown.owned_ms > 0)
         };
         let mut were = during(history, None, (call.invoked, call.replied)).into_iter().flatten();
-        // An expired key shows version 0 even before its expiry is in the log.
+        // Always accept version 0, which means a missing key. An expired key is reported as missing even before its
+        // expiry is in the log, and so before it is in `history`.
         match shown.version == 0 || were.any(was_so) {
             true => Ok(()),
             false => Err(format!("a key is shown as {shown:?}, and was {history:?}")),

@@ -71,7 +71,8 @@ impl Model {
         left.into_iter().for_each(|(_, left)| self.advance(left));
     }
 
-    /// Removes a waiter whose session has ended. Returns its ticket, and the lock or queue that it waited for.
+    /// Removes a waiter whose session has ended. Returns the wait's creation order (`Span::number`), and the lock or
+    /// queue that it waited for.
     fn remove_waiter(&mut self, wait: usize) -> (u64, Vacated) {
         let left = (self.waits[wait].span.number, self.waits[wait].ask.left());
         self.end_wait(wait, Code::SessionUnknown);
@@ -82,7 +83,8 @@ impl Model {
         self.sessions.iter().any(|session| session.id == id)
     }
 
-    /// The sequence number below which a session's calls are forgotten.
+    /// Returns the sequence number below which the session's calls are forgotten. Calls that may wait have their own
+    /// range of numbers, so `sequence` selects the range. Returns `u64::MAX` for an unknown session.
     pub fn below(&self, id: Id, sequence: u64) -> u64 {
         let session = self.sessions.iter().find(|session| session.id == id);
         let in_wait_window = Call::is_in_wait_window(sequence);

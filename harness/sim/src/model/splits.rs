@@ -93,8 +93,8 @@ impl Model {
             return;
         }
         (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
-        // Record the keys that expired during the pause as absent now. Reads already miss them, although only the next
-        // entry removes them.
+        // Record in `history` that the keys which expired during the pause are absent. Reads already report them as
+        // missing, although only the next log entry removes them.
         for cached in self.entries.iter().filter(|it| it.span.deadline <= self.clock) {
             self.history.entry(cached.key.clone()).or_default().push((self.now, None));
         }

@@ -1,8 +1,8 @@
 //! The state machines of a few shards and their cross-shard messages, without consensus.
 //!
-//! They cover cases that a fully simulated cluster misses. Such a cluster makes only a few hundred calls per seed,
-//! never continues from a backup, and upgrades from feature level 1 directly to the newest. Bare state machines are
-//! cheap enough to test thousands of calls, restores, and upgrades from level 13.
+//! Scenarios use them to cover cases that a fully simulated cluster misses. A full cluster makes only a few hundred
+//! calls per seed, never continues from a backup, and upgrades from feature level 1 directly to the newest. Bare state
+//! machines are cheap enough to test thousands of calls, restores, and upgrades from level 13.
 
 use engine::entry::kind;
 use engine::ids::GroupId;

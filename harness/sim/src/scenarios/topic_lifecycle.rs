@@ -240,7 +240,8 @@ impl Run {
             }
             3..6 if any > 0 => (PolicyAction::Adopt, any),
             6..9 => {
-                // A client purges only the queues that it believes to be partitions.
+                // Empty the partitions that the client knows of before deleting the topic. Skip plain queues that
+                // merely have a partition's name.
                 let own = (0..partitions).filter(|place| !self.plain.contains_key(place));
                 own.collect::<Vec<_>>().into_iter().for_each(|place| self.purge(place));
                 (PolicyAction::Delete, if self.rng.u32(..4) == 0 { any } else { 0 })

@@ -26,8 +26,8 @@ pub(crate) const SCRIPTS: &str = "redis-scripts";
 pub(crate) const HELD: &str = "held";
 /// The final name segments that generated requests use, besides `HELD`.
 pub(crate) const LEAVES: [&str; 2] = ["a.x", "b.x"];
-/// The prefix of the last name segment of the counters that test idempotency keys. A principal adds its own id to each
-/// of its counters once, so the result shows whose request was applied.
+/// The prefix of the last name segment of the counters that test idempotency keys. A principal increments each of its
+/// counters once, by its own id, so the returned value shows whose request was applied.
 pub(crate) const ONCE: &str = "once";
 /// The last byte of the session id of every simulated lock holder (`Holder`).
 pub(crate) const HOLDER_MARK: u8 = 0x48;
@@ -60,7 +60,7 @@ impl Names {
     }
 }
 
-/// Whether a kind of request needs a permission.
+/// True if this kind of request needs a permission.
 pub(crate) fn needs_permission(facts: &Facts) -> bool {
     let is_public = [AuthWho::KIND, ZoneNodes::KIND].contains(&facts.kind());
     !matches!(facts.family, Family::Connection | Family::Session) && !is_public

@@ -144,7 +144,7 @@ pub enum Action {
     Own { key: u8, value: u64, cache_id: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back an owned key, or released it.
     WriteBack { key: u8, value: u64, version: u64, back: WriteBackAction },
-    /// Read a key or, if it is one of [`POLICY_KEYS`], all of those together. The values may be stale, but not older
+    /// Read a key, or all of [`POLICY_KEYS`] together if the key is one of them. The values may be stale, but not older
     /// than the watermark `at_least` or the time `since`.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
@@ -325,8 +325,9 @@ pub fn pair_name(pair: u8, second: bool) -> Vec<u8> {
     format!("pair/{{p{pair}}}/{}", if second { "b" } else { "a" }).into_bytes()
 }
 pub fn lock_name(lock: u8) -> Vec<u8> {
-    // Locks 0 and 1 share a shard, and locks 2 and 3 share another, so transactions deadlock both within and across
-    // shards. Each doubling of the shard count moves locks 2 and 3 to a new shard.
+    // The hash tags `{0}` and `{7}` put locks 0 and 1 in one shard, and locks 2 and 3 in another. Transactions can
+    // therefore deadlock both within and across shards. Each doubling of the shard count moves locks 2 and 3 to a new
+    // shard.
     format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
 /// The key that only a lock's exclusive holder may write. It needs the same hash tag as the lock.

@@ -274,10 +274,10 @@ impl World {
             // Require a majority in both the committed and the leader's configuration. A membership change takes effect
             // when it is appended, and may never be committed.
             let majorities = majority_of(members) && majority_of(shard.raft().configuration());
-            // Require room in the leader's WAL. If uncommitted entries fill it, nothing expires in any group that this
-            // engine leads.
+            // Require room in the leader's WAL. If uncommitted entries fill it, the engine cannot append the entries
+            // that expire sessions and leases, in any group that it leads.
             let takes = takes(id, Engine::accepts_internal_entries);
-            // A leader proposes nothing during a leadership transfer.
+            // A group is unavailable during a leadership transfer, because its leader proposes nothing.
             let is_transferring = shard.raft().is_transferring();
             leads && newest && runs(id) && majorities && takes && !is_transferring
         })
@@ -331,7 +331,8 @@ impl World {
         match (group, node_count, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
-            // With three zones, a fourth voter would put half of the voters in one zone.
+            // With four nodes in three zones, the meta shard keeps 3 voters. A fourth would put half of the voters in
+            // one zone.
             (GroupId::META, 4, _) if self.has_three_zones() => 3,
             (GroupId::META, _, ..=INITIAL_MEMBERS) | (.., 0) => {
                 node_count.min(INITIAL_MEMBERS as usize)

@@ -315,7 +315,7 @@ impl Disk {
     /// Injects one random corruption. Returns false if the disk has no data yet.
     ///
     /// - A bit flips or a page is zeroed, outside the last WAL batch.
-    /// - A page is written to the wrong place. This may be the last batch, which is then intact there.
+    /// - A page is written to the wrong place. It may be the last batch's page, which then survives in that place.
     /// - An older snapshot replaces a newer one.
     /// - A whole file is deleted, zeroed or rolled back.
     pub fn corrupt(&mut self) -> bool {
@@ -361,9 +361,10 @@ impl Disk {
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
                 let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
-                // Roll back only if recovery can detect it. Only later batches prove that a batch existed, so the loss
-                // of the WAL's tail is undetectable. The newest segment is therefore rolled back only to a copy from
-                // before its slot was reused, which has a different seed.
+                // Roll a segment back only if recovery can detect that. Recovery cannot detect the loss of the WAL's
+                // last batches, because only a later batch proves that they existed. So roll the newest segment back
+                // only to a copy from before its slot was reused, which is recognized by the different `seed` in its
+                // batch headers.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
                     Some(*slot) != newest || seed(bytes) != seed(&self.segments[slot])
                 };
@@ -432,7 +433,8 @@ impl Disk {
         };
         let (victim, before) = (elsewhere(), elsewhere());
         if self.is_last(victim.0, victim.1) && !self.is_last(slot, page) {
-            // Damage to the last batch cannot be distinguished from a torn write, so spare that batch.
+            // The misdirected page would land in or after the last batch, where recovery cannot tell damage from a torn
+            // write. Only zero the page's intended location instead.
             return self.overwrite(file, page, vec![0; PAGE]);
         }
         let before = self.segments[&before.0][before.1..before.1 + PAGE].to_vec();

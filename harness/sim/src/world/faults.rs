@@ -90,11 +90,11 @@ const SCARCE_ONE_IN: u64 = 7;
 const KEY_BYTES: usize = 8;
 /// The minimum length of a value that clients write, in bytes.
 const VALUE_BYTES_MIN: usize = 8;
-/// With probability `1 / VOTER_RESTART_ONE_IN`, a commit triggers a fault that cuts the meta shard's leader off from
-/// one voter and then from the other.
+/// One in this many commits triggers the fault `restart_last_voter`, which tests that a node does not vote right after
+/// a restart.
 const VOTER_RESTART_ONE_IN: u32 = 40;
-/// The delay between cutting the meta shard's leader off from the first voter and from the second, in milliseconds. The
-/// first voter is requesting votes by then.
+/// The time in `restart_last_voter` from cutting the first voter off from the leader to restarting the second voter, in
+/// milliseconds. The first voter is requesting votes by then.
 const VOTER_RESTART_MILLIS: std::ops::Range<u64> = 160..460;
 /// In one of this many seeds, most client calls acquire locks.
 const LOCK_HEAVY_ONE_IN: u64 = 3;
@@ -120,7 +120,8 @@ impl Conditions {
         let off = options.clocks_off_millionths;
         drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
         let conditions = match options.shape {
-            // A message's lifecycle has many steps, so 3 in 4 seeds that use topics get milder faults.
+            // Use milder faults in 3 of 4 seeds with topics, so that messages get through the many steps of their
+            // lifecycle.
             Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Conditions {
                 sync_micros_max: 400,
                 late_micros_max: 2_000,
@@ -133,8 +134,8 @@ impl Conditions {
             Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
             Shape::Drawn => drawn,
             Shape::Gateways | Shape::Auth => drawn.without_clients(seeds),
-            // Mild conditions keep the cluster available most of the time, so that clients reach the documented call
-            // rate.
+            // Mild conditions keep the cluster available most of the time, so that clients reach the rate of about 100
+            // calls per second that `Shape::Steady` promises.
             Shape::Steady => Conditions {
                 sync_micros_max: drawn.sync_micros_max.min(5_000),
                 late_micros_max: drawn.late_micros_max.min(20_000),
@@ -276,8 +277,8 @@ impl Conditions {
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]
                 [(seed / 3 % 3) as usize],
         };
-        // Hot keys are not combined with eviction: each evictable write adds an event of unknown time to the
-        // linearizability search.
+        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys: each write adds a possible
+        // eviction at an unknown time to its key's linearizability search, and a hot key has many writes.
         if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.hot_keys {
             // In half of these seeds, all entries have the same size, so the leader always finds one to evict.
             let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
@@ -392,7 +393,7 @@ impl World {
         }
         if let Some(group) = triggers.elected {
             self.use_two_leaders(group, id);
-            // Crash the new leader just before or after the others learn of its election.
+            // Sometimes crash the new leader, just before or after the other nodes learn of its election.
             if self.leader_faults.u32(..5) == 0 {
                 self.crash_briefly(id);
             }
@@ -404,7 +405,8 @@ impl World {
             && id == self.slowest
             && self.leader_faults.u32(..SLOWEST_ONE_IN) == 0
         {
-            // With the slowest clock, this leader's lease lasts longest in true time.
+            // Isolate the leader with the slowest clock. Its lease lasts longest in true time, so it is the most likely
+            // to overlap with a new leader.
             self.isolate(Duration::ZERO, id);
         }
         let voted = triggers.voted && self.aims.u32(..6) == 0;
@@ -445,7 +447,8 @@ impl World {
     /// one iteration.
     fn pause_leader(&mut self, leader: u32) {
         let clock = &self.clocks[leader as usize];
-        // All groups of a node send their heartbeats at multiples of `HEARTBEAT` on the node's clock.
+        // Find the time of the next round of heartbeats. All groups of a node send them at multiples of `HEARTBEAT` on
+        // the node's clock.
         let every = HEARTBEAT.as_nanos() as u64;
         let round = Time((clock.read(self.now).0 / every + 1) * every);
         let sent = clock.true_time_of(round).since(self.now) + Duration::from_micros(25);
@@ -546,7 +549,7 @@ impl World {
         let is_lost = self.network.u32(..3) == 0;
         for event in std::mem::take(&mut self.buffered) {
             if !is_lost {
-                // A frame whose link is still stalled is buffered again.
+                // Retry the delivery. `on_peer_frame` buffers or drops the frame if its link is still blocked.
                 self.schedule(Duration::ZERO, event);
             }
         }

@@ -108,7 +108,7 @@ impl World {
                 }
                 Incoming::CreateReplica(group, incarnation) => {
                     let (header, body) = join(*group, *incarnation);
-                    // The engine trusts that a `Join` comes from a leader, so any peer will do.
+                    // Name any peer as the sender. The engine does not check that a `Join` comes from the leader.
                     let peer = NodeId(1 + (id + 1) % INITIAL_MEMBERS);
                     engine.on(now, Input::Peer { peer, header, body: &body }, effects);
                 }
@@ -354,7 +354,8 @@ impl World {
         };
         let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // A duplicate may arrive long after the original. Probes may be just as late, as nothing waits for them.
+            // Add an extra delay to each duplicate, and to some `Probe` frames. A probe may be that late because
+            // nothing waits for it.
             let is_late = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
             let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
@@ -406,7 +407,7 @@ impl World {
             }
             self.slot_mut(*at).engine = Some(engine);
         }
-        // Frames that clients sent while the node was down are lost.
+        // Break the clients' connections to this node, because the frames that they sent while it was down are lost.
         self.disconnect_clients(id);
         for at in ids {
             self.tell_start(at);
@@ -465,8 +466,8 @@ impl World {
         Incarnation([if self.nodes[id as usize].is_initial { id as u8 + 1 } else { 0xaa }; 16])
     }
 
-    /// Returns a secret that differs for each engine and each restart, so that replicated state that wrongly depends on
-    /// the secret diverges.
+    /// Returns a secret that differs for each engine and each restart. If replicated state wrongly depends on the
+    /// secret, the replicas then diverge, which the checkers detect.
     pub(super) fn secret(&self, EngineId { node, engine }: EngineId) -> Secret {
         let (incarnation, mut bits) = (self.nodes[node as usize].incarnation, [0; 16]);
         let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | incarnation;

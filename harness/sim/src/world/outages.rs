@@ -137,7 +137,7 @@ impl World {
         );
     }
 
-    /// Whether some node's wall clock jumps ahead in this run.
+    /// True if some node's wall clock jumps ahead in this run.
     pub(super) fn has_wall_clock_jumps(&self) -> bool {
         self.outages.are_long
     }
@@ -174,7 +174,8 @@ impl World {
         self.schedule_power_failure(Duration::ZERO, lasts);
         self.until(self.now + lasts + 2 * CONVERGES_WITHIN)?;
         let passed = self.now.since(began);
-        // Allow for drift: an engine extrapolates a wall-clock reading for up to a second, at its own clock's rate.
+        // Allow for the clocks' rate error over the time that the nodes were up. Add `WALL_CLOCK_EVERY` for each end of
+        // the outage, because an engine extrapolates its last wall-clock reading for that long at its own clock's rate.
         let off = self.conditions.clocks_off_millionths_max.unsigned_abs();
         let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {

@@ -151,8 +151,8 @@ impl World {
         let files = &self.slot(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
-            // A shard that is being split off uses its parent's pages until the split takes effect, so fall back to
-            // those.
+            // Until its split takes effect, a child shard uses its parent's pages. So fall back to the parent's pages
+            // in use.
             let used =
                 self.pages_of(group).or(self.pages_of(self.invariants.splits.source(group, index)));
             for (page, sealed) in used.into_iter().flatten() {
@@ -166,8 +166,8 @@ impl World {
         Ok(())
     }
 
-    /// Describes a leftover file of an unused page, if any. Some pages stay in use, because nobody drains the fuzzer's
-    /// queues.
+    /// Describes a leftover file of an unused page, if any. Files of pages that are still in use may remain at the end
+    /// of a run, because nobody drains the fuzzer's queues.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
             let is_spent = |(group, page): &&(GroupId, u64)| {

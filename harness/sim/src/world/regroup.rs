@@ -24,7 +24,8 @@ pub(super) fn rng_of(&Options { seed, shape, .. }: &Options) -> Option<Random> {
 impl World {
     /// Sometimes changes the engine count of a node that is about to start.
     pub(super) fn regroup(&mut self, id: u32) -> Result<(), Failure> {
-        // Skip a node with a corrupted disk, because `on_corrupted` tracks the damage by engine.
+        // Skip a node with a corrupted disk. `on_corrupted` expects the damage on a particular engine's disk, and
+        // regrouping replaces those disks.
         let is_corrupted =
             self.nodes[id as usize].slots.iter().any(|slot| slot.corrupted.is_some());
         let may_regroup = self.is_faulty() && !is_corrupted;

@@ -133,8 +133,8 @@ impl World {
     }
 
     fn on_peer_frame(&mut self, from: u32, to: EngineId, incarnation: u64, frame: Vec<u8>) {
-        // A frame to an earlier incarnation of a node is lost. A frame from a node that has since crashed still
-        // arrives.
+        // Drop the frame if its receiver has crashed or restarted since it was sent. A crash of the sender does not
+        // affect the frame.
         if self.nodes[to.node as usize].incarnation != incarnation {
         } else if !self.blocked.contains(&(from, to.node)) {
             self.deliver(to, Incoming::Peer(from, frame));
@@ -144,7 +144,8 @@ impl World {
     }
 
     fn on_request_frame(&mut self, to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8>) {
-        // Frames in flight on a broken connection are lost.
+        // Drop the frame if its connection broke while the frame was in flight. Skip that check for actors such as the
+        // operator and the fuzzer, whose connection indexes lie between the ordinary and the topic clients'.
         let has_core = !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
         if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
             self.arrive(to, incarnation, Incoming::Request(conn, frame));

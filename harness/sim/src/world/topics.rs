@@ -50,8 +50,8 @@ impl World {
             partitions(&self.invariants.models).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && client.tick(self.now, works) {
             if works {
-                // In a run with splits, pass 0 so that the client sets no quotas. After a split, a shard keeps the
-                // messages of its sibling until it drops them, and the model cannot tell how much quota they use.
+                // In a run with splits, pass 0 shards so that the client sets no quotas. After a split, each half
+                // stores the other half's messages for a while, and the model cannot tell how much quota they use.
                 client.work(if self.options.splits { 0 } else { self.layout.shards })
             } else {
                 client.drain(&left)

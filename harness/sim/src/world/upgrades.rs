@@ -41,9 +41,10 @@ impl Build {
 }
 
 fn is_upgraded(&Options { seed, shape, splits, .. }: &Options) -> bool {
-    // Seeds with membership changes are excluded: a node that joins late may legitimately be too old.
+    // Exclude seeds with membership changes. A node that joins late may be too old for the cluster without ever having
+    // run the newer build, which `leave_behind` would report as a failure.
     let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
-    // Gateways, principals and splits need the newest level.
+    // Also exclude runs with gateways, principals or splits, which need the newest feature level.
     is_drawn && !splits && !matches!(shape, Shape::Gateways | Shape::Auth)
 }
 

@@ -128,7 +128,7 @@ fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
             principal.tokens.push(new_token(shared));
         }
     }
-    // A role with a random prefix makes every written policy distinct.
+    // Give the `stamp` role a random prefix, so that no two written policies are equal.
     policy.set_role("stamp", vec![Permission::new(Verb::CacheRead, shared.rng.id())]);
     policy
 }

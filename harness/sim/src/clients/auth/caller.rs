@@ -80,8 +80,8 @@ impl Caller {
                 self.credential.take_if(|_| self.identity == Identity::Certificate);
             }
             _ if answer.request <= self.earlier => {}
-            // The intruder ignores the session errors below, because they mostly concern other tenants' sessions.
             (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.shard)),
+            // The intruder ignores the session errors below, because they mostly concern other tenants' sessions.
             (_, Err(Some(Code::SessionUnknown))) if self.tenant == INTRUDER => {}
             (SessionOpen::KIND, Err(Some(Code::NotAllowed))) if self.tenant == INTRUDER => {}
             (_, Err(Some(Code::SessionUnknown)))
@@ -146,8 +146,8 @@ impl Caller {
         self.opened.contains(&shard)
     }
 
-    /// Allocates the sequence number of a new call. `answered_below` trails it by 200, because earlier calls may still
-    /// be waiting.
+    /// Allocates the sequence number of a new call. Sets `answered_below` to 200 less than that number, so that earlier
+    /// calls that are still waiting are not reported as answered.
     pub(super) fn call(&self, shared: &mut Shared) -> Call {
         shared.sequence += 1;
         let sequence = shared.sequence;

@@ -69,8 +69,8 @@ impl Recipe<'_> {
                 wire::batch::put(CachePut::KIND, &put, &mut rows);
                 wire::batch::put(inner, &self.draw_for(&other, inner, names, rng), &mut rows);
             }
-            // Except in `LockGuarded`, an enclosed request must use the outer request's name. One in four breaks that
-            // rule on purpose.
+            // Generate the enclosed request. It must use the outer request's name, except in `LockGuarded`. One in four
+            // uses another name on purpose.
             _ if inner != Kind(0) => {
                 let differs = kind == LockGuarded::KIND || rng.u32(..4) == 0;
                 rows = self.draw_for(if differs { &other } else { name }, inner, names, rng);

@@ -64,7 +64,8 @@ impl Greedy {
         }
     }
 
-    /// Acquires a lock under a new name each time, because quotas do not apply to reentrant acquires.
+    /// Acquires a lock under a new name each time. Reusing a name would make the acquire reentrant, and quotas do not
+    /// apply to reentrant acquires.
     fn acquire(&mut self, shared: &mut Shared, shard: u32) {
         let (call, mode) = (self.caller.call(shared), LockMode::Exclusive);
         let name = shared.names.name(self.caller.tenant, shard, &call.sequence.to_string());

@@ -81,8 +81,8 @@ impl Prober {
         }
     }
 
-    /// Adds the other tenants' leaked sessions to `known`. Sends a `CallCancel` in each new session at once, so that it
-    /// closely follows the owner's `SessionOpen`.
+    /// Adds the other tenants' leaked sessions to `known`. For each new one, tries at once to cancel the owner's last
+    /// call, so that the `CallCancel` closely follows the owner's `SessionOpen`.
     fn learn_sessions(&mut self, shared: &mut Shared) {
         for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
             match self.known.iter_mut().find(|it| it.session == leak.session) {
@@ -154,7 +154,7 @@ impl Prober {
             let sequence = if shared.rng.bool() { leak.sequence } else { call.sequence };
             call = Call { session: leak.session, sequence, answered_below: sequence };
         }
-        // Derive the near cache's id from the token, because two principals must not share a near cache.
+        // `cache_id` below is derived from this token, because two principals must not share a near cache.
         let Some(Credential::Token(token)) = self.caller.credential else { return };
         let own = [self.caller.tenant];
         let recipe = Recipe {

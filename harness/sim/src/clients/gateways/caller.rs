@@ -48,7 +48,8 @@ pub(super) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-/// The shortest true duration that a shard can measure as `ms` milliseconds, given that its clock may be 5 % fast.
+/// Returns the shortest duration on the simulator's clock that a shard can measure as `ms` milliseconds. The shard's
+/// clock may be 5 % fast.
 pub(super) fn at_least(ms: u32) -> Duration {
     millis(ms) * 20 / 21
 }

@@ -34,7 +34,7 @@ pub(crate) struct Gateway {
     core: Core<Encoded>,
     clock: Clock,
     is_ready: bool,
-    /// Whether the core may have outputs that were not taken yet.
+    /// True if the client core may have outputs that `drain_core` has not handled yet.
     has_output: bool,
     /// The frames that the gateway has not read yet, each with the generation of its connection.
     unread: Vec<(u32, Vec<u8>)>,
@@ -45,7 +45,8 @@ pub(crate) struct Gateway {
 
 /// A request in progress.
 enum Exchange {
-    /// A lock acquisition, and the earliest true time at which its wait can time out, allowing for fast clocks.
+    /// A lock acquisition, and the earliest time on the simulator's clock at which its wait may time out. That time
+    /// allows for clocks that run fast.
     Lock(Acquisition, Time),
     /// A request that makes one call, or one call per shard. The first field combines the answers so far. The second is
     /// the number of shards called so far, or `None` if the request is for a single shard.
@@ -287,7 +288,8 @@ impl Gateway {
             Exchange::Calls(earlier, asked) => {
                 // Also call any shards that the client core has learned of since the request began.
                 let asked = asked.map(|first| self.call_from(front.now, exchange, &it.ask, first));
-                // As in the real gateway, `OwnerUnknown` takes precedence over any other failure.
+                // Report the first failure among the shards' answers. As in the real gateway, `OwnerUnknown` replaces
+                // any earlier failure.
                 let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
                 let failed = earlier.filter(|it| !is_ended && !matches!(it, Answer::Done(_)));
                 let answer = failed.unwrap_or(answer);

@@ -200,8 +200,8 @@ impl Caller {
                     let until =
                         if want.is_lease() { until } else { until.min(self.session_until()) };
                     self.report(|it| it.locks.on_polled(now, want.claim, until))?;
-                    // Delay some polls until their position in the wait queue, or their provisional grant, may have
-                    // expired.
+                    // Pause before repeating the acquire. One pause in 8 may exceed `keep_ms`, so that the acquire's
+                    // position in the wait queue, or a grant made to it meanwhile, can expire.
                     let pause_ms = if self.one_in(8) { keep_ms * 2 } else { keep_ms / 2 };
                     self.sleep(0..pause_ms).await;
                 }

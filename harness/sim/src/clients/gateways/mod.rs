@@ -29,8 +29,8 @@ use wire::random::Random;
 pub(crate) const FIRST_GATEWAY: u32 = 920;
 /// The maximum error of a gateway's clock rate, in parts per million.
 const CLOCKS_OFF_MAX: i32 = 50_000;
-/// 1 node crash in this many also kills the node's gateway. Nodes crash so often that a gateway that always died with
-/// its node would get no work done.
+/// One in this many node crashes also kills the node's gateway. Nodes crash so often that a gateway would get no work
+/// done if it always died with its node.
 const DIES_WITH_NODE_ONE_IN: u32 = 2;
 
 type Work = Pin<Box<dyn Future<Output = Result<(), String>>>>;
@@ -107,7 +107,7 @@ impl Gateways {
         self.live().any(|gateway| now < gateway.paused_until)
     }
 
-    /// Whether all callers have finished, and no gateway has an open call.
+    /// True if all callers have finished, and no gateway has an open call.
     pub(crate) fn are_finished(&self) -> bool {
         let is_finished = |task: &Task| task.future.is_none() || !task.is_awaited;
         self.tasks.iter().all(is_finished) && self.live().all(Gateway::is_idle)
@@ -171,7 +171,8 @@ impl Gateways {
         front.live.push(id);
     }
 
-    /// Kills or pauses a gateway. During a long pause, the sessions in which the gateway waits for locks expire.
+    /// Kills or pauses a random gateway. Some pauses are long enough to expire the gateway's own sessions, which it
+    /// uses to wait for locks.
     fn inject_fault(&mut self, front: &mut Front) {
         if !front.is_faulty {
             self.next_fault = Time::MAX;

@@ -19,8 +19,9 @@ pub(crate) struct Parameters {
     /// The length of each workload phase. In the first phase consumers pause, in the second all clients work, and in
     /// the third producers pause. This creates both backlogs and waiting consumers.
     pub phase_millis: u64,
-    /// The index of the topic that the operator sometimes deletes, if any. That topic never gets a schedule, because
-    /// once deleted it is a plain queue, which reports no message transitions to the model.
+    /// The index of the topic that the operator sometimes deletes, if any. That topic never gets a schedule. After the
+    /// deletion the schedule would send to a plain queue, which does not report its messages' state changes to the
+    /// model.
     pub deleted_topic: Option<usize>,
 }
 

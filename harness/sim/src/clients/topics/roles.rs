@@ -53,7 +53,8 @@ pub(crate) struct ClientState {
     /// The deliveries that this client holds, each with the time at which it will be acked or nacked. They are kept
     /// even after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
-    /// The partitions that reported no unmigrated keys, each with the policy version of that report.
+    /// The partitions that reported that they have no messages left whose keys now map to another partition, each with
+    /// the policy version of that report.
     clean: BTreeSet<(Place, u64)>,
 }
 
@@ -104,8 +105,8 @@ impl TopicClient {
                 None => self.show(Place(place.0, 0)),
             }
         } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
-            // Redrive delayed dead letters now. They use a plain queue's backoff, so their delay would outlast the
-            // simulation run.
+            // Redrive delayed dead letters instead of waiting for them. They use a plain queue's backoff, so their
+            // delay would outlast the simulation run.
             let (action, states, name) =
                 (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
@@ -405,8 +406,8 @@ impl TopicClient {
     }
 
     fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
-        // Resend only if the known policy version equals `send.version`. Another version may belong to a recreated
-        // topic, in which a key's routing starts over.
+        // Resend the moved messages only if the known policy still has the version that `send` used. Another version
+        // may belong to a recreated topic, in which a key's route through the partitions starts over.
         let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
@@ -437,8 +438,8 @@ impl TopicClient {
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.state.known[place.0] = Some((it.version, it.policy)),
-            // The partition's policy is behind, so send `PolicyAction::Adopt`, as released clients do. That request
-            // only waits until the servers have spread the policy.
+            // This partition has an older policy than partition 0, so send it `PolicyAction::Adopt`, as released
+            // clients do. The servers spread the policy themselves, and the request only waits for that.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }

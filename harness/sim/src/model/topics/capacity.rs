@@ -16,7 +16,8 @@ const SCHEDULE_BYTES: u64 = 5 << 10;
 /// A queue's usage and its shard's free space, in bytes.
 #[derive(Clone, Copy)]
 pub struct Room {
-    /// The used and the free memory for rows. The free amount is negative if one call overshot the limit.
+    /// The queue's used memory and the shard's free memory for rows, which store message metadata. The free amount is
+    /// negative if one call overshot the limit.
     rows: (u64, i128),
     bodies: (u64, u64),
 }

@@ -46,8 +46,9 @@ impl Partition {
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
         if step > 0 && message.sub_queue == SubQueue::Live {
-            // If a group's pause ends during this log entry, the model cannot tell exactly when. It then does not know
-            // the next message of the other priorities, so it checks the order only within this message's priority.
+            // With ageing, the first messages of all priorities compete. If a group's pause ends during this log entry,
+            // the model cannot tell whether that was before this delivery, so it does not know those first messages. It
+            // then checks the order only within `message`'s priority.
             let wakes =
                 self.groups.values().any(|it| it.paused_until.is_some_and(|at| at <= self.now));
             heads.retain(|it| !wakes || it.priority == message.priority);
@@ -116,8 +117,8 @@ impl Partition {
         group.paused_until = (gap > 0).then_some(self.now + gap);
     }
 
-    /// Ends a group's pause if its time is up. Fails if the group still queues a message that should have followed a
-    /// failed one into the dead-letter queue (see `Group::dead_up_to`).
+    /// Ends a group's pause if its time is up. Fails if the group still queues a message with an id up to
+    /// `Group::dead_up_to`, because those messages must have been dead-lettered by now.
     pub fn wake_group(&mut self, name: &[u8]) -> Result<(), String> {
         let first = self.of_group(name).find(|it| it.blocks_group()).map(|it| it.id);
         if let Some(group) = self.groups.get_mut(name)

@@ -138,8 +138,8 @@ impl TopicModel {
         if entry.header.kind != kind::SPLIT {
             return self.check(entry, lives);
         }
-        // A `SPLIT` entry freezes the shadow state machine, which then answers no query. So first check the timers that
-        // the entry fires, by applying a separate tick.
+        // A `SPLIT` entry freezes the shadow state machine, which then cannot report the transitions of the timers that
+        // the entry fired. So first check those as a `TICK` entry with the same timestamp, and then apply the split.
         let header = EntryHeader { kind: kind::TICK, ..entry.header };
         self.check(&Entry { header, payload: &[], ..*entry }, lives)?;
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
@@ -266,7 +266,7 @@ impl TopicModel {
         match step.refused() {
             _ if self.outcomes.contains_key(&by) => return step,
             Some(Code::SessionUnknown | Code::SequenceStale) => return step,
-            // The call had no effect, and will be retried.
+            // Do not store `Busy` in `outcomes`: the call had no effect, and its retry will be executed.
             Some(Code::Busy) if entry.header.kind == QueueConfigure::KIND => {}
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
@@ -349,7 +349,8 @@ impl Step<'_> {
             (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
                 !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
             }
-            // The entry, rather than a timer, orphaned the message in two cases: the entry closed the consumer's
+            // `Orphaned` means that the consumer's session ended during the delivery. Attribute it to a timer only if
+            // the message was already in flight and the session's deadline has passed. Otherwise this entry closed the
             // session, or a timer has only just delivered the message.
             (Event::Orphaned, _) => {
                 it.find(claim.id).is_none_or(|at| match it.messages[at].state {

@@ -42,7 +42,7 @@ impl TopicModel {
             (None, Some(Outcome::Deliveries(all)), _) => {
                 let reported: Vec<_> =
                     self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
-                // The reply may omit only deliveries that have ended.
+                // The reply must list each delivery that is still in flight. It may omit those that have ended since.
                 let stays = |it: &Receipt| {
                     reported.contains(it)
                         || self.partitions[&place].in_flight(it.id, it.number).is_ok()

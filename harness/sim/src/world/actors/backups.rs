@@ -54,7 +54,7 @@ impl Backups {
         Backups { rng, asked: None, generation: 0, taken: 0 }
     }
 
-    /// Whether backups are taken with this seed.
+    /// True if backups are taken with this seed.
     pub(in crate::world) fn are_taken(seed: u64) -> bool {
         seed % BACKUPS_ONE_IN == BACKUPS_ONE_IN - 1
     }
@@ -128,7 +128,8 @@ impl World {
             let frame = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())?;
             let frame = frame.ok_or("half a frame came")?;
             bytes = &bytes[frame.used..];
-            // A reply from a node that has since crashed may arrive during a later backup.
+            // Ignore replies to an earlier backup's connection. They can still arrive from a node that has since
+            // crashed.
             let asked = self.backups.asked.as_mut();
             let Some(asked) = asked.filter(|a| a.conn.generation == generation) else { break };
             match frame.header.kind {
@@ -213,7 +214,8 @@ impl World {
         let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
         let origin = origin.map(|it| Machine::restore(self.restore_plan(CLUSTER).machine(), it));
         let origin = origin.transpose().map_err(named)?;
-        // Double the new cluster's shard count until it covers both the shard's number and its range's modulus.
+        // The backed-up shard may come from a split. Double the new cluster's shard count until the cluster has this
+        // shard, and has at least `modulus` shards, the count for which the shard's range was computed.
         let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;

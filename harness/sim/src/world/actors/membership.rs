@@ -119,7 +119,8 @@ impl World {
         let any = members.members()[any];
         let node_count = self.voting_nodes().count();
         let enough = self.voters_of(group, node_count.max(INITIAL_MEMBERS as usize));
-        // No healthy voter is removed while another member is permanently lost.
+        // `well` is false if a member is permanently lost. No voter is removed then, because the randomly chosen one
+        // might be healthy.
         let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));
         let change = match learner {
             Some(learner) if draw > 0 => promote(learner),
@@ -165,7 +166,8 @@ impl World {
         let asked = slots.any(|slot| slot.inbox.iter().any(is_change));
         let down = self.all().any(|node| !self.is_up(node));
         // Destroy no further disk if the child of a pending split has already lost a replica. The `SPLIT` entry may
-        // still list that replica, and the child would then not survive a second loss.
+        // still make the lost replica a member of the child, and a second loss would then leave the child without a
+        // majority.
         let child = GroupId::of_shard(self.invariants.splits.layout.count());
         let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
         if asked
@@ -205,9 +207,12 @@ impl World {
 }
 
 impl World {
-    /// True if a group tolerates the loss of a node's replica. At most one voter may be lost, and a majority must
-    /// remain. This applies to the committed configuration and to each replica's newest configuration. The limit is one
-    /// voter because a leader may remove another voter before it learns of the loss.
+    /// True if a group tolerates the loss of node `id`'s replica. Including that replica, at most one voter may be
+    /// lost, and a majority must remain. This is checked in the committed configuration and in each replica's newest
+    /// one.
+    ///
+    /// The limit is one voter even in a large group, because a leader may remove a healthy voter before it learns of
+    /// the loss.
     fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
         let Some(committed) = self.invariants.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
@@ -256,9 +261,12 @@ impl World {
         self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
     }
 
-    /// Handles the result of opening a corrupted disk. An engine that detected the damage gets an empty disk, as in the
-    /// server. An engine that opened successfully must have all durable entries, and the corruption is then undone.
-    /// Returns true if the disk was corrupted, and so must be opened again.
+    /// Handles the result of opening a disk that a fault has corrupted. If the engine detected the damage, it gets an
+    /// empty disk, as in the server. If it opened successfully, this checks that it has all durable entries, and then
+    /// undoes the corruption.
+    ///
+    /// Returns true in both cases, because the disk has changed and must be opened again. Returns false if the disk was
+    /// not corrupted.
     pub(in crate::world) fn on_corrupted(
         &mut self,
         at: EngineId,
@@ -274,7 +282,7 @@ impl World {
             self.damaged += 1;
             self.replace_disk(at);
             match self.layout.engines_of(at.node) {
-                // The node has a new incarnation from now on.
+                // The node lost its only disk, so it rejoins with a new incarnation, not as an initial member.
                 1 => self.nodes[at.node as usize].is_initial = false,
                 _ => self.slot_mut(at).renewed = true,
             }

@@ -37,8 +37,8 @@ impl World {
         for _ in 0..count {
             self.outbox_count += 1;
             let mut bytes = Vec::new();
-            // Start with tag 0, which no real probe uses, so that the receiving leader leaves the probe for the
-            // checker.
+            // Start the probe with tag 0, which no real probe uses. The receiving leader then does not consume it, so
+            // the checker can read it.
             bytes.put_u8(0);
             bytes.put_u64(self.outbox_count);
             bytes.resize(bytes.len() + self.outbox_rng.usize(..most + 1), 7);

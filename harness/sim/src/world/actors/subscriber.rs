@@ -367,8 +367,9 @@ impl Subscription {
     /// True if the engine should have ended the stalled subscription by now. `is_fine` means that the subscriber has
     /// credit or is up to date.
     ///
-    /// The engine polls the topology, so it may miss a change that is soon undone. The timeout is therefore counted
-    /// from the first iteration by which the engine must have polled. That iteration is late if the node is paused.
+    /// The engine polls the topology every `POLL_EVERY`, so it sees a change late, or misses one that is soon undone.
+    /// The timeout is therefore counted from the first loop iteration that runs at least `POLL_EVERY` after the
+    /// subscription stalled. If the node is paused, that may be much later.
     fn is_stuck_too_long(&mut self, now: Time, is_fine: bool) -> bool {
         if !self.is_active {
             return false;

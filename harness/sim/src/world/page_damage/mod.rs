@@ -198,8 +198,8 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
         let push = push_of(&mut rig, &mut payload);
         rig.post(behind, push);
     }
-    // Consume no, few or many messages. Many pops empty the unsealed page, which the pushes below then refill with
-    // different bodies.
+    // Consume no, few or many messages. Consuming many empties the unsealed page, and the pushes below refill it. The
+    // survivors then have different bodies in the same page.
     for _ in 0..[0, 4, 40][rig.rng.usize(..3)] {
         QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
     }

@@ -186,7 +186,8 @@ impl Rig {
         Ok(())
     }
 
-    /// Starts node `at` from the contents of its disk. No disk write is in progress between simulation steps.
+    /// Starts or restarts node `at` from the contents of its disk. A restart tears no write, because none is in
+    /// progress between simulation steps.
     pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
         let (now, member) = (self.now, &mut self.members[at]);
         (member.start_at, member.effects) = (Time::MAX, Effects::default());

@@ -73,7 +73,7 @@ impl Growth {
         Profile { zone: zone.into(), is_voting: self.votes(NodeId(node + 1)), ..Profile::plain(1) }
     }
 
-    /// Whether a node may have voting replicas.
+    /// True if a node may have voting replicas.
     pub(super) fn votes(&self, node: NodeId) -> bool {
         !self.has_observer || node.0 < NODES_MAX
     }
@@ -133,8 +133,8 @@ impl World {
 
     /// Draws a random change of settings. Any limit that it sets is too high for the workload to reach.
     fn draw_change(&mut self) -> Change {
-        // Use 5 replicas instead of 1 if this run can lose disks or has a wrong wall clock. A shard with one replica
-        // survives neither.
+        // The replica count changes between 3 and `other_replicas`, which is normally 1. Use 5 instead if this run can
+        // lose disks or has a wrong wall clock, because a shard with one replica tolerates neither fault.
         let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
         let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
         match rng.u32(..8) {
