@@ -1,5 +1,5 @@
-//! Tests that freed memory returns to the operating system while the thread that freed it is idle, and that surviving
-//! cache entries keep little freed memory resident.
+//! Tests that freed memory returns to the operating system, even while the thread that freed it is idle. Also tests
+//! fragmentation: after most cache entries are removed, the remaining ones must not keep much freed memory resident.
 #![allow(clippy::unwrap_used)] // in a test a panic is the finding, in its helpers too
 
 use engine::entry::kind;

@@ -126,8 +126,8 @@ impl Drop for Hosts {
     }
 }
 
-/// Node 3 bootstraps the cluster. It has the highest ID, so the other nodes never open a peer link to it, and it must
-/// detect the existing cluster without one.
+/// Node 3 creates the cluster without `--peers`. After its disk is wiped, it must find out that the cluster still
+/// exists. No peer link can tell it: links are dialled by the higher ID, and node 3 no longer knows any peers.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     let mut hosts = Hosts::new("wiped");
@@ -181,8 +181,8 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     for node in [2, 3] {
-        // A starting node probes its peers only once, and on a stalled host the restored node may miss that probe. So
-        // restart the old node until it stops with E137.
+        // An old node must stop with E137 once it learns that a restore has replaced its cluster. It probes its peers
+        // only once at startup, and on a stalled host node 1 may miss that probe. So restart it until it stops.
         let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
         let until = Instant::now() + TIMEOUT;
         hosts.start(node, &[1, 2, 3], 1);

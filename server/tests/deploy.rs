@@ -59,7 +59,8 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
     manager.hear_until("is not heard");
     assert!(!manager.hear_until("WATCHDOG=1").contains("READY=1"));
 
-    // Stop the node from another thread and keep reading, because the socket buffers only a few datagrams.
+    // `stop` blocks, so call it on another thread while this one keeps reading notifications. The socket buffers only a
+    // few datagrams, so `STOPPING=1` could otherwise be dropped.
     let stopping = std::thread::spawn(move || node.stop());
     manager.hear_until("STOPPING=1");
     assert_eq!(stopping.join().unwrap(), Some(0));

@@ -144,8 +144,8 @@ fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
     let receipt = popped["messages"][0]["receipt"].as_str().unwrap();
     node.change(|policy| policy.set_role("a", kept.map(|it| it.parse().unwrap()).to_vec()));
     expect(403, call("GET /v1/cache/key"));
-    // The change of rights made the node replace this principal's gateway. Give the old gateway time to close in the
-    // background, before checking that the delivery and the lock have survived.
+    // The change of rights made the node replace this principal's gateway (its internal client). The old gateway closes
+    // in the background. Wait for that, then check that the popped message and the lock are still held.
     std::thread::sleep(Duration::from_millis(500));
     expect(204, call(&format!("POST /v1/queues/q/ack?receipt={receipt}")));
     expect(204, call(&format!("POST /v1/locks/l/release?token={lock}")));

@@ -29,8 +29,9 @@ impl Drop for TestDir {
     }
 }
 
-/// Reserves addresses for the lifetime of this process. The sockets are bound but do not listen, so a node can still
-/// bind these ports explicitly, and the kernel gives them to no other process.
+/// Reserves `N` loopback ports for the lifetime of this process, by binding sockets that are never closed. The kernel
+/// will not pick these ports for another socket. A node can still bind them explicitly, because the reserving sockets
+/// have `SO_REUSEADDR` and do not listen.
 pub fn free<const N: usize>() -> [SocketAddr; N] {
     std::array::from_fn(|_| {
         let (inet, stream) = (AddressFamily::INET, SocketType::STREAM);
@@ -258,7 +259,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
         let more = ["--node", &id, "--peers", &peers, "--cores", "1", "--shards", "3"];
         Node::start(&place.0.join(&id), listens[at], https[at], &more)
     };
-    // Start the nodes as an ordered StatefulSet does: the others only after the first is live.
+    // Start the nodes as an ordered Kubernetes StatefulSet does: nodes 2 and 3 only after node 1 answers `/livez`.
     let mut nodes = vec![start(0)];
     nodes[0].wait_for("/livez");
     nodes[0].wait_unready(&format!("waiting for node 2 at {}, node 3", listens[1]));
@@ -272,7 +273,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
         .collect();
     assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{clusters:?}");
 
-    // Dropping a node kills it with SIGKILL.
+    // Kill node 3 with SIGKILL, by dropping it. After a restart it must rejoin the same cluster.
     drop(nodes.pop());
     nodes.push(start(2));
     nodes[2].wait_for("/readyz");

@@ -45,7 +45,8 @@ pub struct Connector {
     pub(crate) identify: Option<Identify>,
 }
 
-// A configuration is immutable, so a panic cannot leave it half changed.
+// The `dyn Fn` in `config` prevents the automatic impls. They are correct, because the TLS configuration that it
+// returns is immutable, so a panic cannot leave it half changed.
 impl UnwindSafe for Connector {}
 impl RefUnwindSafe for Connector {}
 

@@ -41,7 +41,8 @@ pub enum Remote {
     },
 }
 
-/// Reads a verified certificate chain. Returns the identity, and the name of the CA that signed it.
+/// A function that reads a verified certificate chain. It returns the other side's identity and, for a node, the name
+/// of the CA that signed the certificate. For a client, that name is empty.
 pub(crate) type Identify = fn(&[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error>;
 
 /// Selects a server's TLS configuration from the ClientHello.
@@ -73,7 +74,8 @@ pub struct Session {
     state: State,
     identify: Option<Identify>,
     remote: Remote,
-    /// The name of the CA that signed the other side's certificate, in DER.
+    /// The name of the CA that signed the other side's certificate, in DER. It is empty unless the other side is a
+    /// node.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node asks"))]
     issuer: Vec<u8>,
     handshake_bytes: usize,
@@ -125,7 +127,7 @@ impl Session {
         Ok(())
     }
 
-    /// Processes as much of `ciphertext` as rustls reads at a time.
+    /// Processes a prefix of `ciphertext`, as much as rustls accepts in one call, and advances the slice past it.
     fn advance(
         &mut self,
         ciphertext: &mut &[u8],

@@ -87,7 +87,8 @@ pub(super) struct Conn {
     pub received_at: Time,
     /// True once the peer has sent a heartbeat. Only then does silence count as a failure.
     pub sends_heartbeats: bool,
-    /// The last time at which the queued output made progress.
+    /// The last time at which a send completed, or at which output was added to an empty queue. The sweep uses it to
+    /// find clients that have stopped reading.
     pub progressed_at: Time,
     /// The bytes of queued output that this connection contributes to `Net::queued_bytes`.
     pub queued_bytes: usize,
@@ -212,7 +213,8 @@ impl Conn {
         }
     }
 
-    /// The bytes for the next send. A client's output is sent in pieces, so that a slow reader still shows progress.
+    /// Returns the bytes for the next send. A send to a client is limited to `CLIENT_SEND_BYTES_MAX`. Each completed
+    /// send updates `progressed_at`, so smaller sends keep a slow reader from being mistaken for a stuck one.
     pub fn outgoing(&self) -> &[u8] {
         let rest = &self.in_flight[self.sent..];
         let peer = matches!(self.role, Role::Peer { .. });

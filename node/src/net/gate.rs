@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use tls::{Remote, Security};
 use wire::Code;
 
-/// The client name in the hello that precedes an address probe (`Reach`). The probe has no credential field, so that
-/// hello is sent only to authenticate it.
+/// The client name that marks a hello as the preamble of a `Reach` request (an address probe). `Reach` has no
+/// credential field, so its sender first authenticates with this hello.
 pub const QUESTION_NAME: &[u8] = b"reach";
 
 /// The reason for which a connection is refused.

@@ -173,7 +173,7 @@ pub struct Net {
     carry_bytes: usize,
     /// The total size of the output queued for all clients, in bytes.
     queued_bytes: usize,
-    /// True while the engines have been told that the queued output exceeds [`OUTBOXES_BYTES_MAX`].
+    /// True from when the clients' total queued output exceeds [`OUTBOXES_BYTES_MAX`] until it falls to half of that.
     is_backpressured: bool,
     tls: secure::Tls,
     plain_peers: usize,

@@ -150,8 +150,9 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
         self.free.append(&mut self.released);
-        // If `before` is not zero, a send from an earlier iteration is still blocked by a slow reader. Its completion
-        // must wake the thread and not be mistaken for an inline one, so return 0.
+        // `Ring::wait` does not wake for the number of completions returned here, because sends normally complete at
+        // once. If `before` is not zero, an earlier send is still blocked by a slow reader. Its completion must wake
+        // the thread, but could be counted in place of a new send's. Return 0 then, so that any completion wakes it.
         Ok(if before == 0 { self.sends_under_way } else { 0 })
     }
 

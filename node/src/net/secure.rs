@@ -1,12 +1,13 @@
 //! TLS on a thread's connections.
 //!
-//! A connection is secured if its first byte starts a TLS handshake. Its ciphertext is decrypted into one buffer of the thread,
-//! where the frames are split. Its output is encrypted when it is queued, so the limits on queued bytes count ciphertext.
+//! A connection uses TLS if its first byte starts a TLS handshake. Its ciphertext is decrypted into a buffer that the
+//! thread's connections share, and the frames are split there. Its output is encrypted when it is queued, so the limits
+//! on queued bytes count ciphertext.
 //!
-//! **Handshakes.** Until its first frame has arrived, an accepted connection's ciphertext is not processed on arrival. It waits
-//! in a queue, which the thread serves for a bounded time in each iteration. No receive is armed meanwhile, so a connection
-//! has at most one buffer's worth waiting. Peers and handshakes that are half done have a queue of their own, and the two
-//! queues take turns.
+//! **Handshakes.** Until an accepted connection has delivered its first frame, its ciphertext is not decrypted on
+//! arrival. The connection joins a handshake queue, which the thread serves for a bounded time in each iteration. No
+//! receive is armed meanwhile, so at most one receive buffer of ciphertext waits per connection. There are two queues,
+//! served in turn: `urgent` for peers and handshakes in progress, and `fresh` for new clients.
 
 use super::conn::Conn;
 use super::splitter::CompleteFrame;
@@ -48,8 +49,8 @@ impl Secured {
         !self.waiting.is_empty()
     }
 
-    /// Returns true if this connection should be spared from eviction. A connection is spared at most once, and only
-    /// after its ClientHello has been answered.
+    /// Returns true if `Net::newcomer_to_evict` should skip this connection, so that its handshake can finish. A
+    /// connection is skipped at most once, and only after its ClientHello has been answered.
     pub fn spare(&mut self) -> bool {
         self.is_answered && !std::mem::replace(&mut self.was_spared, true)
     }
@@ -219,8 +220,8 @@ impl Net {
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
         let secured = conn.tls.as_mut().expect("the connection is still secured");
-        // Flush only during the handshake. Later output stays in the session, because the connection may still move to
-        // another thread.
+        // Send the TLS session's output only during the handshake. Later output stays in the session for now, because
+        // the hello may move the connection to another thread, and no send may be pending during that move.
         if secured.session.is_handshaking() && received == Received::Greeting {
             secured.is_answered |= secured.session.wants_write();
             self.flush_session(now, index);

@@ -123,8 +123,8 @@ impl Splitter {
         }
     }
 
-    /// Reserves room for `more` bytes of a frame that still needs `missing`. The capacity doubles, but never beyond the
-    /// frame's size.
+    /// Reserves room for `more` bytes in `carry`. `missing` is the number of bytes that the incomplete frame still
+    /// lacks. The capacity doubles, but never grows beyond the frame's size.
     fn make_room(&mut self, more: usize, missing: usize) {
         let (length, room) = (self.carry.len(), self.carry.capacity());
         if length + more > room {

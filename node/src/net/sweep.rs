@@ -137,8 +137,8 @@ impl Net {
         conn.carry_bytes = carry_bytes;
     }
 
-    /// True if a client's output buffer has just become full. It is not reported again before [`Net::has_room`] returns
-    /// true.
+    /// Returns true if a client's output buffer has just become full. After that, it returns false for this client
+    /// until [`Net::has_room`] has returned true.
     pub fn became_full(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];

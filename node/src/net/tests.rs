@@ -240,7 +240,8 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     assert_eq!(net.newcomer_to_evict(), Some(first.0));
     net.close(now, &mut echo.ring, first.0).unwrap();
     assert_eq!(net.newcomer_to_evict(), None);
-    // A refused connection that is still open is evicted in the same order as a new one without a hello.
+    // A connection that is closing gracefully counts as a newcomer too. With `third`, the limit is reached again, so
+    // the oldest newcomer, `second`, is selected.
     let third = put(net, now, Role::Greeting);
     net.close_gracefully(now, third.0);
     assert_eq!(net.newcomer_to_evict(), Some(second.0));

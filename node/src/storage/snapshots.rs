@@ -51,7 +51,8 @@ const CHECKED_FROM: usize = 12;
 const PIECE_BYTES: usize = 256 << 10;
 /// The alignment of direct I/O.
 const PAGE_BYTES: usize = 4096;
-/// The number of bytes by which a removed file is truncated in one step. `FREE_PAUSE` separates the steps.
+/// The number of bytes by which a deleted snapshot is truncated in one step, with `FREE_PAUSE` between steps. Freeing a
+/// large file at once would stall the WAL's syncs.
 const FREE_STEP_BYTES: u64 = 16 << 20;
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 const SUFFIX: &str = ".snap";
@@ -402,7 +403,8 @@ pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()>
 
 fn free_in_steps(file: fs::File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    // Do not truncate a file that has another hard link, for example in a copy of the data directory.
+    // The caller has unlinked the file. If a hard link remains, for example in a copy of the data directory, truncating
+    // would destroy that copy too. A `length` of 0 skips the loop.
     let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
     while length > FREE_STEP_BYTES {
         length -= FREE_STEP_BYTES;

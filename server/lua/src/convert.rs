@@ -41,8 +41,8 @@ pub fn format_number(number: f64, digits: usize) -> String {
     }
 }
 
-/// Converts an argument of `redis.call`, if it is a string or a number. The host may keep the copy, so its size counts
-/// against the memory limit until the run ends.
+/// Copies an argument of `redis.call` out of the Lua heap. Returns `None` unless it is a string or a number. The `Host`
+/// may keep the copy, so its size counts against the memory limit until the run ends.
 pub fn argument(meter: &Meter, value: &Value) -> Result<Option<Bytes>> {
     meter.charge(size_of::<Bytes>())?;
     match value {
@@ -57,8 +57,8 @@ fn copy(meter: &Meter, text: &LuaString) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Checks the time limit, then iterates over a table. Counting entries would not bound the time, because a large table
-/// that was emptied is slow to scan but yields few entries.
+/// Checks the time limit, and returns an iterator over a table. The clock is read for every table, because calling
+/// `Meter::tick` for each entry is not enough: a large table that was emptied is slow to scan, but yields few entries.
 pub fn entries<'t>(meter: &Meter, table: &'t Table) -> Result<TablePairs<'t, Value, Value>> {
     meter.check()?;
     Ok(table.pairs())

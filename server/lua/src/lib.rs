@@ -40,7 +40,8 @@ impl Default for Limits {
 
 /// The interface through which a script runs Redis commands.
 pub trait Host {
-    /// Runs one command, which is never empty. The reply has RESP3 types, and a failure is a [`Reply::Error`].
+    /// Runs one command. `command` is its name and arguments, and is never empty. The reply has RESP3 types, and a
+    /// failure is a [`Reply::Error`].
     fn call(&mut self, command: &[Bytes]) -> Reply;
 }
 

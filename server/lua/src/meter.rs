@@ -120,7 +120,8 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
-    /// Appends `count` copies of `bytes`, in time proportional to the bytes appended.
+    /// Appends `count` copies of `bytes`. The time depends on the total size and not on `count`, so repeating an empty
+    /// string is instant.
     pub fn repeat(&mut self, bytes: &[u8], count: usize) -> Result<()> {
         let (start, total) = (self.len(), bytes.len().saturating_mul(count));
         self.meter.charge(total)?;

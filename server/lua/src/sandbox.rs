@@ -63,7 +63,8 @@ impl Sandbox {
         _protocol: Protocol,
         host: &mut dyn Host,
     ) -> Outcome {
-        // As in Redis 7, `math.random` differs between runs unless the script seeds it.
+        // Seed `math.random` with the run counter. As in Redis 7, each run then gets different numbers, unless the
+        // script sets a seed itself.
         let seed = self.runs;
         self.runs = seed.wrapping_add(1);
         self.metered(|interpreter| match interpreter.function(script)? {

@@ -53,7 +53,8 @@ impl Pattern {
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        // On a mismatch, it is enough to backtrack to the most recent `*`.
+        // On a mismatch, the most recent `*` (recorded in `star`) takes one more byte, and matching resumes after it.
+        // An earlier `*` never needs a retry, because the most recent one can take any text that it could.
         let (mut token, mut at, mut star) = (0, 0, None);
         while let Some(byte) = text.get(at) {
             match (self.0.get(token), star) {

@@ -10,7 +10,7 @@ pub struct ScriptHost<'a> {
     pub eval: &'a Eval,
     /// The script's database and the current time. The time is frozen while the script runs.
     pub context: Context,
-    /// Whether the call or the script's own flags forbid writes.
+    /// True if the script may not write, because of the command (such as `EVAL_RO`) or the shebang flag `no-writes`.
     pub is_read_only: bool,
     /// The fetched entries, which include every key that the script declared.
     pub overlay: &'a mut Overlay,

@@ -77,7 +77,7 @@ fn text(reply: &Reply) -> String {
     String::from_utf8(out).unwrap().replace("\r\n", " ").trim_end().to_owned()
 }
 
-/// Commands in order, each with its reply in RESP2.
+/// A sequence of commands to run in order, each with its expected reply in RESP2.
 const SESSION: &[(&str, &str)] = &[
     ("SET a 1 XX", "$-1"),
     ("set a 1 nx px 5000", "+OK"),

@@ -1,5 +1,5 @@
-//! Measures the node's free memory and disk space. The cluster uses these figures to decide whether it has room for a
-//! change.
+//! Measures the node's free memory and disk space. The meta shard's leader uses these figures to check that every node
+//! has room for a shard split, or for more replicas.
 
 use super::Cores;
 use engine::engine::Headroom;

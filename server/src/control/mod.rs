@@ -2,10 +2,11 @@
 //!
 //! # How it works
 //!
-//! It is an unpinned [`executor`]. Its main task drains the mailbox that the engines fill, and then waits for the
-//! doorbell. Other tasks queue snapshot writes and answer probes and the console, from the start of the process. Blocking work has
-//! its own threads: one writes snapshots, one creates WAL segments (64 MiB of zeros each), one writes the manifest, two handle
-//! pages of messages, and one exports spans. A graceful shutdown first transfers the leadership of every shard.
+//! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the mailbox that the engines
+//! fill, and then waits on the mailbox's wake-up descriptor. Other tasks queue snapshot writes, and answer probes and
+//! the console from the start of the process. Blocking work has its own threads: one writes snapshots, one creates WAL
+//! segments (64 MiB of zeros each), one writes the manifest, two handle pages of messages, and one exports spans. A
+//! graceful shutdown first transfers the leadership of every shard.
 //!
 //! # Invariants
 //!
@@ -129,7 +130,8 @@ pub struct Setup {
     pub resign_within: Duration,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
-    /// The maximum number of principals for which one thread keeps a gateway.
+    /// The maximum number of principals (authenticated identities) for which one thread keeps a gateway, the internal
+    /// client that sends a principal's requests to the cluster.
     pub principals_max: usize,
 }
 
@@ -223,7 +225,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
             match message {
                 ToControl::MakeSegment { engine, slot } => deliver(&segments, (engine, slot)).await,
                 ToControl::SaveSnapshot { engine, part } => {
-                    // A full queue blocks this loop, which applies backpressure to the engines' messages.
+                    // If `jobs` is full, this loop waits and stops draining the mailbox. That slows the engines down.
                     let _ = jobs.send(Job::Save { engine, part }).await;
                 }
                 ToControl::DropSnapshot { engine, group, index } => {
@@ -262,8 +264,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     state.fatal.take().map_or(Ok(()), Err)
 }
 
-/// Installs the first access policy for the HTTP and Redis ports. It first waits until every engine has received the
-/// current policy or given up on it, and until this thread's copy of the policy is as new as every engine's.
+/// Installs the first access policy for the HTTP and Redis ports, once two conditions hold:
+///
+/// - No engine is still waiting for the cluster's current policy. Each has received it, or has given up.
+/// - This thread's copy of the policy, in `state.nodes`, is at least as new as every engine's.
 async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
         let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
@@ -405,7 +409,7 @@ impl Cores {
     fn fail(&self, engine: u32, reason: Fatal) {
         match self.0.upgrade() {
             Some(plane) => plane.fail(engine, reason),
-            // The node is already stopping, so only log the error.
+            // The data plane has been dropped, so the node is already stopping. Only log the error.
             None => error!(engine, "{reason}"),
         }
     }
@@ -642,8 +646,8 @@ impl State {
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
-            // Count missing replicas only until the node has first had all of them, so that a replica that moves here
-            // later does not make the node unready.
+            // Missing replicas make the node unready, but only during startup. Once it has had all of its replicas,
+            // report none as missing, so that a replica that is moving here does not make it unready again.
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
@@ -688,8 +692,8 @@ fn gather(state: &Rc<State>) -> http::Gather {
     Box::new(move || {
         let (reply, replied) = async_channel::bounded(1);
         drop(ask.try_send(reply));
-        // This cannot panic at shutdown. The executor leaks its tasks when it ends, so the channel stays open, and a
-        // later query waits until the process exits.
+        // The `expect` cannot fail, even at shutdown. The executor leaks its tasks instead of dropping them, so the
+        // channels stay open, and a query made after that waits until the process exits.
         Box::pin(async move { replied.recv().await.expect("the task is never dropped") })
     })
 }

@@ -124,7 +124,7 @@ impl Manager {
             None => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;
-        // The control thread must not block if systemd does not read.
+        // Use a non-blocking socket, so that the control thread does not hang if systemd stops reading.
         socket.set_nonblocking(true)?;
         Ok(Manager { socket, address, fails: false })
     }

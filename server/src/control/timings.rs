@@ -73,7 +73,8 @@ impl Observer {
             && let Some((engine, timing)) = self.slowest.take()
         {
             let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
-            // Report at least 1: this request may have been counted before the last log line, but fetched after it.
+            // `counted - self.logged` is the number of slow requests since the last log line. It can be 0 if this
+            // request was counted before that line, but its timing was fetched afterwards. Report at least 1.
             log_slow(engine, &timing, u64::max(counted - self.logged, 1));
             (self.logged_at, self.logged) = (Some(Instant::now()), counted);
         }

@@ -85,7 +85,8 @@ impl Writers {
         }
     }
 
-    /// True if the segment in `slot` must be created without throttling. That is so in three cases:
+    /// True if the segment in `slot` is needed soon, and so must be zero-filled with large writes. There are three
+    /// cases:
     ///
     /// - Another request is queued in `wanted`, which means that the engine has already opened the preceding segment.
     /// - `wanted` is closed, because the node is stopping.

@@ -56,7 +56,7 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
         Wal::Direct => {
-            // The manifest makes the choice permanent, so check first that direct I/O works.
+            // Check now that direct I/O works, because the WAL writer is stored in the manifest for good.
             trial::check_direct(dir.path()).map_err(|e| DirError::Io {
                 path: dir.path().to_owned(),
                 what: format!("opening a file for direct I/O: {e}. Use --wal auto on a file system without O_DIRECT"),

@@ -60,8 +60,9 @@ pub(super) fn join(
         let manifest = dir.read(config.node)?;
         Ok((Arc::new(dir), manifest))
     };
-    // Lock an existing directory before binding, so that a duplicate start reports the running process, not a busy
-    // port. Create a new directory after binding, so that a busy port leaves nothing behind.
+    // Lock an existing directory before binding the ports. If the node is started twice, the error then names the
+    // running process instead of a busy port. Create a new directory only after binding, so that a busy port leaves no
+    // directory behind.
     let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
     let listener = bind("the data plane", "listen", config.listen)?;
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());

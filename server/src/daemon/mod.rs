@@ -55,7 +55,7 @@ fn abort_on_panic() {
     }));
 }
 
-/// Chooses the I/O backend, before anything is created.
+/// Chooses and logs the I/O backend: io_uring or epoll. Call it before any ring is created.
 fn choose_backend(config: &Config) -> Result<(), Failure> {
     let asked = match config.io {
         Io::Auto => None,

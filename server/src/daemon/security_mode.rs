@@ -39,8 +39,9 @@ pub(super) fn record(mode: SecurityMode, dir: &DataDir) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the reason why a directory counts as secured, if it does. After an upgrade or a restore no mode may be
-/// recorded, and principals in the access policy are then the only evidence.
+/// Returns the reason why a data directory counts as secured, or `None` if it is open. `recorded` is the content of the
+/// file `SECURITY`, which may be missing after an upgrade or a restore. In that case the directory counts as secured if
+/// its access policy has principals.
 fn why_secured(recorded: Option<&str>, has_principals: bool) -> Option<&'static str> {
     match recorded.map(str::parse::<SecurityMode>) {
         Some(Ok(SecurityMode::Open)) => None,

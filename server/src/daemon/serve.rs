@@ -86,7 +86,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         stop: node.stop,
         gateway_threads,
         principals_max,
-        // One election timeout for the leadership transfer, and one for an election if the transfer fails.
+        // A shutdown waits one election timeout for the leadership transfer, and another for an election in case the
+        // transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
     plane.stop();

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
-/// The maximum number of batches of one kind in flight to a shard. The next batch keeps collecting items while it
-/// waits.
+/// The maximum number of batches in flight to one shard, counted separately for reads and writes. At this limit the
+/// next batch waits, and keeps collecting items.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// The size of a list of operations or keys.
@@ -68,9 +68,11 @@ impl<T> Default for Batches<T> {
 }
 
 impl<T: 'static> Batches<T> {
-    /// Adds items to a shard's open batch, or to a new one if they do not fit. `is_first` forces a new batch, so that
-    /// these items come first. `encode` appends the items. `sender` is called for a new batch, and returns the function
-    /// that will send it.
+    /// Adds items (keys or operations) to a shard's unsent batch, or to a new batch if they do not fit.
+    ///
+    /// - `is_first` forces a new batch, so that no other caller's items precede these.
+    /// - `encode` appends the items to the batch's buffer.
+    /// - `sender` is called only for a new batch, and returns the function that will send it.
     pub fn add<S: AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static>(
         &self,
         shard: u32,

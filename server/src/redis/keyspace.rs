@@ -56,7 +56,8 @@ pub async fn delete(
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // `earlier` keeps one successful reply from previous pages, so that a later failure is reported as partial.
+    // The keys are deleted page by page. `earlier` carries one successful reply over from the previous pages. If a
+    // whole later page fails, `failure::of_writes` then still reports that the command was partly applied.
     let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
     loop {
         let replies = match next_page(&mut rest).await {
@@ -106,7 +107,8 @@ async fn scan(
     while let Some(keys) = next_page(&mut rest).await? {
         found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
         pages += 1;
-        // If the position does not fit in a 64-bit cursor, keep scanning until one does.
+        // Pack the shard and the position in it into one 64-bit `SCAN` cursor. If that overflows, the scan cannot stop
+        // here, so it continues with the next page.
         let packed = rest.as_ref().map(List::cursor).and_then(|Cursor { shard, place }| {
             Some(place.checked_mul(shards)? + u64::from(shard))
         });

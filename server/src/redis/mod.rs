@@ -99,8 +99,8 @@ async fn serve(port: &Port, tcp: TcpStream, handshakes: &Handshakes, client: &Re
     let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
     let _ = rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER);
     let guard = &port.site.guard;
-    // Unless security is required, wait for the first byte before starting the timeout, because a pooled connection may
-    // stay silent for a long time.
+    // Unless security is required, start the `LOGIN_WITHIN` timeout only when the first byte arrives. A client's
+    // connection pool may open a connection long before it uses it.
     if !guard.is_required() && tcp.peek(&mut [0]).await.is_err() {
         return;
     }

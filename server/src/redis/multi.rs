@@ -28,7 +28,8 @@ pub struct Multi {
     pub is_spoiled: bool,
 }
 
-/// The state of a queued command after `EXEC` has run the commands on keys.
+/// The state of a queued command between the two phases of `EXEC`. The first phase runs all commands that act on
+/// individual keys, and the second runs the rest.
 pub enum Step {
     /// The command has finished with this reply.
     Done(Reply),
@@ -135,8 +136,8 @@ pub async fn run_together(
     failure::of_writes(&replies).filter(|_| class == Class::Apply).map_or(Ok(Some(replies)), Err)
 }
 
-/// Runs one transaction per shard. If the parts have many hash tags and no part spans two tags, a shard's parts are
-/// split into several transactions.
+/// Runs `parts` as one transaction per shard. If no part has keys with different hash tags, the transactions are
+/// divided further, so that each covers at most `TAGS_PER_JOB` tags.
 async fn run_by_shard(
     store: &Rc<Store>,
     permit: &Permit,

@@ -15,8 +15,8 @@ use std::rc::Rc;
 
 /// The maximum number of pipelined scripts that run together.
 pub const SCRIPTS_MAX: usize = 64;
-/// The reply size allowed per script in a job, in bytes. If a job's replies exceed this times its number of scripts,
-/// the job has no effect. Its scripts are then rerun one at a time, at the pace at which the client reads the replies.
+/// The average reply size allowed per script in a job, in bytes. A job of n scripts has no effect if its replies total
+/// more than `n * REPLY_BYTES`. Its scripts are then rerun one at a time, as fast as the client reads the replies.
 const REPLY_BYTES: usize = 64 << 10;
 
 /// True if a command may share a job with other pipelined commands: it must be a script whose keys all have the same

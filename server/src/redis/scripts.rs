@@ -63,7 +63,8 @@ async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
     }
     match store.run_one(Part::get(key(&digest))).await {
         error @ Reply::Error(_) => Err(error),
-        // Verify the digest, because any caller who may run scripts can overwrite the stored source.
+        // Check that the stored source really has this digest. Any caller who may run scripts can overwrite the stored
+        // source, and could otherwise make other callers run different code.
         Reply::Bulk(source) => {
             Ok(Some(store.scripts.remember(&source)).filter(|it| it.sha().as_bytes() == digest))
         }

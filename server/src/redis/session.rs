@@ -23,8 +23,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// The maximum total size of the values that a batch of pipelined commands may read, in bytes. Beyond that, the
-/// commands run one by one, as fast as the client reads.
+/// The maximum total size of the values that a batch of pipelined commands may read, in bytes. A batch that exceeds it
+/// is rerun one command at a time, as fast as the client reads the replies.
 const RUN_READ_BYTES_MAX: usize = 2 << 20;
 const USE_TLS: &str =
     "ERR this node requires TLS. Use rediss://, with the cluster's CA file (ca.pem) and a token";
@@ -115,7 +115,8 @@ impl<'a> Session<'a> {
                 self.note_login();
                 self.link.read().await?;
             }
-            // Register as busy before checking for a stop, so that a shutdown waits for any command that starts.
+            // A shutdown waits while this guard exists. Take it before checking `is_stopping`, so that no command can
+            // start unnoticed just after the check.
             let _answering = self.port.site.answering();
             if self.port.site.is_stopping() {
                 break;
@@ -162,9 +163,10 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns true if the client is logged in, and so may run commands. Clears the login deadline of a logged-in
-    /// client, and starts one for any other client that has none yet. Also charges the connection's buffer memory to
-    /// its principal.
+    /// Returns true if the client is logged in, and so may run commands.
+    ///
+    /// It also updates `login_deadline`: a logged-in client has none, and any other client keeps its deadline or gets a
+    /// new one. An authenticated client's buffer memory is assigned to its principal.
     fn note_login(&mut self) -> bool {
         let is_logged_in = self.login.check().is_ok();
         if let Some(identity) = self.login.permit.caller.identity() {
@@ -178,7 +180,8 @@ impl<'a> Session<'a> {
     /// Checks and parses a command, or queues it after `MULTI`.
     fn parse(&mut self, args: &[Bytes], context: Context) -> Result<Command, Reply> {
         let spec = Spec::of(args).inspect_err(|_| {
-            // Close on an HTTP request: a web page could make a browser send one with Redis commands in its body.
+            // Close the connection if the input looks like HTTP. A malicious web page could make a browser send a POST
+            // to this port, with Redis commands in its body.
             self.is_closing |=
                 [&b"post"[..], b"host:"].iter().any(|it| args[0].eq_ignore_ascii_case(it));
         })?;
@@ -201,8 +204,9 @@ impl<'a> Session<'a> {
     /// Adds a read or a blind write to the pending batch. Returns true if earlier commands had to be run first.
     async fn add_to_run(&mut self, data: Data) -> io::Result<bool> {
         let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
-        // Start a new batch between reads and writes, and before a deletion that follows another kind of write. Shards
-        // apply a batch independently, so a deletion that releases a client's lock could otherwise overtake that write.
+        // A batch has only reads or only writes. A deletion also starts a new batch if this one has other kinds of
+        // write. In `SET data 1; DEL lock`, the keys may be in different shards, which apply their parts of a batch
+        // independently. The lock could then be released before the data is written.
         let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
         let must_wait = !self.scripts.is_empty()
             || !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());

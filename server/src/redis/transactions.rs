@@ -30,11 +30,12 @@ use wire::limits::APPLY_OPS_MAX;
 /// The maximum number of keys in one commit. Each key needs two operations: a version check and a write.
 pub const KEYS_MAX: usize = APPLY_OPS_MAX / 2;
 const JOBS_MAX: usize = 256;
-/// The retry limits: a job fails after `ATTEMPTS_MAX` attempts, or at its first conflict after `RETRIES_FOR`.
+/// The retry limits. A job is no longer retried once it has made `ATTEMPTS_MAX` attempts, or is older than
+/// `RETRIES_FOR`.
 const ATTEMPTS_MAX: u32 = 1_000;
 const RETRIES_FOR: Duration = Duration::from_secs(5);
-/// The time for which one attempt keeps starting jobs. The remaining jobs wait for the next attempt. It is short
-/// because the TTLs that were fetched into the overlay do not count down, and so become stale.
+/// The time after which an attempt (one fetch, run and commit of several jobs) starts no further job. The remaining
+/// jobs wait for the next attempt. The limit is short, because the fetched TTLs do not count down while the jobs run.
 const RUNS_FOR: Duration = Duration::from_millis(50);
 /// A job's time limit. Once it has passed, the job fails instead of running its next part.
 const JOB_TIME_MAX: Duration = Duration::from_secs(1);
@@ -50,7 +51,8 @@ pub type Done = Result<Option<Vec<Reply>>, Reply>;
 pub struct Watched {
     pub key: Bytes,
     pub version: u64,
-    /// The shard's watermark at the time of `WATCH`. Every later change in the shard has a higher one.
+    /// The watermark of the read that `WATCH` made: the point in the shard's history at which it read the key. Every
+    /// later change in the shard has a higher watermark.
     pub mark: u64,
 }
 
@@ -283,8 +285,8 @@ async fn fetch(
     Err(Setback::OverLimit(errors::GROUP_TOO_LARGE))
 }
 
-/// True if a key that was absent at `WATCH` may have been written since. Comparing versions would miss a key that was
-/// created and deleted again.
+/// True if a watched key that was absent at `WATCH` may have been written between then and the watermark `mark`.
+/// Comparing versions would miss a key that was created and deleted again, because its version is 0 both times.
 async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
     for watched in job.watched.iter().filter(|it| it.version == 0) {
         if delegate.may_have_changed(&watched.key, watched.mark, mark).await? {

@@ -53,8 +53,8 @@ pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     machine
 }
 
-/// Applies the split entry that freezes shard 0. If `half` is given, the state machine then keeps only that half of its
-/// names.
+/// Applies the `SPLIT` entry, which freezes shard 0 for a split. If `half` is given, also applies `SPLIT_TAKE`, after
+/// which the state machine has only the names of that half.
 pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     let mut payload = Vec::new();
     Cut::encode(Range { shard: 0, modulus: 2 }, 1, &[], &mut payload);

@@ -6,13 +6,14 @@
 //! 1. [`Backup::open`] reads and validates the whole file before anything is written.
 //! 2. [`DataDir::begin_restore`] marks an empty directory as being restored.
 //! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for the new cluster
-//!    ([`Restoration`]) and saved. Each engine's WAL is then created with its replicas and snapshots, and closed by a mark, so
-//!    that a damaged WAL cannot be mistaken for one that was never written.
+//!    ([`Restoration`]) and saved. Each engine's WAL is then created with its replicas and snapshots. An empty batch
+//!    follows them as proof of their sync, so that a damaged WAL cannot be mistaken for one that was never written.
 //! 4. The manifest is written. This is the commit point: before it the directory is refused, and after it the node starts
 //!    normally.
 //!
-//! One group's snapshot, its decoded state and its converted form are in memory at the same time. Pages of message bodies are
-//! copied one by one. A group that becomes several is decoded once for each, and each gets only its own bodies.
+//! One group's snapshot, its decoded state and its converted form are in memory at the same time. Pages of message
+//! bodies are copied one by one. If the new cluster has more shards, an old group's snapshot is decoded once for each
+//! new group that it is divided into. Each new group keeps only the message bodies of its own queues.
 //!
 //! # Invariants
 //!
@@ -362,8 +363,8 @@ fn create_wal(
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });
     }
-    // The first iteration writes the records. The next writes a mark, which tells WAL recovery that those records were
-    // synced.
+    // The first iteration writes and syncs the records. The second writes the empty batch that `wal.mark()` requests.
+    // That batch proves to WAL recovery that the records were synced, so damage to them cannot pass for a torn write.
     while let Some(Write { slot, offset, position, .. }) = wal.seal() {
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;
         segment.write_all_at(wal.in_flight(), offset)?;

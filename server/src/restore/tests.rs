@@ -178,7 +178,8 @@ fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_again_by_the_nex
     assert!(!temp.path().join("engine-07").exists() && !temp.path().join("MANIFEST.new").exists());
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made.clone()));
 
-    // After a crash that follows the manifest write, the directory is complete, and the next restore must not clear it.
+    // Simulate a crash after the manifest was written, but before `RESTORING` was removed. The directory is complete,
+    // so a node can use it, and another restore must not clear it.
     fs::write(temp.path().join("RESTORING"), "").unwrap();
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made));
     let again = restore(&file, temp.path(), 2).unwrap_err();
@@ -216,7 +217,8 @@ fn each_refusal_of_a_file_has_its_number() {
     newer[8..12].copy_from_slice(&sum.to_le_bytes());
     fs::write(&file, &newer).unwrap();
     assert_eq!(number(&file), "E126");
-    // The file is intact, but its header and its snapshots name different clusters.
+    // A backup whose header and snapshots name different clusters is reported as damaged (E125), although its checksums
+    // are valid.
     let other = machine_config(ClusterId([8; 16]), CACHE, Secret::new([1; 16]));
     assert_eq!(number(&backup_in(from.path(), other, 1)), "E125");
     assert!(matches!(

@@ -48,8 +48,9 @@ impl Access {
 }
 
 impl Guard {
-    /// Checks a principal's right to a name. A route that answers from a listing needs this, because engines omit
-    /// forbidden names from a listing instead of refusing the request.
+    /// Checks that a principal has the permission `need`. A route that answers from an engine's listing must call this
+    /// itself. Engines silently omit forbidden names from a listing, so the caller would otherwise get no permission
+    /// error.
     pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
         let policy = self.policy.load();
         if principal == PrincipalId::ANONYMOUS

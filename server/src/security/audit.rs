@@ -136,7 +136,8 @@ impl Audit {
         let token = event.token.map(|hash| hash.to_string());
         match &self.sink {
             Sink::Off => {}
-            // Names cannot forge log lines, because both log formats quote and escape `str` fields.
+            // The fields may contain names that a client chose. A line break in one cannot forge a log line, because
+            // both the text and the JSON log format quote and escape `str` fields.
             Sink::Log => {
                 let address = address.map(tracing::field::display);
                 info!(target: LOG_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");

@@ -116,7 +116,8 @@ impl Guard {
                 false => Standing::Anonymous,
             };
         }
-        // Read the generation first, so that a concurrent policy change makes this identity stale and forces a recheck.
+        // Read the generation (the counter of policy and key changes) before the policy. If the policy changes in
+        // between, the identity gets the old generation, so `is_current` fails and it is verified again.
         let (generation, now) = (self.generation(), unix_ms());
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;

@@ -139,7 +139,8 @@ impl Guard {
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
         let reloaded = tls.reload().map_err(|why| why.to_string());
-        // Recheck credentials after a failed reload too, because other files may have changed.
+        // Advance `generation`, which makes connections verify their credentials again. Do so after an error too,
+        // because the files other than the failed one may have been reloaded.
         if reloaded != Ok(false) {
             self.generation.fetch_add(1, Release);
         }

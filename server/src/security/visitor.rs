@@ -205,7 +205,8 @@ impl Drop for Visitor<'_> {
     }
 }
 
-/// True if an HTTP request renews or releases a session, a lock or a delivery. Such requests never wait.
+/// True if an HTTP request renews or releases a session, a lock or a delivery. These requests may exceed the connection
+/// quota. They never block, so they occupy a connection only briefly.
 fn renews_or_releases(method: &Method, path: &str) -> bool {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
     matches!(
@@ -231,7 +232,8 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-/// Compares tokens in constant time, because behind a proxy the connection's previous token may be another caller's.
+/// Compares two tokens in constant time. A request's token is compared with the connection's previous one. Behind a
+/// proxy that may be another caller's token, which timing must not reveal.
 fn is_equal(a: &[u8], b: &[u8]) -> bool {
     let differences = a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b));
     a.len() == b.len() && std::hint::black_box(differences) == 0

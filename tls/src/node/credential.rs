@@ -10,8 +10,8 @@ use wire::auth::{Credential, PrincipalId, TokenHash};
 
 /// The prefix of the credential that a gateway presents when it acts for a principal. The principal follows the prefix.
 const DELEGATION: &[u8] = b"principal:";
-/// The prefixes by which a JWT is recognised: the base64 encodings of the start of a JSON object. The last two encode a
-/// line ending after the opening brace.
+/// The prefixes by which a JWT is recognised. A JWT starts with a JSON object in base64. `ey` results from `{` followed
+/// by a quote or a space, `ewo` from `{` and LF, and `ew0K` from `{` and CRLF.
 const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
 const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";

@@ -24,11 +24,11 @@ pub fn expires_unix_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
 }
 
-/// Returns the node id in a peer's certificate, and the name of the certificate's issuer.
+/// Returns the node id in a peer's certificate, and the name of the certificate's issuer. When a CA is retired, that
+/// name decides which connections are closed.
 ///
-/// A chain with intermediate certificates is refused. When a CA is retired, the issuer's name decides which connections
-/// are closed. The holder of the old CA's key could otherwise sign an intermediate that has the new CA's name, and so
-/// keep its connections.
+/// A chain with intermediate certificates is refused, because it could fake the issuer's name. An attacker with the old
+/// CA's key could sign an intermediate that has the new CA's name, and stay connected after the old CA is retired.
 pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let refused = || untrusted("is not a node's. Let each node issue its own from --node-secret");
     let [certificate] = chain else { return Err(refused()) };

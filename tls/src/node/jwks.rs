@@ -64,7 +64,7 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
             (key, modulus, vec![RS256, RS384, RS512, PS256, PS384, PS512])
         }
         (Some("EC"), Some(curve @ ("P-256" | "P-384"))) => {
-            // The first byte marks an uncompressed point.
+            // Encode the public key as an uncompressed SEC 1 curve point: the byte 4, followed by `x` and `y`.
             let point = [vec![4], field(jwk, "x")?, field(jwk, "y")?].concat();
             let algorithm = if curve == "P-256" { ES256 } else { ES384 };
             (DecodingKey::from_ec_der(&point), point, vec![algorithm])

@@ -30,8 +30,8 @@ impl Verifier {
         validation.set_issuer(&[&settings.issuer]);
         validation.set_audience(&[&settings.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        // The library's expiry check would read the system clock. Instead, `named` checks the claims against the time
-        // that the caller passes.
+        // Disable the library's expiry check, because it reads the system clock. The function `named` checks `exp`
+        // instead, against the time that is passed to `verify`.
         validation.validate_exp = false;
         Ok(Verifier { keys, validation, warnings })
     }

@@ -43,7 +43,8 @@ pub struct State {
     /// The subjects of the node CAs, in DER.
     pub ca_names: Vec<Vec<u8>>,
     pub expiries: Vec<Expiry>,
-    /// The ALPN protocol name that identifies the issuing CA.
+    /// The ALPN name that a client sends if it pins the CA that issued this node's certificate. That client gets the
+    /// `pinning_clients` configuration.
     pinned_protocol: Vec<u8>,
     files_version: u64,
     issued_ms: u64,

@@ -164,7 +164,7 @@ fn a_jwt_that_no_configured_key_signed_is_refused() {
         JwtIssuer::generate("ES256", "one").sign(&claims()),
         JwtIssuer::generate("ES256", "two").sign(&claims()),
         jsonwebtoken::encode(&Default::default(), &claims(), &shared).unwrap(),
-        // The header is {"alg":"none"}.
+        // An unsigned JWT: its header decodes to `{"alg":"none"}`.
         format!("eyJhbGciOiJub25lIn0.{payload}."),
         "eyJ.".to_owned(),
     ] {
@@ -228,8 +228,8 @@ fn removing_a_client_ca_withdraws_only_its_own_certificates() {
     let client_ca = Some(cluster.write("clients.pem", [kept.pem(), removed.pem()].concat()));
     let node = Security::load(Settings { client_ca, ..cluster.settings(true) }, 1).unwrap();
     let sessions = [&kept, &removed].map(|ca| {
-        // Both clients append the certificate of `kept` to their chain. That must not make `kept` the anchor of a
-        // certificate that `removed` signed.
+        // Each client appends the certificate of the CA `kept` to its chain. The client whose certificate was signed by
+        // the CA `removed` must still be attributed to `removed`, and so lose its access with it.
         let (certificate, key) = ca.issue("billing", &[], 600);
         let identity = Some(([certificate, kept.pem()].concat(), key));
         let connector = Connector::new(Trust::Fingerprints(node.fingerprints()), identity);

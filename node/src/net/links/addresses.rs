@@ -103,8 +103,8 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Creates the book from the `configured` addresses, which are tried first, and those that the cluster has stored.
-    /// Looks every name up once. A failed lookup is not an error.
+    /// Creates the address book, and resolves every host name once. A failed lookup is not an error. `configured` has
+    /// the addresses from `--peers`, which are tried first. `peers` has the addresses from the cluster's member list.
     ///
     /// # Errors
     /// When the resolver's thread can't be started.
@@ -258,7 +258,7 @@ mod tests {
         for port in [1, 2, 1] {
             let tried = book.get(NodeId(2)).unwrap();
             assert_eq!(tried.port(), port);
-            // Two threads report the same failure.
+            // Report the same failure twice, as two threads might. The book must advance by only one address.
             book.mark_stale(NodeId(2), tried);
             book.mark_stale(NodeId(2), tried);
         }

@@ -1,5 +1,6 @@
-//! Links to the other nodes. Engine k of this node is linked to engine k of each peer that has as many engines. To any other peer
-//! it may have several links ([`Pairing`]). The engine counts a peer as linked while all of them are up.
+//! Links to the other nodes. If a peer has as many engines as this node, engine k is linked to the peer's engine k.
+//! Otherwise an engine may have links to several of the peer's engines ([`Pairing`]). An engine treats a peer as up
+//! only while all of its links to that peer are up.
 //!
 //! # How it works
 //!
@@ -12,14 +13,15 @@
 //! engine. A node whose disk was wiped has a new incarnation and is refused, because it has forgotten its votes. A peer's new
 //! connection replaces its old one: the peer has restarted, or has noticed a failure first.
 //!
-//! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The member list is not used
-//! for that, because it learns a node's new count only over that node's links.
+//! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The count in
+//! the member list cannot be used, because the list is updated only after the peer has reported its new count, and that
+//! report needs working links.
 //!
 //! The expected peers follow the membership ([`Identity::update_members`], [`Links::follow`]). A new member gets links, and a removed
 //! one loses them. A member whose data directory was replaced loses them until it connects with the new incarnation.
 //!
-//! A member that missed the bootstrap, or was just added, does not know that it is one. It is informed by a
-//! [`Nodes`](wire::peer::Nodes) and a [`Birth`](wire::peer::Birth) frame.
+//! A node that missed the bootstrap, or was just added, does not know that it is a member. It is sent the member list
+//! ([`Nodes`](wire::peer::Nodes)) and the bootstrap record ([`Birth`](wire::peer::Birth)).
 //!
 //! # Invariants
 //!
@@ -266,8 +268,8 @@ impl Links {
         self.live().filter(|link| link.is_up).count()
     }
 
-    /// Returns the peers to which engine 0 has a live link. Returns `None` if engine 0 runs on another thread, or if no
-    /// link has gone up or down since the last call.
+    /// Returns the peers to which engine 0 has a link that is up. Returns `None` if engine 0 runs on another thread, or
+    /// if no link has gone up or down since the last call.
     pub fn take_linked(&mut self) -> Option<BTreeSet<NodeId>> {
         if !std::mem::take(&mut self.changed) || !self.engines.contains(&0) {
             return None;

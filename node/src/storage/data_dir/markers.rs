@@ -20,8 +20,8 @@ pub(super) const SECURITY: &str = "SECURITY";
 const STOPPED: &str = "STOPPED";
 
 impl DataDir {
-    /// Reads the record of how the directory joined its cluster. An unreadable record is not an error: it only disables
-    /// the checks that depend on the origin.
+    /// Reads the file `ORIGIN`, which records how the cluster was created. An unreadable file is logged and treated as
+    /// missing, which only disables the checks that depend on the origin.
     pub fn origin(&self) -> Origin {
         let parse = |words: &[&str]| match words {
             ["implicit"] => Some(Origin::Implicit),

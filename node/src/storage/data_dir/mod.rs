@@ -84,7 +84,8 @@ pub struct Manifest {
     /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If it is empty, the
     /// members are the initial ones.
     pub nodes: Vec<u8>,
-    /// The engines that were reset after damage, in ascending order. They must not bootstrap a Raft group.
+    /// The engines that were reset to an empty WAL after damage, in ascending order. They must not bootstrap a Raft
+    /// group again, because they have lost their votes.
     pub renewed: Vec<u32>,
 }
 
@@ -212,7 +213,7 @@ pub enum DirError {
         path: PathBuf,
         /// The cluster id in the manifest.
         kept: ClusterId,
-        /// The peers' answers.
+        /// A description of what the nodes in `--peers` answered.
         why: String,
     },
     /// The manifest is damaged.
@@ -444,8 +445,8 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
-    /// Marks the directory as being restored, and removes the files of an interrupted restore. Until
-    /// [`DataDir::end_restore`], a node can start from the directory only if a manifest exists.
+    /// Creates the marker file `RESTORING`, and removes the files of an earlier, interrupted restore. A node that finds
+    /// the marker but no manifest refuses to start. [`DataDir::end_restore`] removes the marker.
     ///
     /// # Errors
     /// [`DirError::NotEmpty`] if the directory has any other files; [`DirError::Io`] or [`DirError::Permission`] if a

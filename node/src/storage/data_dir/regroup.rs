@@ -269,8 +269,8 @@ impl SegmentFiles<'_> {
     }
 }
 
-/// The free disk space that regrouping requires, in segments. It is the larger of two amounts: the size of all staged
-/// WALs, and the maximum size to which the additional engines' WALs can grow.
+/// Returns the free disk space that a change of the engine count requires, in segments. It is the larger of two
+/// amounts: the total size of the new `wals`, and `segments_max` for each added engine, whose WAL can grow that far.
 fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 {
     let staged = wals.iter().map(|wal| u64::from(wal.segments.max(segments::SEGMENTS_MIN))).sum();
     let added = (wals.len() as u64).saturating_sub(old_engines.into());

@@ -27,7 +27,7 @@ impl Found {
         self.0.each_ref().map(Option::as_deref)
     }
 
-    /// True if the engine may start without a WAL, because the copies of the high-water mark record no write.
+    /// True if the engine may start with a new, empty WAL: no high-water mark is stored, or its position is zero.
     pub fn allow_new(&self) -> bool {
         let stored = read(self.copies());
         stored.is_ok_and(|it| it.is_none_or(|mark| mark.position == Position::ZERO))
@@ -85,8 +85,8 @@ fn make(path: &Path, mark: HighWaterMark) -> io::Result<File> {
     Ok(file)
 }
 
-/// Removes the copy of the mark that is outside the engine's directory, for a repair. The inner copy needs no removal,
-/// because the repair moves the whole directory away.
+/// Removes the copy of the high-water mark that is outside the engine's directory, for a repair. The inner copy needs
+/// no removal, because the repair moves the whole directory away.
 ///
 /// # Errors
 /// Any error from the operating system.

@@ -17,13 +17,15 @@
 //!   must consist of 4 KiB folios, because a store dirties a whole folio, and with large folios each sync writes a megabyte.
 //!   The segment is therefore prepared with small writes, and mapped with `MADV_RANDOM`.
 //!
-//! The exception is a new WAL's two sparse segments ([`segments::ensure_sparse`]), where a write may have to allocate blocks. Both
-//! kinds of sync cover that allocation. The mapped writer uses `pwrite` there, because on a full disk a store would raise SIGBUS.
+//! A new WAL's first two segments are not allocated in advance. They are sparse ([`segments::ensure_sparse`]), so a
+//! write to them may have to allocate blocks. Both `RWF_DSYNC` and `fdatasync` make that allocation durable. The mapped
+//! writer uses `pwrite` on a sparse segment, because on a full disk a store to the mapping would raise SIGBUS.
 //!
 //! [`trial`](trial::trial) selects the faster writer for a directory.
 //!
-//! A write may carry a high-water mark. After the write is synced, the mark overwrites the first copy and is synced, and then
-//! the second copy. Only then is the write reported.
+//! A write may carry a high-water mark: a position that the WAL is known to have reached, stored in two files. After
+//! the write is synced, the mark is written and synced to the first file, and then to the second. Only then is the
+//! write reported as durable.
 //!
 //! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as damage
 //! ([`segments::map`]). The mapped writer can still hit one when it stores into a page that has left the page cache. That ends
@@ -134,7 +136,7 @@ impl Wal {
     /// Opens every segment of an engine for writing.
     ///
     /// # Errors
-    /// When the directory can't be read, or a segment can't be opened or has another size.
+    /// When the directory can't be read, a segment can't be opened, or a segment's size is not `segment_bytes`.
     pub fn open(engine_dir: &Path, writer: Writer, segment_bytes: u64) -> io::Result<Wal> {
         let mut wal = Wal {
             engine_dir: engine_dir.to_path_buf(),
@@ -152,10 +154,10 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens a segment, or reopens it after it was recycled.
+    /// Opens the segment in `slot`, or reopens it after it was recycled.
     ///
     /// # Errors
-    /// When it can't be opened or has another size than it should.
+    /// When the segment can't be opened, or has the wrong size.
     pub fn reopen(&mut self, slot: u32) -> io::Result<()> {
         let path = segments::path(&self.engine_dir, slot);
         let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };
@@ -255,7 +257,7 @@ impl Wal {
             let files =
                 self.high_water_files.as_ref().expect("the high-water mark's files are set");
             let file = &files[in_flight.copies];
-            // Write one copy of the mark at a time, so that a torn write leaves the other copy intact.
+            // Write one copy of the high-water mark at a time, so that a torn write leaves the other copy intact.
             let kept = file.write_all_at(&high_water.to_bytes(), 0);
             return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
                 Ok(()) => {

@@ -132,8 +132,8 @@ pub fn create_sparse(
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
         let filled = match (is_sparse(&file.metadata()?), slot) {
-            // This file system does not report holes, so the writer would assume that the file is fully allocated.
-            // Zero-fill all of it.
+            // The new file has no data, yet `is_sparse` is false, so this file system does not report holes. The WAL
+            // writer would treat the file as fully allocated. Zero-fill all of it, so that it really is.
             (false, _) => segment_bytes,
             (true, 0) => start_bytes(segment_bytes),
             (true, _) => return Ok(()),
@@ -230,7 +230,7 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
 /// error. Reading that sector through the mapping would raise SIGBUS, and crash the node at every start.
 ///
 /// # Errors
-/// When it can't be opened, read or mapped, or has another size than it should.
+/// When the file can't be opened, read or mapped, or its size is not `bytes`.
 pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
@@ -238,7 +238,8 @@ pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     // sync before a vote or an acknowledgement depends on it.
     file.sync_data()?;
     if writer == Writer::Mapped {
-        // The page cache may hold large folios. Drop them, and read the file again in a way that creates 4 KiB folios.
+        // Drop the file from the page cache, and reload it with `POSIX_FADV_WILLNEED`, which creates 4 KiB folios. The
+        // cache may hold large folios now. A store dirties a whole folio, so each sync would then write far more data.
         drop_page_cache(&file);
         for at in (0..bytes).step_by(AHEAD_BYTES as usize) {
             advise(&file, at, AHEAD_BYTES, libc::POSIX_FADV_WILLNEED);

@@ -240,7 +240,8 @@ fn a_trial_names_both_writers_and_leaves_nothing() {
 
 #[test]
 fn what_the_disk_can_not_read_is_an_error_and_no_signal() {
-    // Nothing is mapped at address 0, so a read there fails like a bad sector.
+    // Use `/proc/self/mem` as a file with a bad sector. Nothing is mapped at address 0, so a read at offset 0 fails
+    // with `EIO`.
     let bad = File::open("/proc/self/mem").unwrap();
     let error = segments::read_through(&bad, SEGMENT).unwrap_err();
     assert!(matches!(error, segments::ReadError::Lost { offset: 0 }), "{error:?}");
@@ -353,8 +354,8 @@ fn a_failed_write_latches() {
     }
 }
 
-/// If the kernel's page cache used large folios for the segment, each sync would write a megabyte, and the mapped
-/// writer would be useless.
+/// The segment must be cached in 4 KiB folios (page cache units). A store dirties a whole folio, so with large folios
+/// the sync of one page would write a megabyte.
 #[test]
 fn a_small_sync_of_the_mapped_writer_writes_little() {
     fn written() -> u64 {

@@ -102,7 +102,7 @@ pub fn check_direct(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// Any error from the operating system.
 pub fn is_known_to_sync(dir: &Path) -> io::Result<bool> {
-    // The type of `f_type` depends on the architecture. Its value is never negative.
+    // The integer type of `f_type` depends on the architecture, hence `try_from`. The value is never negative.
     let kind = rustix::fs::statfs(dir)?.f_type;
     Ok(u64::try_from(kind).is_ok_and(syncs))
 }
@@ -111,11 +111,11 @@ fn syncs(kind: u64) -> bool {
     KNOWN_TO_SYNC.contains(&kind)
 }
 
-/// Returns the writer to use for a directory whose manifest names the writer `stored`.
+/// Returns the WAL writer to use in `dir`. That is normally `stored`, the writer named in the manifest.
 ///
 /// An older build may have chosen the direct writer on a file system that is not known to sync direct writes. In that
-/// case this logs a warning and returns the mapped writer. If `configured` is true, the operator has set `--wal
-/// direct`, so it only warns.
+/// case this logs a warning and returns the mapped writer. If the operator has set `--wal direct` (`configured`), it
+/// logs a warning but keeps the direct writer.
 pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     if stored == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
         return stored;

@@ -64,8 +64,11 @@ impl Packer<'_> {
         self.out.push(&bits.to_be_bytes()[8 - width..])
     }
 
-    /// Appends the type marker and length of a string, array or map. A length below `short_limit` is added to the
-    /// marker `short`. A larger one follows the marker `long` in 2 bytes, or the marker `long + 1` in 4 bytes.
+    /// Appends the type marker and length of a string, array or map, in the shortest of three forms:
+    ///
+    /// - A length below `short_limit` is the single byte `short + length`.
+    /// - A length below 65,536 is the marker `long`, followed by 2 bytes.
+    /// - A larger length is the marker `long + 1`, followed by 4 bytes.
     fn header(&mut self, length: usize, short: u8, short_limit: usize, long: u8) -> Result<()> {
         match length {
             _ if length < short_limit => self.out.push(&[short + length as u8]),

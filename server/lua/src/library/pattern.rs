@@ -55,7 +55,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Matches the rest of the pattern at an offset, and returns where the match ends. A failure leaves the captures unchanged.
+    /// Matches `pattern` against the subject from offset `at`, and returns the offset at which the match ends. If there
+    /// is no match, `captures` is left unchanged.
     fn run(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Result<Option<usize>> {
         if depth > MAX_DEPTH {
             return fail("pattern too complex");
@@ -193,7 +194,8 @@ impl<'a> Matcher<'a> {
         }
         let (set, rest) = split_class(pattern)?;
         self.meter.tick(set.len())?;
-        // The positions before and after the subject are treated as zero bytes.
+        // `%f[set]` matches where the previous byte is outside the set and the next is inside it. Positions outside the
+        // subject string count as zero bytes.
         let inside = |at: usize| in_class(set, self.subject.get(at).copied().unwrap_or(0));
         Ok(((!inside(at.wrapping_sub(1)) && inside(at)).then_some(at), rest))
     }

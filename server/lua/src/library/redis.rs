@@ -42,7 +42,8 @@ fn reply_table(call: &Call, tag: &str, text: fn(&[u8]) -> Vec<u8>) -> Result<Tab
     call.lua.create_table_from([(tag, call.lua.create_string(text)?)])
 }
 
-/// Normalizes the text given to `redis.error_reply`. The first word is the error code, unless it is the only word.
+/// Normalizes the text given to `redis.error_reply`: removes a leading `-` and trailing line breaks. The first word
+/// serves as the error code, so a text of only one word gets the prefix `ERR`.
 fn error_text(given: &[u8]) -> Vec<u8> {
     let mut text = given.strip_prefix(b"-").unwrap_or(given);
     while let [rest @ .., b'\r' | b'\n'] = text {

@@ -22,7 +22,7 @@ enum Results {
     Find,
     /// For `string.match`: the captures, or the whole match if the pattern has no captures.
     Match,
-    /// The bounds of the match, followed by the same values as for `Match`.
+    /// For `scan`: the bounds of the match, followed by the same values as for `Match`.
     Scan,
 }
 

@@ -67,7 +67,10 @@ fn assert_replies_contain(cases: &[(&str, &str)]) {
     }
 }
 
-/// Runs a script that makes its own assertions. It can call `fails(text, function, ...)` and `same(expected, ...)`.
+/// Runs a script that makes its own assertions, with two helpers:
+///
+/// - `fails(text, function, ...)` asserts that the call raises an error that contains `text`.
+/// - `same(expected, ...)` asserts that the other arguments, joined by spaces, equal `expected`.
 #[track_caller]
 fn assert_passes(source: &str) {
     const HELPERS: &str = "local function fails(text, ...) local ok, e = pcall(...) \

@@ -104,7 +104,8 @@ pub(super) fn script(args: &[Bytes], _: Context) -> Parsed {
         }
         (b"flush", mode) => flush(mode, Command::Script(ScriptCommand::Flush))
             .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-        // `SCRIPT KILL` never kills anything: a script blocks no other client, and is aborted at its time limit.
+        // `SCRIPT KILL` always replies that no script is running. Killing is unnecessary here, because a script blocks
+        // no other client, and is aborted at its time limit.
         (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
         (b"load" | b"exists" | b"kill", _) => {
             Err(errors::arity(&format!("script|{}", errors::quote(&name))))

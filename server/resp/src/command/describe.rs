@@ -16,7 +16,7 @@ pub(super) fn command(args: &[Bytes], cx: Context) -> Parsed {
             Reply::Array(asked.iter().map(|it| Spec::find(it).map_or(Reply::Null, info)).collect())
         }
         (b"count", []) => Reply::Integer(COMMANDS.len() as i64),
-        // An empty map tells tools to use their own help texts.
+        // `COMMAND DOCS` returns an empty map, which makes tools fall back to their own help texts.
         (b"docs", _) => Reply::Map(Vec::new()),
         (b"list", []) => names(&|_| true),
         (b"list", [option, by, value]) if is(option, "filterby") => {
@@ -67,7 +67,8 @@ fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
     if !spec.takes(frame.len()) {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
-    // Skip `COMMAND` itself: it has no keys, and a repeated `COMMAND GETKEYS` would recurse once per repetition.
+    // Do not parse `frame` if it is itself a `COMMAND`, which has no keys anyway. Otherwise the input `COMMAND GETKEYS
+    // COMMAND GETKEYS ...` would recurse once per repetition.
     let keys = match Some(spec).filter(|it| it.name != "command").map(|it| it.parse(frame, cx)) {
         Some(Ok(Command::Data(data))) => {
             data.parts.iter().flat_map(|it| it.keys()).cloned().collect()

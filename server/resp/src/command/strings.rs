@@ -18,8 +18,8 @@ pub(super) fn each<T>(
     combine: Combine,
     part: impl FnMut(T) -> Result<Part, Reply>,
 ) -> Parsed {
-    // Allocate the exact capacity. Collecting into a `Result` loses the length, and would allocate room for at least
-    // four parts.
+    // Use a loop, so that `parts` gets the exact capacity. Collecting into a `Result` ignores the iterator's length,
+    // and would allocate room for at least four parts.
     let items = items.into_iter();
     let mut parts = Vec::with_capacity(items.size_hint().0);
     for part in items.map(part) {

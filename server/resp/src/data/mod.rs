@@ -53,7 +53,8 @@ impl Data {
         Data { parts: vec![part], combine: Combine::Last }
     }
 
-    /// True if the command deletes keys, as a client does to release a Redis lock.
+    /// True if the command deletes keys, as `DEL` does. A client may be releasing a Redis lock with it, so the session
+    /// must not let it overtake that client's earlier writes.
     pub fn deletes(&self) -> bool {
         matches!(self.parts[0].op(), Some((_, Op::Delete)))
     }

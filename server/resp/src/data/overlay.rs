@@ -58,16 +58,18 @@ impl FromIterator<(Bytes, Stored)> for Overlay {
 }
 
 impl Overlay {
-    /// Whether a watched key still has this version, and no earlier transaction on this overlay has changed it.
+    /// Marks `key` as watched. Returns true if it still has `version`, and no earlier transaction on this overlay has
+    /// changed it.
     pub fn is_unchanged(&mut self, key: &[u8], version: u64) -> bool {
         let slot = self.slot(key);
         slot.is_watched = true;
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// Returns the operations that commit the changes atomically, or an empty list if nothing has changed. `mark` is
-    /// the shard's watermark when the entries were fetched. The commit checks that each absent watched key has stayed
-    /// absent since that watermark.
+    /// Returns the operations that commit the changes atomically, or an empty list if nothing has changed.
+    ///
+    /// `mark` is the watermark from the reply that fetched the entries: the point in the shard's history at which they
+    /// were read. If a watched key was absent, the commit checks that it has not existed since that point.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();

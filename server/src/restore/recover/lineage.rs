@@ -60,9 +60,11 @@ impl Survivor {
         Ok(())
     }
 
-    /// Returns the survivors' states from which `group` can be recovered: its own states, and those of ancestor shards
-    /// that still contain all its names. Its own states come first, then its parent's, and so on. Among the states of
-    /// one shard, this node's comes first.
+    /// Returns the survivors' states from which `group` can be recovered. These are the states of `group` itself, and
+    /// those of shards that it was split from, if they still contain all of its names.
+    ///
+    /// The states of `group` come first, then those of its parent, and so on. For each shard, this node's state
+    /// precedes those of the other survivors.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
         let parent = |group: &GroupId| {
             let (shard, initial_shards) = (group.shard()?, self.manifest.shards);

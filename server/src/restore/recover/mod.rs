@@ -121,15 +121,15 @@ pub struct Survivor {
     layout: Layout,
     /// This node's recovered state of each group in the layout, and of any child shard of an unfinished split.
     groups: BTreeMap<GroupId, Salvaged>,
-    /// The other survivors, from `--with`. In a merge, this node is source 0 and the others follow.
+    /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and `others[i]` is `i + 1`.
     others: Vec<OtherSurvivor>,
     /// The time of the last write to this node's WALs, in Unix microseconds. If a file in `--with` is older, its time
     /// is used instead. This becomes the backup's timestamp.
     written_us: u64,
 }
 
-/// Maps each group to the outcome of its merge, the survivor's state that was chosen, and the size of its page files in
-/// bytes.
+/// The result of a dry run of the recovery. For each group it has the outcome of merging the survivors' data, the state
+/// that was chosen, and the size of the group's page files in bytes.
 pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
 
 /// Runs `tercetd recover`, and passes the text of its report to `print`.

@@ -82,8 +82,8 @@ fn a_crash_before_the_commit_leaves_the_old_engines() {
 
 #[test]
 fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
-    // Each staged engine needs two renames: its directory and its high-water mark. Any subset of the renames may
-    // survive a power failure.
+    // Each of the two staged engines needs two renames: its directory and its high-water mark. Any subset of the four
+    // may survive a power failure, so try them all. `moved` has a bit set for each rename that survived.
     for moved in 0..1 << 4 {
         let temp = TempDir::new();
         let (dir, manifest) = directory(&temp);
