@@ -66,8 +66,10 @@ fn under(mut command: Command, fake: &Fake, dir: &TestDir, script: &str) -> Comm
     command
 }
 
-/// Keeps child processes from inheriting SIGINT and SIGHUP as ignored, as they would under `make test &` or `nohup`. It
-/// installs handlers, because `exec` resets a handled signal to its default action.
+/// Ensures that child processes do not ignore SIGINT or SIGHUP.
+///
+/// Under `make test &` or `nohup`, the test process starts with one of these signals ignored, and its children would
+/// inherit that. This function installs a handler instead, which `exec` resets to the signal's default action.
 pub fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -347,7 +349,8 @@ fn a_command_under_nohup_outlives_its_terminal() {
     assert_eq!(dir.text("alive"), "alive\n");
 }
 
-/// A script that counts SIGINTs until the file `go` exists. It never sleeps, so that two signals do not coalesce.
+/// A script that counts SIGINTs until the file `go` exists. It busy-waits, because a shell defers traps during `sleep`,
+/// and would count two signals in one sleep as one.
 const COUNTER: &str = "trap 'echo x >> got' INT; echo $$ > up; while [ ! -e go ]; do :; done";
 
 /// Stops the [`COUNTER`] script, and returns the number of SIGINTs that it received.
@@ -375,8 +378,8 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
         let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("job-{round}")));
         let (mut keys, path) = terminal();
         let side = || File::options().read(true).write(true).open(&path).unwrap();
-        // A shell with job control runs the tool as a foreground process group. The shell keeps running when the tool
-        // stops.
+        // `set -m` enables job control, so that the shell runs `tercet` as a foreground process group. The final loop
+        // keeps the shell running after `tercet` is stopped, until the test removes the file `tool`.
         let shell = "set -m; sh -c 'echo $$ > tool; exec \"$@\"' sh \"$@\"; while [ -e tool ]; do sleep 0.05; done";
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);

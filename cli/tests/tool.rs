@@ -112,7 +112,8 @@ fn a_message_whose_reader_has_gone_is_not_acknowledged() {
         assert_eq!(code(&pop.args(json).stdout(full).output().unwrap()), 7);
         assert!(fake.seen(QueueAck::KIND).is_empty());
     }
-    // Without --ack the message also goes back to the queue, as nobody has read its ID and delivery number.
+    // A pop without `--ack` must also return the message to the queue if its output fails, because nobody has the ID
+    // and delivery number needed to acknowledge it. Closing the session returns it.
     assert_eq!(code(&run(&fake, &["queue", "push", "q", "three"])), 0);
     let closed = fake.seen(SessionClose::KIND).len();
     let popped = tercet(&fake, &["queue", "pop", "q"]).stdout(closed_pipe()).output().unwrap();
@@ -193,7 +194,7 @@ fn an_inherited_ignored_sighup_stays_ignored() {
     let mut child = command.stdin(nowhere()).stdout(nowhere()).stderr(nowhere()).spawn().unwrap();
     eventually("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
     send(&child, Signal::HUP);
-    // SIGTERM terminates the process, which shows that it survived the first signal.
+    // Check that SIGHUP was ignored: the process must still be alive to die of SIGTERM.
     send(&child, Signal::TERM);
     assert_eq!(ended_by(&mut child), Some(Signal::TERM.as_raw()));
 }

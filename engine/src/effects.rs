@@ -284,7 +284,8 @@ pub enum Note {
         /// The size of the message bodies, in bytes.
         bytes: u64,
     },
-    /// Partitions have stopped delivering, because their circuit breaker tripped or their dead-letter queue is full.
+    /// Queue partitions have stopped delivering, because their circuit breaker tripped or their dead-letter queue is
+    /// full.
     QueuesHalted {
         /// The Raft group that stores the partitions.
         group: GroupId,
@@ -397,7 +398,8 @@ impl Outbox {
             self.buffers.resize_with(at + 1, Vec::new);
         }
         let buffer = &mut self.buffers[at];
-        // An empty buffer is not in `dirty` yet. The caller appends at least one byte, so `to` is added only once.
+        // Add `to` to `dirty` when its buffer is still empty. This creates no duplicates, because the caller appends at
+        // least one byte before the next call.
         if buffer.is_empty() {
             self.dirty.push(to);
         }

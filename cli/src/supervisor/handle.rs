@@ -40,7 +40,8 @@ impl Supervisor {
         command: &[OsString],
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
-        // Inherit the supervisor's descendants if it is killed.
+        // Become a subreaper: if the supervisor is killed, its descendants become children of this process, and
+        // `end_orphans` can kill them.
         process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut process = Command::new("/proc/self/exe");
@@ -96,8 +97,8 @@ impl Supervisor {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
         drop(child_ends);
-        // The supervisor installs handlers for the `ENDING` signals before it starts the command. So if one of them
-        // killed the supervisor, the command never ran.
+        // Report `NotStarted` if a termination signal (`ENDING`) killed the supervisor. The supervisor installs
+        // handlers for those signals before it starts the command, so they can kill it only before the command runs.
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
         if report.is_none() {

@@ -34,7 +34,7 @@ impl Moment {
 /// A message from the `tercet` process to the supervisor process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// The lock or the message is guaranteed to be held until this time.
+    /// Sets the command's deadline: the time until which its lock or queue message is guaranteed to be held.
     Held(Moment),
     /// Send this signal to the command.
     Signal(i32),

@@ -94,7 +94,8 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
-    // Check the deadline first, because this process may have been suspended since the tool started it.
+    // Do not start the command if its deadline has already passed, unless `--on-lost warn` was given. This process may
+    // have been suspended since it was started.
     let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
         true => Err(Report::NotStarted),
         false => start(command),
@@ -123,8 +124,9 @@ fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Mome
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
             Order::Held(newer) => until = Some(newer),
-            // Queue other orders without blocking, because nothing reads the channel yet. If the channel is full, the
-            // order repeats an earlier one and can be dropped.
+            // Pass other orders to the main loop with `try_send`, because nothing reads the channel yet and `send`
+            // could block forever. A full channel drops the order. There are only a few distinct orders, so a dropped
+            // one is most likely a duplicate.
             other => drop(events.try_send(Event::Order(other))),
         }
     }
@@ -239,8 +241,8 @@ impl Supervised {
 
     /// Begins termination by sending SIGTERM to all descendants. Later calls do nothing.
     ///
-    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. Otherwise the command's SIGTERM handler
-    /// could make it exit with a success status.
+    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just before the SIGKILL
+    /// could let the command's handler exit with a success status.
     fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
         if self.ending.is_some() {
             return Ok(());

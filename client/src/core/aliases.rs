@@ -1,5 +1,5 @@
-//! Compatibility with released versions: the core's type and method names, as hidden aliases. New
-//! code does not use them.
+//! Hidden aliases for the type and method names that released versions of the core export. They keep existing
+//! applications compiling. New code does not use them.
 
 use super::{
     CachedEntries, CallId, ConnectionError, Core, Moment, Numbering, SessionId, SessionKey,

@@ -31,10 +31,10 @@
 //! # Invariants
 //! - A call that changes state keeps its (session, sequence) pair across all attempts.
 //! - A call finishes exactly once, which frees its slot in the window.
-//! - A call that may obtain a lock or a message is tracked until it is answered, even if its caller
-//!   has abandoned it. What it obtains is then returned.
-//! - A call that returns something is tracked until it is answered or the session ends. It has
-//!   reserved capacity in the window and in a connection's credit.
+//! - A call that may obtain a lock or a message is tracked until it is answered, even if its caller has abandoned it.
+//!   The core releases whatever an abandoned call obtains.
+//! - A call that releases a lock or a message is tracked until it is answered or the session ends. It has reserved
+//!   capacity in the window and in a connection's credit.
 //! - Equal inputs give equal outputs. Randomness comes from a seed, and no hash table is used.
 //!
 //! # Left to the driver
@@ -207,8 +207,8 @@ pub struct Core<A> {
     layout: Layout,
     /// The shard count at the cluster's bootstrap, once a node has reported it.
     bootstrap_shards: Option<u32>,
-    /// Maps an address to the (node id, engine count) in its latest welcome. That count overrides the topology's, which
-    /// may be outdated.
+    /// Maps an address to the node id and engine count from the latest `Welcome` received there. This count overrides
+    /// the one in the cluster map, which may be outdated.
     engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
     /// In a one-node cluster, the node's id and the address at which it answered. This address replaces the advertised
     /// one, which may be unreachable through a port mapping or from another network.
@@ -222,7 +222,8 @@ pub struct Core<A> {
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     backoffs: BTreeMap<Arc<str>, Backoff>,
-    /// The core's own sessions, followed by the proxied sessions.
+    /// The core's own sessions, followed by the proxied sessions, which a gateway uses on behalf of its callers.
+    /// Indexed by `SessionKey`.
     sessions: Vec<Session>,
     proxied: ProxiedSessions,
     waits: WaitSessions,
@@ -415,7 +416,8 @@ impl<A: ShardRequest> Core<A> {
         self.out.finished.pop_front()
     }
 
-    /// Returns the next connection with output to send, and removes it from the list of such connections.
+    /// Returns the next connection that has new output. The connection is not returned again until more output is
+    /// written to it.
     pub fn next_to_send(&mut self) -> Option<LinkId> {
         while let Some(id) = self.out.dirty.pop() {
             if let Some(link) = self.links.get_mut(id.0) {

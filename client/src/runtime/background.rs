@@ -6,8 +6,9 @@
 //!
 //! # Invariants
 //! - A background future does not block.
-//! - Waking one runs its code. So a service holds none of its mutexes while it spawns a future,
-//!   wakes one or makes a call, which may complete other calls.
+//! - A service holds none of its mutexes while it spawns a future, wakes one or makes a call. Each of these may poll a
+//!   background future on the current thread, and that future may need the same mutex. Making a call does so when it
+//!   completes other calls.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -26,7 +27,7 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     Arc::new(Job { future: Mutex::new(Some(Box::pin(future))), wakes: AtomicUsize::new(0) }).wake();
 }
 
-/// Returns false while this thread polls or drops one of the library's futures.
+/// Returns whether the current thread may block. It may not while it polls or drops one of the library's futures.
 pub(crate) fn may_block() -> bool {
     MAY_BLOCK.get()
 }

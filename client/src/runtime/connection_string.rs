@@ -29,8 +29,8 @@ const HIDDEN: &str = "***";
 /// | `token-file` | a file with the token, or with a connection string that has it, in place of `TOKEN@` |
 /// | `cert`, `key` | the PEM files of a client certificate |
 ///
-/// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and
-/// credentials can be replaced while the client runs. Its addresses stay, and it never drops TLS.
+/// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and credentials can be
+/// replaced while the client runs. A reload never changes the client's addresses or turns TLS off.
 /// [`Transport::file_error`] reports a file that has become unusable.
 ///
 /// In `@FILE`, relative paths start at that file's directory. Values may be
@@ -362,7 +362,8 @@ impl fmt::Debug for ConnectionString {
     }
 }
 
-/// Joins items with commas. This also restores a connection string that was split at its commas.
+/// Joins items with commas. If the application split a `tercets://` URL at its commas, as it would an address list,
+/// this restores the URL.
 pub(super) fn joined<A: Into<String>>(items: impl IntoIterator<Item = A>) -> String {
     items.into_iter().map(Into::into).collect::<Vec<String>>().join(",")
 }

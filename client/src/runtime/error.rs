@@ -27,7 +27,7 @@ pub enum Error {
         node: String,
         /// The node's explanation.
         text: String,
-        /// The state that caused the refusal, if the node reported it.
+        /// Details of what caused the refusal, such as a lock's holder, if the node reported any.
         detail: Option<Detail<'static>>,
     },
     /// The deadline passed, and the call was not applied.

@@ -1,8 +1,8 @@
-//! The client's own permissions, which determine the prefix of names that the library generates, such as fill locks and
-//! reply queues.
+//! Looks up the client's own permissions, to choose names for the locks and queues that the library creates itself.
+//! Examples are the lock that guards a cache fill, and a reply queue.
 //!
-//! Such a name is in a shared namespace, like `fill/…`, if the principal may use it there. Otherwise
-//! it is `PREFIX.tercet/fill/…`, under a prefix on which the principal has the necessary verbs.
+//! The library uses a shared namespace, like `fill/…`, if the client has access to it. Otherwise it uses
+//! `PREFIX.tercet/fill/…`, where `PREFIX` is a prefix on which the client has the necessary permissions.
 
 use super::background::{Promise, spawn};
 use super::call::{Op, Outcome, OwnedReply};
@@ -66,7 +66,8 @@ impl Grants {
         verbs.iter().all(|verb| self.rights.allows(*verb, name))
     }
 
-    /// Returns the prefixes on which all of `verbs` are allowed, except those that extend another such prefix.
+    /// Returns the shortest prefixes on which all of `verbs` are allowed. For example, `a/b/` is left out if `a/`
+    /// qualifies.
     pub fn prefixes(&self, verbs: &[Verb]) -> Vec<&[u8]> {
         let mut widest: Vec<&[u8]> = Vec::new();
         for prefix in &self.prefixes {
@@ -77,8 +78,8 @@ impl Grants {
         widest
     }
 
-    /// Returns `name` placed under the prefix on which all of `verbs` are allowed. Fails unless there is exactly one
-    /// such prefix. It does not choose among several, because other tenants may share one of them.
+    /// Returns `PREFIX.tercet/NAME`, where `PREFIX` is the prefix on which all of `verbs` are allowed. Fails unless
+    /// exactly one prefix qualifies, because a choice among several might pick one that other tenants share.
     pub fn private_name(
         &self,
         verbs: &[Verb],
@@ -113,8 +114,8 @@ impl Grants {
         let OwnedReply::Value { version: principal, value } = outcome?.reply else {
             unreachable!("the core has checked the answer's kind")
         };
-        // A later release's policy may fail to decode. Use the shared namespaces then, and let the nodes allow or deny
-        // each request.
+        // A policy from a later release may fail to decode. Treat the client as anonymous then: it uses shared
+        // namespaces such as `fill/`, and the nodes still allow or deny each request.
         let Ok(policy) = Policy::decode(&value) else { return Ok(Grants::anonymous()) };
         let permissions = policy.roles.iter().flat_map(|role| &role.permissions);
         let prefixes = permissions.map(|it| it.prefix.clone()).collect();

@@ -1,7 +1,8 @@
-//! The reference to a client that services hold. Its methods that make calls are in `submit`.
+//! `Handle`, the reference to a client that locks, queues and caches hold. Its methods that make calls are in
+//! `submit.rs`.
 //!
-//! A `Handle` adds a session to the client's shared state. Only values that the application holds
-//! reference it, and dropping the last one stops the client.
+//! A `Handle` pairs the client's shared state with the session in which to make calls. Only values that the application
+//! holds refer to it, so dropping the last of them stops the client.
 
 use super::background::may_block;
 use super::clock::Moment;
@@ -32,7 +33,8 @@ pub(crate) struct Handle {
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// True once a call has had to fall back to a request from an older feature level.
+    /// True once an acquire has fallen back to the legacy request, because the cluster's feature level was too low.
+    /// Later acquires then fall back without first waiting for the level to rise.
     pub has_fallen_back: AtomicBool,
 }
 
@@ -67,7 +69,7 @@ impl Handle {
         })
     }
 
-    /// Returns a handle that makes calls in a proxied session.
+    /// Returns a handle that makes calls in a proxied session: one that a gateway's caller opens and renews.
     pub fn for_proxied_session(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
         Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)), None)
     }
@@ -83,7 +85,8 @@ impl Handle {
         Some(owner)
     }
 
-    /// Returns whether the session is proxied. Such a session is not replaced when it ends.
+    /// Returns whether the session is proxied, which means that it belongs to a gateway's caller. The client does not
+    /// replace a proxied session when it ends.
     pub fn is_proxied(&self) -> bool {
         self.host.is_some() && self.behalf.is_none()
     }

@@ -47,8 +47,8 @@ pub(crate) struct Pages {
     covered: Vec<Range>,
     /// The hashes of the items already returned from the shard that is being listed.
     seen: HashSet<u64>,
-    /// The hashes of the items already returned from shards that split during their listing. Their child shards repeat
-    /// some of those items.
+    /// The hashes of the items already returned from shards that split while they were being listed. Some of those
+    /// items have moved to child shards, and this set keeps them from being returned twice.
     inherited: HashSet<u64>,
     hash: RandomState,
 }
@@ -88,8 +88,8 @@ impl Pages {
         Cursor { shard, place }
     }
 
-    /// Resumes at a cursor. A cursor from another listing gives an arbitrary position. A cursor in a shard that this
-    /// client does not know yet restarts the listing, which misses nothing.
+    /// Resumes the listing at a cursor. A cursor from another listing gives an arbitrary position. If the cursor names
+    /// a shard that this client does not know yet, the listing starts over, so that no item is missed.
     pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
         self.at = (shard < self.handle.shards()).then_some((shard, place));
         self.is_resumed = true;
@@ -137,11 +137,15 @@ pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
     (wire::name::tag(prefix).len() < prefix.len()).then(|| wire::name::hash(prefix))
 }
 
-/// Requests a page of a resumed listing.
+/// Requests a page of a listing that was resumed from a `Cursor`.
 ///
-/// Another client may have read the earlier pages after a split that this client does not know of. This client would
-/// then stop before the new shard, and miss its names. So before reading its last known shard, it queries the shard
-/// that is next to split. If that shard has split, it sends the new layout ahead of its reply.
+/// A resumed listing could miss names:
+/// 1. Shard 0 splits, and some of its names move to the new shard 2.
+/// 2. Another client lists shard 0, and hands out a cursor into shard 1.
+/// 3. This client knows only shards 0 and 1, so it would end the listing after shard 1.
+///
+/// So before it reads its last known shard, this client queries the shard that is next to split. If that shard has
+/// split, its node sends the new layout ahead of the reply.
 pub(crate) fn ask_resumed<T: Send + 'static>(
     handle: Arc<Handle>,
     op: Op,

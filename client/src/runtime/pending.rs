@@ -42,7 +42,8 @@ enum Stage<T> {
         call: Option<CallId>,
         finish: Finish<T>,
     },
-    /// A notification or an internal call. It does not keep the client alive, and ends when the client stops.
+    /// A wait for a lock notification, or one of the library's internal calls. It does not keep the client alive, and
+    /// ends when the client stops.
     Detached {
         shared: Arc<Shared>,
         slot: Arc<Slot>,
@@ -131,7 +132,7 @@ impl<T> Pending<T> {
     }
 }
 
-// No field is structurally pinned: the closure and the slot are behind pointers.
+// `Pending` is safe to move after a poll, because it never pins one of its own fields.
 impl<T> Unpin for Pending<T> {}
 
 impl<T> Future for Pending<T> {

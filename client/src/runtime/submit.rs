@@ -121,8 +121,8 @@ impl Shared {
         Pending::detached(Arc::clone(self), slot, finish)
     }
 
-    /// Makes a call in the session reserved for write buffers. Otherwise like
-    /// [`Shared::ask_shard`].
+    /// Like [`Shared::ask_shard`], but routes by the request's name and makes the call in `BUFFER_SESSION`, the session
+    /// reserved for near caches' writes.
     pub fn call_for_buffer<T>(
         self: &Arc<Shared>,
         op: Op,
@@ -149,8 +149,8 @@ fn check(op: &Op) -> Result<(), Error> {
     // Decode the request only if its total size exceeds the value limit. Nearly every request is far smaller.
     let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
     match op.facts().kind() {
-        // Skip the check for sends, because a message of the largest size plus its metadata exceeds the value limit.
-        // `Topic` validates its messages itself.
+        // Do not check the size of a queue send. Its value includes metadata, so a valid message of the maximum size
+        // would exceed `VALUE_BYTES_MAX`. `Topic` validates its messages itself.
         QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
         CacheApply::KIND if payload <= APPLY_BYTES_MAX => Ok(()),
         CacheApply::KIND => invalid(format!(

@@ -202,7 +202,8 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
     }
     assert!(fake.seen(CachePut::KIND).last().unwrap().answered_below > 256);
     client.queue("q").push("x").wait().unwrap();
-    // The pop has given up its sequence number, so after a reconnect it is sent as a new call.
+    // Force a reconnect, so that the pop is resent. It gave up its sequence number to make room for the puts, so it
+    // must now get a new one.
     fake.once(CacheGet::KIND, Act::Close);
     client.cache().get("k").wait().unwrap();
     assert_eq!(pop.wait().unwrap().unwrap().payload, "x");
@@ -258,8 +259,8 @@ fn a_silent_connection_is_given_up() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(1)).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // Ignore the next put and every other frame until the put is retried, so that the client must give up the
-    // connection.
+    // Make the node fall silent: ignore the next put and all later frames, until the put is retried. The client retries
+    // it only after giving up the connection.
     let calls = Arc::new(AtomicU32::new(0));
     let hush = Arc::clone(&calls);
     fake.rule(move |s| match s.kind {

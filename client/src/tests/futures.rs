@@ -12,7 +12,8 @@ use std::time::Duration;
 use wire::Code;
 use wire::message::{CacheFill, CacheLookup, SessionClose};
 
-/// Checks that `end` returns while the session is still being closed, and that the client then stops.
+/// Checks that `end`, which disposes of the client, does not block: it must return while the session is still being
+/// closed. The client must stop afterwards.
 fn returns_before_the_client_stops(end: impl Fn(Client)) {
     let fake = Fake::new(1, 1);
     fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });

@@ -124,7 +124,7 @@ fn values_larger_than_the_sockets_buffers_arrive_whole() {
     fake.memory.lock().unwrap().credit_bytes = 32 << 20;
     let cache = config(&fake).deadline(Duration::from_secs(60)).connect().unwrap().cache();
     cache.put("opens the session", "").wait().unwrap();
-    // The node stops reading for a while, so the socket fills up.
+    // Make the node stop reading for 300 ms, so that the client's writes fill the socket's buffers.
     let mut pause = ms(300);
     fake.rule(move |_| {
         std::thread::sleep(std::mem::take(&mut pause));

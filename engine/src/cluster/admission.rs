@@ -1,10 +1,12 @@
-//! Admission of peers: a running member checks each hello against the cluster's member list.
+//! Admission of peers: a running member checks each peer's hello against the cluster's member list.
 //!
-//! A wiped node comes back with another incarnation and is refused, because it has forgotten its votes. A member that
-//! does not know its cluster yet, because it missed the announcement or was just added, is sent the announcement.
+//! A node whose disk was wiped has a new incarnation (the random id of its data directory). It is refused, because it
+//! has forgotten its votes. A member that does not know its cluster yet is sent the announcement, which describes the
+//! cluster. That member was just added, or missed the first announcement.
 //!
 //! A member with a different engine count is admitted, even if the feature level known to this node requires equal
-//! counts. The level may have risen while this node was down, and it can learn that only over a link to a peer.
+//! counts. The level may have risen while this node was down, and this node can learn that only from a peer that it has
+//! admitted.
 
 use super::bootstrap::write_announcement;
 use super::limits::ENGINES_MAX;
@@ -85,8 +87,9 @@ impl Identity {
         self.write_hello_to(engine, engine, self.engines, out);
     }
 
-    /// Appends the hello for the link to `peer_engine` of a peer that is assumed to have `peer_engines` engines. If
-    /// that count differs from this node's, the frame header carries `peer_engine` and `peer_engines`.
+    /// Appends the hello for the link from this node's `engine` to a peer's `peer_engine`. `peer_engines` is the peer's
+    /// assumed engine count. If it differs from this node's count, the header's `shard` and `epoch` fields carry
+    /// `peer_engine` and `peer_engines`.
     pub fn write_hello_to(
         &self,
         engine: u32,

@@ -72,7 +72,7 @@ pub struct BootstrapConfig {
 /// node sends any reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapAction {
-    /// Replace the node's record.
+    /// Save this `NodeRecord` in place of the one on disk.
     SaveRecord(NodeRecord),
     /// Save the node's origin, which records how its data directory came to belong to the cluster.
     SaveOrigin(Origin),
@@ -86,7 +86,7 @@ pub enum BootstrapAction {
         address: String,
         /// This node's greeting.
         hello: PeerHello,
-        /// The encoded frames that announce this node.
+        /// The encoded announcement of the cluster, from `write_announcement`.
         frames: Vec<u8>,
     },
     /// Log this message at the info level.
@@ -194,7 +194,8 @@ impl Bootstrap {
             is_finished: false,
         };
         if let Some(halt) = halt {
-            // Lift the halt only if the node is empty and now has peers. Such a node cannot found a cluster on its own.
+            // Clear the saved `Halt` only if the node belongs to no cluster and `--peers` now names another node. That
+            // is safe, because the node can no longer found a second cluster on its own.
             if bootstrap.record.has_cluster() || bootstrap.is_lone() {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
@@ -297,8 +298,8 @@ impl Bootstrap {
                 let cluster = self.record.cluster;
                 return self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
             }
-            // Only warn, because the named node may have been removed, be about to be added, or have been added while
-            // this node was down.
+            // `--peers` names a node that is not in the saved member list. Only warn: that node may have been removed,
+            // may be about to be added, or may have been added while this node was down.
             self.act(BootstrapAction::Warn(alloc::format!(
                 "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
             )));

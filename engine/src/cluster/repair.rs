@@ -9,9 +9,9 @@
 //! [`plan`] gives the steps, and a crash may follow any of them:
 //!
 //! 1. [`RepairStep::SaveRecord`]. After a crash the damage is found again. If the damage has disappeared, the engine
-//!    continues with all its data, since the record only forbids it to found groups.
-//! 2. [`RepairStep::RemoveHighWaterMark`]. After a crash, the mark's copy inside the directory still shows that the
-//!    directory was written to.
+//!    continues with all its data, since the saved `NodeRecord` only forbids it to found groups.
+//! 2. [`RepairStep::RemoveHighWaterMark`]. This removes the copy of the WAL's high-water mark that is outside the
+//!    engine's directory. After a crash, the copy inside still shows that the directory was written to.
 //! 3. [`RepairStep::MoveAside`]. After a crash there is no directory, and the engine opens an empty one.
 
 use super::NodeRecord;
@@ -27,7 +27,8 @@ const OTHERS_MIN: usize = 2;
 /// One step of a repair. Each must be durable before the next starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepairStep {
-    /// Replace the node's record with one that marks the engine as renewed, which forbids it to found Raft groups.
+    /// Save this `NodeRecord`, which lists the engine in `renewed`. That forbids the engine to create its initial Raft
+    /// groups again.
     SaveRecord(NodeRecord),
     /// Remove the copy of the WAL's high-water mark that lies beside the engine's directory.
     RemoveHighWaterMark,
@@ -70,8 +71,8 @@ pub fn plan(
     Ok(steps)
 }
 
-/// True if the engine may create its initial Raft groups. An engine that restarted empty (a renewed engine) may not,
-/// because it has lost its votes.
+/// True if the engine may create its initial Raft groups. An engine that a repair has emptied may not: it has lost its
+/// votes, and could vote twice in one term.
 pub fn may_found_groups(record: &NodeRecord, engine: u32) -> bool {
     !record.renewed.contains(&engine)
 }
@@ -89,7 +90,7 @@ pub fn may_start_empty(record: &NodeRecord, engine: u32) -> bool {
 
 /// Returns a lower bound on the number of other nodes that hold replicas.
 fn other_holders(record: &NodeRecord) -> usize {
-    // Count no more than the other initial members: nodes that were added later may not be voters yet.
+    // Cap the result at the number of other initial members, because nodes that were added later may not be voters yet.
     let initial_members = record.initial_members.iter().filter(|it| it.node != record.node).count();
     let holders = |members: Meta| members.members().filter(|node| *node != record.node).count();
     holders(record.members()).min(initial_members)

@@ -6,12 +6,13 @@
 //! 2. Node 1 loses its disk and restarts with the same flags. It looks like a new lone node.
 //! 3. It founds a second cluster at the old address, and grants a lock that the first cluster has granted already.
 //!
-//! Links do not prevent this: only the node with the higher id dials, and its hello does not say whom it expects. So every
-//! member sends a [`RollCall`] to each unlinked peer every [`CALL_EVERY`]. A lone node listens for [`LISTEN_FOR`] before it
-//! founds a cluster, and halts if it is called by its id. If it founded one without `--peers`, it also halts when it is
-//! called later, for as long as it is the only member.
+//! Ordinary peer connections (links) do not prevent this: only the node with the higher id dials, and its hello does
+//! not say whom it expects. So every member sends a [`RollCall`] to each unlinked peer every [`CALL_EVERY`]. A node
+//! without peers listens for [`LISTEN_FOR`] before it founds a cluster, and halts if a roll call names its id. A later
+//! roll call halts it too, if it founded its cluster without `--peers` and is still the only member.
 //!
-//! A partition that separates the wiped node from all members hides the hazard until the partition heals.
+//! If a partition separates the wiped node from all members, the second cluster runs undetected until the partition
+//! heals.
 
 use super::{Halt, NodeRecord, Origin, PeerAddresses};
 use crate::ids::{ClusterId, NodeId};

@@ -10,9 +10,9 @@
 //!
 //! An entry with version 0 records that its key is missing. It follows the same rules as any other.
 //!
-//! Concurrent misses of a key share a fill ([`CachedEntries::fill_in_flight`]). The shard may have
-//! answered that fill before a later read began, so such a read uses only the cached entry, which
-//! is under the lease ([`Miss::may_use`]).
+//! Concurrent misses of a key share a fill ([`CachedEntries::fill_in_flight`]). A read that joins a fill must not use
+//! the fill's reply directly, because the reply may predate the read and be stale. It uses the result only once that is
+//! cached, and so protected by the lease ([`Miss::may_use`]).
 //!
 //! There is one writer at a time. Any number of threads read concurrently without a lock, because
 //! each entry records its own validity ([`CachedEntry::read`]). The driver maintains the index in
@@ -25,8 +25,8 @@
 //! - No entry is used after its lease has expired by the client's clock.
 //! - Once an invalidation is acknowledged to the shard, no read that begins later uses the entry,
 //!   on any thread.
-//! - All entries of a shard are dropped when its lease lapses or its leader changes. Later entries
-//!   have a higher epoch.
+//! - All entries of a shard are dropped when its lease lapses or its leader changes. Each such drop increments the
+//!   shard's *epoch*, a counter that is sent with every fill and poll.
 //! - The same happens when the shard splits, before anything is sent to its child.
 //! - An entry that is invalidated during its fill is not cached.
 //! - After [`CachedEntries::close`], no entry is used and no lease is accepted.
@@ -54,9 +54,11 @@ const FOLLOW_PART: u32 = 3;
 const ENTRY_OVERHEAD_BYTES: usize = 416;
 /// A shard with no cached entries is still polled for this long after its last use.
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
-/// A shard is not told when the near cache evicts or discards an entry, so it keeps tracking that entry. The number of
-/// such entries is limited to this constant plus 4 per cached entry. Above the limit, the near cache starts a new
-/// epoch, which makes the shard forget them.
+/// Bounds the number of entries that a shard still tracks although the near cache has evicted or discarded them. They
+/// accumulate because the near cache does not report evictions.
+///
+/// The limit is this constant plus 4 per cached entry. Above it, the near cache drops all of the shard's entries and
+/// starts a new epoch, which makes the shard forget them.
 const DISCARDED_MAX: usize = 1024;
 /// The maximum number of entries that one eviction scans. The scan must be short, because no lease can be renewed while
 /// it runs.
@@ -100,11 +102,12 @@ struct Followed {
     /// Identifies the shard leader's current period of leadership. It comes from the last poll reply, and is 0 before
     /// the first reply.
     tenure: u64,
-    /// The `tenure` of the last leader that was told that this near cache has no entries from earlier leaders.
+    /// The `tenure` for which `take_announcement` last returned a `CacheAnnounce`. It limits announcements to one per
+    /// leader.
     announced: u64,
     /// The lease of the current epoch.
     lease: Arc<Lease>,
-    /// The number of the last invalidation applied in this epoch.
+    /// The sequence number of the last invalidation applied in this epoch. The next poll acknowledges it.
     dropped: u64,
     /// The entries cached from this shard, identified by their insertion numbers.
     entries: BTreeSet<u64>,
@@ -312,12 +315,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
     }
 
-    /// Applies all splits up to `layout`, and returns the child shards that must now be polled. Call it with the core's
-    /// current layout before any other change.
+    /// Applies all shard splits up to `layout`, and returns the child shards that must now be polled. Call it with the
+    /// core's current layout before any other change.
     ///
-    /// A parent shard's entries are dropped and its fills in flight are not cached, because the parent's lease does not
-    /// cover keys that moved. Otherwise this near cache could tell the child that it has no older entries while it
-    /// still reads them under the parent's lease.
+    /// When a shard splits, all its cached entries are dropped, and the results of its in-flight reads are not cached.
+    /// This is needed because the child does not honour the parent's lease once this near cache has sent it a
+    /// `CacheAnnounce`. An entry that was kept could then be read here after the child had overwritten its key.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
         let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
         while known < layout {
@@ -338,8 +341,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         children
     }
 
-    /// Returns a key's version and value if a valid entry is cached. Concurrent readers use the
-    /// driver's index instead.
+    /// Returns a key's version and value if a valid entry is cached. Other threads do not call this: they use the index
+    /// that the driver builds from `drain_changes`.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
         self.by_key.get(key)?.read(|| now)
     }
@@ -369,7 +372,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.is_closed = true;
         let all: Vec<u32> = self.shards.keys().copied().collect();
         all.into_iter().for_each(|shard| self.drop_all(shard));
-        // Make the dropped entries visible to every thread before a request reports them to the shard.
+        // The requests below let each shard write without waiting for this near cache. Every reader thread must first
+        // see that the entries were dropped.
         fence(Ordering::SeqCst);
         let last =
             CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
@@ -399,19 +403,21 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.near_cache_id
     }
 
-    /// Keeps polling a shard for a while even if none of its entries are cached, because the shard may recall a key
-    /// that this near cache owns.
+    /// Keeps polling a shard for `FOLLOWED_IDLE`, even if none of its entries are cached. The shard uses poll replies
+    /// to ask this near cache to give up a key that it owns.
     pub fn listen(&mut self, now: Moment, shard: u32) {
         self.shard(shard).used_at = now;
     }
 
     /// Returns the request that tells a shard's new leader that this near cache has no entries from earlier leaders.
-    /// Returns `None` if the request was already taken for this leader.
+    /// Returns `None` if it was already returned for this leader.
     ///
-    /// The new leader may be waiting for the request. If it is lost, the leader waits for a lease period instead.
+    /// The new leader may be delaying writes until the request arrives. If the request is lost, the leader waits for
+    /// the old lease to expire instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
-        // Make the dropped entries visible to every thread before a request reports them to the shard.
+        // The announcement says that no entry from an earlier leader is in use. Every reader thread must first see that
+        // those entries were dropped.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
         is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
@@ -435,8 +441,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let id = FillId(self.number);
         let followed = self.shard(shard);
         followed.used_at = now;
-        // A fill that begins without a lease is not cached: its reply and the next lease could come from different
-        // leaders.
+        // Do not cache the result if there is no valid lease now. One leader could answer this read and another grant
+        // the next lease. The second leader would not know of the entry, and would never invalidate it.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
         let (epoch, shared_key) = (followed.epoch, Arc::<[u8]>::from(key));
         let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
@@ -455,7 +461,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // If the shard allowed caching, it now tracks an entry that is not cached, so count the entry as discarded.
+            // The result is not cached. But a shard that allowed caching (`keep_ms > 0`) assumes that it is and tracks
+            // it, so count it in `discarded`.
             self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
@@ -507,7 +514,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             // Start a new epoch, so that the shard stops tracking the entries that this near cache has discarded.
             self.drop_all(shard);
         }
-        // Make the dropped entries visible to every thread before a request reports them to the shard.
+        // This poll acknowledges invalidations, which lets the shard overwrite those keys. Every reader thread must
+        // first see that their entries were dropped.
         fence(Ordering::SeqCst);
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let (epoch, dropped) = (*epoch, *dropped);
@@ -601,7 +609,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         });
         let entry = unread.unwrap_or(first);
         let (key, shard) = (Arc::clone(&entry.key), entry.shard);
-        // Reset the hand once it passes the newest entry, or it would evict the next new entry before any read.
+        // Wrap `hand` to the oldest entry once it has passed the newest. Otherwise the next scan would start at the
+        // entry about to be inserted, and could evict it before its first read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }

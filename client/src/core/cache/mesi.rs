@@ -63,8 +63,8 @@ pub enum Action {
     Mourn,
 }
 
-/// The transition table: state, event, next state and action. A write without a matching row is
-/// sent to the shard as an ordinary write. Any other event without a row changes nothing.
+/// The transition table: state, event, next state and action. A write without a matching row is sent to the shard as an
+/// ordinary write. Any other event without a row changes nothing.
 #[rustfmt::skip]
 pub const TRANSITIONS: &[(State, Event, State, Action)] = {
     use {Action::*, Event::*, State::*};

@@ -11,8 +11,8 @@
 //!   request was sent.
 //! - An entry is not used once its release has begun.
 //! - Each entry has at most one write-back in flight.
-//! - Every entry whose writes may be lost is reported ([`OwnedEntries::take_lost`]). Until then it
-//!   fails the next call for its key ([`OwnedEntries::take_loss`]).
+//! - Every entry whose writes may be lost is reported ([`OwnedEntries::take_lost`]). Until it is reported, the next
+//!   call for its key fails ([`OwnedEntries::take_loss`]).
 
 use super::mesi::{Action, Event, State};
 use crate::core::base::time::{Moment, minus_drift};
@@ -67,7 +67,8 @@ struct OwnedEntry<V> {
     /// The version at which the shard granted or last renewed ownership.
     version: u64,
     value: V,
-    /// The time of the last claim or write-back.
+    /// The time at which the last ownership claim or write-back was sent. The lease that it obtains counts from this
+    /// time.
     asked: Moment,
     /// The expiry time of the ownership lease.
     until: Moment,
@@ -75,7 +76,8 @@ struct OwnedEntry<V> {
     is_wanted: bool,
     /// The earliest time at which the key may be claimed again.
     cooldown_until: Moment,
-    /// True if ownership of the key was claimed by an update. Write-backs then leave the key's TTL unchanged.
+    /// True if ownership of the key was claimed through `OwnedEntries::update`. Write-backs then leave the key's TTL
+    /// unchanged.
     keeps_ttl: bool,
 }
 
@@ -116,8 +118,8 @@ pub struct WriteBack<V> {
     pub value: V,
 }
 
-/// The owned entries that, as far as their owner knows, were not written back or released in time.
-/// The cluster removes such entries.
+/// A report of buffered writes that may be lost. It lists the entries that this near cache owned, and whose write-back
+/// or release was not confirmed in time. The cluster deletes an entry whose ownership lease expires.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct LostWrites {
     /// The number of affected entries.
@@ -185,11 +187,11 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         })
     }
 
-    /// Returns whether this call must fail to report that buffered writes to `key` may be lost.
+    /// Returns whether this access must fail, to report that buffered writes to `key` may be lost.
     ///
-    /// The first call for the key after the loss fails. If that call was a read and the next write is an update, the
-    /// update fails too. The read may have been another thread's, so the updater could otherwise build on a lost value
-    /// unknowingly.
+    /// The first access after the loss fails. If that was a read and the next write is an update, the update fails too.
+    /// For example, thread A's read gets the error, and thread B then increments the key. Without an error of its own,
+    /// B would not learn that its earlier increments may be lost.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
         let Some(was_read) = self.unreported.get_mut(key) else { return false };
         let fails = !core::mem::replace(was_read, true) || access == Access::Update;

@@ -1,9 +1,9 @@
 //! Watermarks for reads with bounded staleness, which any replica may serve.
 //!
-//! A replica cannot know how stale it is, because it or the leader that it follows may be
-//! partitioned. The client can. A linearizable read returns a *watermark*, and a replica that has
-//! reached it has every write that preceded the read. "At most 1 s old" therefore means "at or past
-//! the watermark of a read sent within the last second". Only the client's clock is used.
+//! A replica cannot know how stale it is, because it or the leader that it follows may be partitioned. So the client
+//! enforces the bound. A linearizable read returns a *watermark*, a position in the shard's history. A replica that has
+//! reached it has every write that preceded the read. "At most 1 s old" therefore means "at or past the watermark of a
+//! read sent within the last second". Only the client's clock is used.
 
 use crate::core::base::time::{Moment, minus_drift};
 use alloc::collections::BTreeMap;
@@ -29,9 +29,11 @@ pub enum Freshness {
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
-    /// Returns the value to pass as the `shard` argument of the other methods when reading `name`. The value changes
-    /// when the name's shard splits, because the watermarks of parent and child then advance independently. Record a
-    /// watermark only if the value was the same before and after the read.
+    /// Returns the key under which the watermark of `name`'s shard is stored. Pass it as the `shard` argument of the
+    /// other methods.
+    ///
+    /// The key changes when the shard splits, because the watermarks of parent and child then advance independently.
+    /// Record a watermark only if the key was the same before and after the read.
     pub fn key(layout: Layout, name: &[u8]) -> u32 {
         let range = layout.range(layout.shard(name));
         range.modulus + range.shard
@@ -41,7 +43,8 @@ impl Watermarks {
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
             (Freshness::AtLeast(version), _) => version,
-            // A watermark's age counts from when its read was sent.
+            // Use the stored watermark if the read that returned it was sent less than `age` ago, allowing for clock
+            // drift.
             (Freshness::AtMost(age), Some((asked, watermark)))
                 if now.since(*asked) < minus_drift(age) =>
             {

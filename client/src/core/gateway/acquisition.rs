@@ -1,9 +1,10 @@
 //! The calls by which a gateway acquires or converts a lock for a caller.
 //!
-//! 1. It tries once without a wait, so a free lock needs no wait session.
+//! 1. It tries once without waiting. A free lock is thus acquired without opening one of the short-lived sessions that
+//!    the gateway uses for waits.
 //! 2. It waits, under the caller's idempotency key or else a random one.
-//! 3. If a lease was granted late, it renews the lease. The time of the grant is unknown, so only a renewal tells the caller how
-//!    long it may rely on the lock.
+//! 3. If the owner is a lease and the grant took a long time, it renews the lease. The time of the grant is unknown, so
+//!    only a renewal tells the caller how long it may rely on the lock.
 
 use super::Fingerprint;
 use crate::core::SessionId;
@@ -184,14 +185,16 @@ impl Acquisition {
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let renewed = self.sent;
-        // `held_for` is the time from the start until the last call was sent, plus the TTL. The first part is measured
-        // on the local clock, so subtract a drift margin from it. The shard keeps a lease a quarter longer than its
-        // TTL, but after a long wait that alone would not cover a fast local clock.
+        // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL started no earlier than
+        // `renewed`, when the last call was sent.
+        //
+        // The time up to `renewed` is reduced by a drift margin, in case the local clock runs fast. The shard's own
+        // margin, a quarter of the TTL, would not cover the drift of a long wait.
         let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
-            // The reply with the grant was lost, and the lease expired just as the wait was resent. Wait again, which
-            // creates a new lease.
+            // Wait again, which creates a new lease. `OwnerUnknown` here means that the lock was granted but the reply
+            // was lost, and that the lease expired just as the request was resent.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
                 if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
             {
@@ -231,8 +234,8 @@ pub fn cancellation(
     LockCancelAs { call: Call::NONE, owner, key, transaction, name }
 }
 
-/// Returns `given`, or a transaction number derived from `key` if `given` is 0. A retry must get the same number, even
-/// from a gateway of an earlier release.
+/// Returns `given`, or a transaction number derived from `key` if `given` is 0. The derivation must never change: a
+/// retry needs the same number, and may go through a gateway that runs a different release.
 fn transaction_number(given: u64, key: Fingerprint) -> u64 {
     if given == 0 { u128::from_be_bytes(key) as u64 | 1 } else { given }
 }

@@ -39,17 +39,17 @@ pub type Fingerprint = [u8; 16];
 /// The caller on whose behalf a gateway makes queue and cache requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Behalf {
-    /// Deliveries belong to this session or lease, which must exist.
+    /// Received messages are held by this session or lease, which must already exist.
     Owner(SessionId),
-    /// Deliveries belong to this lease, which exists as long as it has deliveries.
+    /// Received messages are held by this lease, which exists only while it holds messages.
     Lease(SessionId),
     /// A single cache write is applied only once for this idempotency key.
     Once(Fingerprint),
 }
 
 impl Behalf {
-    /// Returns the request to send in place of `request`, or `None` if it needs no rewriting. `scratch` is the buffer
-    /// for the body of a wrapped request.
+    /// Returns the request to send in place of `request`, or `None` if it needs no rewriting. If the new request embeds
+    /// the original, the original is encoded into `scratch`.
     pub fn rewrite<'a>(
         self,
         request: &Request<'a>,
@@ -87,8 +87,8 @@ impl Behalf {
 }
 
 /// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that releases the lock or
-/// messages obtained, or `None` if there is nothing to release. `scratch` is the buffer for the body of a wrapped
-/// request.
+/// messages obtained, or `None` if there is nothing to release. The returned request may borrow its body from
+/// `scratch`.
 pub fn undo<'a>(
     request: &Request<'a>,
     reply: &Reply<'_>,

@@ -43,13 +43,13 @@ pub(in crate::core) struct WindowSlot {
     pub sequence: u64,
 }
 
-/// The reason, if any, why a waiting call's window slot was freed early. Such a call must not be
-/// resent with its old sequence number.
+/// The reason, if any, why a waiting call gave up its sequence number before it was answered. Once it has done so, the
+/// call must not be resent with that number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum FreedEarly {
     No,
-    /// The call kept the session's window of sequence numbers from advancing. If necessary, it is resent with a new
-    /// sequence number.
+    /// The call is a pop whose wait kept the session's window of sequence numbers from advancing; see
+    /// `free_blocking_pops`. If it must be resent, it gets a new sequence number.
     Moved,
     /// The call was cancelled.
     Cancelled,
@@ -68,7 +68,8 @@ pub(in crate::core) struct Call<A> {
     pub ask: A,
     pub session: SessionKey,
     pub shard: u32,
-    /// The name hash used to route a request that has no name of its own.
+    /// For a request that contains no name, such as a cancellation, the hash of the name that it concerns. If the shard
+    /// splits, this hash decides whether the call moves to the child.
     pub anchor: Option<u64>,
     pub caller: Caller,
     /// The call's position in the core's submission order.
@@ -90,8 +91,8 @@ pub(in crate::core) struct Call<A> {
     pub attempts: u32,
     /// The number of backoffs so far, which determines the length of the next one.
     pub pauses: u32,
-    /// The part of the caller's wait that `cap_wait` removed from the current request, in milliseconds. It is requested
-    /// when the current request times out.
+    /// The wait time that remains after `cap_wait` shortened the current request, in milliseconds. When that request
+    /// times out, the call is sent again to wait for this long.
     pub rest_ms: u32,
     pub first_sent: Option<Moment>,
     /// The most recent reason why the call could not complete. Sending the call clears it.
@@ -99,8 +100,8 @@ pub(in crate::core) struct Call<A> {
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Resets a pop that has given up its window slot, so that it is sent as a new call and waits only for its
-    /// remaining time. If the old call received a message, the message is redelivered after its visibility timeout.
+    /// Resets a pop that has given up its sequence number, so that it is sent as a new call and waits only for its
+    /// remaining time. If the earlier attempt took a message, the queue redelivers it after its visibility timeout.
     pub fn renew_wait(&mut self, now: Moment) {
         self.freed_early = FreedEarly::No;
         self.slot = None;
@@ -121,9 +122,11 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`. This is for a long wait that found the wait window full and
-    /// took a slot in the ordinary window, where it blocks later calls. The remaining time is saved in `rest_ms`, and
-    /// requested later under a new sequence number.
+    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`, and saves the remainder in `rest_ms` for a later request.
+    ///
+    /// Long waits normally take their sequence numbers from a separate window. This call found that window full and
+    /// took an ordinary number. A window cannot advance past its oldest open call, so an uncapped wait would block the
+    /// session's ordinary calls.
     #[cold]
     fn cap_wait(&mut self) {
         let all_ms = self.ask.wait_ms() + self.rest_ms;
@@ -165,8 +168,9 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Returns whether the call is a near cache's poll or announcement that began less than `POLL_URGENT_FOR` ago. A
-    /// new leader may be waiting for such a call, so its retry backoff does not grow.
+    /// Returns whether the call is a near cache's `CacheFollow` or `CacheAnnounce` that began less than
+    /// `POLL_URGENT_FOR` ago. A new leader may be delaying writes until it hears from the near cache, so these calls
+    /// are retried without increasing their backoff.
     pub fn is_urgent(&self, now: Moment) -> bool {
         matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
             && now < self.begun + POLL_URGENT_FOR
@@ -177,10 +181,12 @@ impl<A: ShardRequest> Call<A> {
     }
 }
 
-/// Returns whether a request kind is exempt from the limits on open calls. A near cache's write-backs, polls and
-/// announcements are exempt, because the calls that have used up the limits may be waiting for them.
+/// Returns whether a request kind is exempt from the limits on open calls.
 ///
-/// Their number is still bounded: a near cache has at most one open call per shard and one per owned entry.
+/// A near cache's write-backs, polls and announcements are exempt, because other calls may be waiting for them. For
+/// example, the open calls may all be puts that the shard delays until a poll acknowledges their invalidations.
+///
+/// The exempt calls are still bounded: a near cache has at most one open call per shard and one per owned entry.
 fn is_awaited(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
@@ -214,8 +220,9 @@ impl<A: ShardRequest> Core<A> {
     /// Returns a failure if accepting this call would exceed the limit on the number or total size of open calls.
     #[inline]
     fn excess(&self, order: &Submission<A>) -> Option<Failure> {
-        // Always accept a call without a caller, and the release of a grant that this client holds, since there is at
-        // most one per grant. Other releases get a higher limit, so that they are accepted when ordinary calls are not.
+        // Two kinds of call are never refused: one that no caller waits for, and the release of a lock or message that
+        // this client holds (at most one per grant). Other releases get a higher limit below, so that they are still
+        // accepted when ordinary calls are refused.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
@@ -481,8 +488,8 @@ impl<A: ShardRequest> Core<A> {
     /// Cancels a call that waits in a shard. The call stays open until its reply arrives, because the shard may already
     /// have served it.
     ///
-    /// - A call in the ordinary window has its slot freed. Later calls then tell the shard that it was answered, which
-    ///   ends its wait.
+    /// - A call in the ordinary window has its slot freed. The `answered_below` of later calls then covers its sequence
+    ///   number, which makes the shard end the wait.
     /// - A call in the wait window, the separate window for long waits, is cancelled by an explicit request.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
@@ -499,8 +506,7 @@ impl<A: ShardRequest> Core<A> {
         in_shard.window.free(sequence);
     }
 
-    /// Cancels a call if its sequence number is in the session's separate window for long waits. If the call has to be
-    /// resent, it is resent without waiting.
+    /// Cancels a call if its sequence number is in the session's separate window for long waits. See `end_wait`.
     fn cancel_long_wait(&mut self, now: Moment, id: CallId) {
         let slot = self.calls.get(id.0).and_then(|call| call.slot);
         if slot.is_some_and(|slot| wire::Call::is_in_wait_window(slot.sequence)) {
@@ -528,9 +534,10 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
-        // If the call is resent, it must not wait again, so set its wait to 0 ms. In a gateway's wait session, use 1 ms
-        // instead: the call may be repeating a wait from a lost session, and needs a nonzero wait time to take that
-        // wait over and end it.
+        // Set the wait to 0 ms, so that the call does not wait again if it is resent.
+        //
+        // A gateway uses 1 ms instead. Its call may be a retry whose earlier attempt, from a lost session, still waits
+        // in the shard. Only a request with a nonzero wait replaces that attempt, and so ends it.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {
@@ -559,8 +566,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Keeps a call open, without a caller or a deadline, until it is answered. This is needed if the call is a
-    /// release, or if it may obtain something that must then be released.
+    /// Keeps a call open, without a caller or a deadline, until it is answered. This is for a call that releases a lock
+    /// or a message, and for one that may obtain a lock or a message that the core must then release.
     fn orphan(&mut self, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.caller = Caller::Nobody;

@@ -1,7 +1,7 @@
 //! The handling of *denials*: a node refuses the client's credential, or a call is not allowed.
 //!
 //! A refused connection is retried like any failed one, with the driver's current credential. So the client recovers
-//! once its token is rotated, and its session continues. Callers wait for that only briefly: once an address has
+//! once its token is rotated, and its session continues. Calls wait only briefly for a new token: once an address has
 //! refused for [`CREDENTIAL_GRACE`], each further refusal fails the calls that are routed there.
 //!
 //! # Invariants
@@ -26,16 +26,16 @@ pub(in crate::core) struct Denial {
 }
 
 impl Denial {
-    /// Starts or extends the series of refusals when a connection ends. Returns `None` if the connection did not end
-    /// with a denial.
+    /// Returns an address's record of credential refusals after a connection ended with `why`. It extends `earlier` if
+    /// that is recent, and starts anew otherwise. Returns `None` if `why` is not a denial of access.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
         let node_error = why.denial()?.1.clone();
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);
         Some(Denial { since, last_at: now, node_error })
     }
 
-    /// Returns the latest time for the next connection attempt, so that an attempt is made when `CREDENTIAL_GRACE`
-    /// ends.
+    /// Returns the end of `CREDENTIAL_GRACE`, or `Moment::MAX` once that has passed. The reconnection backoff is capped
+    /// at this time, because blocked calls fail only at the first refusal after the grace period.
     pub fn retry_by(&self, now: Moment) -> Moment {
         Some(self.since + CREDENTIAL_GRACE).filter(|end| now < *end).unwrap_or(Moment::MAX)
     }
@@ -72,9 +72,11 @@ pub(crate) fn is_denial(code: Code) -> bool {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Handles a closed connection to `address`. If the address has refused the credential for at least
-    /// `CREDENTIAL_GRACE`, fails the calls that it blocks. A startup in progress then fails too, if every seed address
-    /// has failed and no connection is open.
+    /// Fails the calls that are routed to `address`, if it has refused the credential for at least `CREDENTIAL_GRACE`.
+    /// Called when a connection to it closes.
+    ///
+    /// A client that is still starting then also reports `Event::Unreached`, provided that every seed address has
+    /// failed and no connection is open.
     pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
         let denial = self.backoffs.get(address).and_then(|backoff| backoff.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {

@@ -29,7 +29,8 @@ enum Recovery {
     Unknown,
     /// The call is dispatched again in the new session. A call that is bound to the old session fails instead.
     Restart,
-    /// The call is a gateway's wait, which can be sent again whether or not it was applied.
+    /// The call is a gateway's waiting call. It is resent in the new session even if it may have been applied; see
+    /// `WaitSessions::repeats`.
     Repeated,
     /// The call is unaffected.
     Unaffected,
@@ -48,14 +49,14 @@ impl<A: ShardRequest> Core<A> {
         self.fill_window(now, key, shard);
     }
 
-    /// Frees the window slots of waiting pops that block the window. A pop blocks the window from advancing if it is
-    /// the oldest call in it.
+    /// Makes room in a session's window of sequence numbers, which cannot advance past its oldest open call. While the
+    /// oldest call is a waiting pop, this frees that pop's number.
     ///
-    /// The shard then ends each pop's wait, unless the pop has just been given a message. A pop whose wait was ended is
-    /// sent again as a new call.
+    /// Later calls report the number as answered, so the shard ends the pop's wait, unless it has just given the pop a
+    /// message. A pop whose wait was ended is sent again as a new call.
     ///
-    /// Acquires use the separate wait window instead, because a repeated acquire would lose its position in the lock's
-    /// queue.
+    /// This would not work for an acquire, which would lose its position in the lock's queue. Acquires use a separate
+    /// window instead.
     fn free_blocking_pops(&mut self, session: SessionKey, shard: u32) {
         let Some(in_shard) = self.sessions[session.0 as usize].in_shard_mut(shard) else { return };
         while let Some((sequence, index)) = in_shard.window.oldest() {
@@ -176,8 +177,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Reports a session's lease in `shard` to the driver. If splits created `shard`, also reports the leases in its
-    /// ancestor shards. Those may have changed too, because the lease reported for a parent never outlasts its child's.
+    /// Reports a session's lease in `shard` to the driver, and its leases in the shards from which `shard` was split. A
+    /// parent's reported lease is capped by its child's, so renewing the child may extend the parent's too.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
         let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
         let mut next = Some(shard);

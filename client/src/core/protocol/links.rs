@@ -65,8 +65,7 @@ pub(in crate::core) struct Sent {
     long_wait: bool,
 }
 
-/// The reason why a still unanswered request frame was sent. The latest attempt of an open call is tracked separately,
-/// and has no `Purpose`.
+/// The purpose of an unanswered request in `Link::others`, which determines how its reply is handled.
 pub(in crate::core) enum Purpose {
     /// A superseded attempt, or an attempt of a call that has finished.
     Call(CallId),
@@ -120,7 +119,8 @@ pub(in crate::core) struct Link {
     beats: u32,
     /// The time at which the last frame was received.
     pub heard: Moment,
-    /// The shortest round-trip time measured on this connection. Only requests tracked in `others` are measured.
+    /// The shortest round-trip time measured on this connection. Only the requests in `Link::others`, such as
+    /// heartbeats, are measured.
     pub round_trip: Option<Duration>,
     /// The last error from a topology request or a subscription on this connection. If the connection closes, this
     /// error is reported as the cause. Only a refused credential takes precedence over it.
@@ -168,8 +168,8 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
-        // A release may exceed ordinary credit by `CREDIT_GIVE_BACK` frames. That allowance is meant for small frames,
-        // so a large batch of acks or nacks uses ordinary credit.
+        // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames. That allowance has no
+        // byte limit, so a large batch of acks or nacks does not qualify for it.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
@@ -249,7 +249,7 @@ impl Link {
         !self.is_dirty || self.prompts == 1
     }
 
-    /// Returns the flow control credit that a request frame used, now that the frame has been answered.
+    /// Frees the flow-control credit of a request frame that has been answered.
     #[inline]
     fn answered(&mut self, sent: Sent) {
         let (frames, bytes) = self.taken_by(sent.long_wait);
@@ -278,8 +278,8 @@ impl Link {
         Some(CallId(key))
     }
 
-    /// Frees the credit of a call's attempts that were sent before the attempt `answered`. They will get no reply,
-    /// because a shard answers only the latest attempt of a waiting call.
+    /// Frees the flow-control credit of the attempts of call `of` that were sent before request id `answered`. They
+    /// will get no reply, because a shard answers only the latest attempt of a waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
         let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Call(call) if *call == of);
         let before = self.others.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
@@ -503,15 +503,16 @@ impl<A: ShardRequest> Core<A> {
         self.on_sent(now, to);
     }
 
-    /// Notifies the driver of new output on a connection, and starts the silence timer if needed.
+    /// Notifies the driver of new output on a connection. If needed, also starts the timer that detects an unresponsive
+    /// connection.
     pub(in crate::core) fn on_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
         if !core::mem::replace(&mut link.is_dirty, true) {
             self.out.dirty.push(id);
         }
         if link.prompts == 1 {
-            // Start the silence timer only for the first reply that is due. `tick_links` keeps it running for as long
-            // as any reply is due.
+            // This is the only request that awaits an immediate reply, so schedule a check that the connection still
+            // responds. Further requests need not: `tick_links` repeats the check while any reply is due.
             self.due(now + self.half_silence);
         }
     }
@@ -607,7 +608,8 @@ impl<A: ShardRequest> Call<A> {
         epoch: u64,
         identity: wire::Call,
     ) {
-        // The timer is already set to the deadline, and needs no update.
+        // This function sets `self.place` without `Core::place`, which would also set the timer. That is correct only
+        // if the timer is already at the call's deadline.
         debug_assert!(self.timer == self.deadline);
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,

@@ -14,9 +14,9 @@
 //! wait      start of the run, in ms     node        call within the run
 //! ```
 //!
-//! A later run implies that all calls of earlier runs were answered. The shard therefore refuses
-//! those as `sequence-stale` and ends their waits. Such a call was not applied, unless the reply to
-//! an earlier attempt was lost. It is renumbered in a run that starts now.
+//! Once a shard sees a call from a later run, it treats all calls of earlier runs as answered. It ends their waits, and
+//! refuses them as `sequence-stale`. A refused call was not applied, unless the reply to an earlier attempt was lost.
+//! If it was certainly not applied, it is renumbered in a run that starts now.
 //!
 //! # Invariants
 //! - Runs of different nodes share no sequence number, unless the node ids differ by a multiple of
@@ -39,16 +39,17 @@ use core::time::Duration;
 pub(in crate::core) const RUN_CALLS: u64 = 1 << 15;
 /// The number of node ids that a sequence number can distinguish.
 const NODES: u64 = wire::topology::NODE_ID_SPAN as u64;
-/// The distance between the first sequence numbers of two runs that one node starts a millisecond apart. A run is a
-/// block of consecutive sequence numbers.
+/// The increase in a run's first sequence number per millisecond of wall-clock time. A run is a block of `RUN_CALLS`
+/// sequence numbers, and each millisecond has one run for each node.
 pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
 /// The epoch of the timestamps that are encoded in sequence numbers: the start of 2025, in Unix milliseconds.
 /// Timestamps fit until 2094.
 const EPOCH_MS: u64 = 1_735_689_600_000;
 /// The highest timestamp, in milliseconds, that can be encoded in a sequence number.
 const MS_MAX: u64 = wire::Call::WAIT_WINDOW_START / RUN_STEP - 1;
-/// The minimum time for which a proxied session is kept after its last use. Blocks of sequence numbers are derived from
-/// the clock, so this delay ensures that the session's next block comes from a different millisecond.
+/// The minimum time for which a proxied session's state is kept after its last use. A session that is attached anew
+/// derives its sequence numbers from the current millisecond. Without this delay, it could get numbers that it has just
+/// used.
 const LINGER: Duration = Duration::from_millis(10);
 /// The minimum number of proxied sessions at which unused sessions are removed.
 const SWEEP_MIN: usize = 64;
@@ -56,14 +57,15 @@ const SWEEP_MIN: usize = 64;
 /// The scheme by which a proxied session's calls get their sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbering {
-    /// Each gateway takes sequence numbers from its own blocks (runs), so no two calls share a number. This is for
-    /// locks and deliveries. Once the session has ended, a call fails with `SessionLost`, whether or not it was
-    /// applied.
+    /// Each gateway takes sequence numbers from its own blocks (runs), so no two calls share a number. Use this for
+    /// calls on locks and received messages. Once the session has ended, a call fails with `SessionLost`, whether or
+    /// not it was applied.
     Runs,
     /// Calls are numbered from 1, so a caller that repeats a call in the same session gets the original reply.
     ///
-    /// Do not use this for a call that waits, or that obtains a lock or a message. The core releases what an abandoned
-    /// call obtained, while another caller that repeated the call may be using it.
+    /// Do not use this for a call that waits, or that obtains a lock or a message. An acquire and its repetition would
+    /// get the same grant. If one of them were abandoned, the core would release the lock while the other's caller was
+    /// using it.
     Repeated,
 }
 
@@ -111,8 +113,9 @@ impl ProxiedSessions {
         self.usages.contains_key(&key)
     }
 
-    /// Returns whether a session's calls concern only the locks and messages that it holds. Once
-    /// such a session has ended, it does not matter whether a call was applied.
+    /// Returns whether `key` is a proxied session with `Numbering::Runs`. Its calls affect only the locks and messages
+    /// that it holds, which are all released when it ends. So after it has ended, it does not matter whether a call was
+    /// applied.
     pub fn only_holds(&self, key: SessionKey) -> bool {
         self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Runs)
     }
@@ -191,9 +194,10 @@ impl<A: ShardRequest> Core<A> {
         *sweep_at = SWEEP_MIN.max(2 * usages.len());
     }
 
-    /// Returns true if a call that was refused as stale is safe to retry under a new sequence number. That requires
-    /// that a later block of sequence numbers superseded the call's number, and that the call was certainly not
-    /// applied.
+    /// Returns true if a call that was refused with `SequenceStale` is safe to retry under a new sequence number.
+    ///
+    /// This applies only in a session that gateways share, where the refusal means that a later block of sequence
+    /// numbers is in use. It must also be certain that no earlier attempt was applied.
     pub(in crate::core) fn was_superseded(&self, now: Moment, id: CallId) -> bool {
         let call = &self.calls[id.0];
         let incarnation = self.sessions[call.session.0 as usize].incarnation;

@@ -172,8 +172,8 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
         let Call { session, shard, caller, slot, freed_early, .. } = *call;
-        // Date a grant from the call's first send, the only time known not to be later than the grant. The reply has no
-        // grant time, and `now` may be much later if the client has stalled since the reply arrived.
+        // The reply does not say when a grant was made, so assume the earliest possible time: the call's first send.
+        // Using `now` would overestimate the grant's remaining time if the reply was delayed or the client stalled.
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
@@ -206,8 +206,9 @@ impl<A: ShardRequest> Core<A> {
     /// Submits `ask` to release a lock or a message that no caller received, unless the session
     /// that held it has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        // A gateway's grants belong to its callers, and outlive the gateway's session. So the release is not bound to
-        // that session.
+        // A release is normally bound to the session that holds the grant, and is skipped if that session has ended. A
+        // gateway (`waits.are_used()`) always sends it, because its grants belong to its callers and outlive its own
+        // sessions.
         let (session, bound) = match self.waits.are_used() {
             true => (SessionKey(0), None),
             false => (session, Some(standing.session)),
@@ -269,7 +270,7 @@ impl<A: ShardRequest> Core<A> {
             _ if is_denial(code) => {
                 return self.on_call_denied(now, id, address, NodeError::of(&refusal));
             }
-            // Retry a lock release whether or not this attempt was applied.
+            // Retry a release, an ack or a cancellation, whether or not this attempt was applied.
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -341,8 +342,8 @@ impl<A: ShardRequest> Core<A> {
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
     }
 
-    /// Repeats a pop as a new call. Its message became visible to other consumers before the reply
-    /// reached this client, so in effect the pop received nothing.
+    /// Repeats a pop as a new call after a `MessageUnknown` reply. The pop had taken a message, but the message became
+    /// visible to other consumers again before this client received it.
     fn repeat_pop(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         if call.freed_early == FreedEarly::Cancelled {

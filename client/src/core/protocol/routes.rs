@@ -66,9 +66,10 @@ impl<A: ShardRequest> Core<A> {
         Ok(link)
     }
 
-    /// Returns an `Obstacle` that describes the last failure to connect to `address`. An address that is not a seed was
-    /// advertised by a node. If such an address is unreachable or belongs to another cluster, the text points to
-    /// `tercetd --advertise`.
+    /// Returns an `Obstacle` that describes the last failure to connect to `address`.
+    ///
+    /// If `address` is not a configured seed, a node advertised it. An I/O error or a wrong cluster then suggests that
+    /// the node is misconfigured, so the message points to `tercetd --advertise`.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
         let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
@@ -233,7 +234,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Delays the next topology fetch. The delay grows with each consecutive fetch that returns nothing new.
     fn delay_fetch(&mut self, now: Moment, result: FetchResult) {
-        // The backoff starts over after a quiet period.
+        // Restart the backoff if the previous delay ended more than `FETCH_PAUSE_MAX` ago.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
         let is_urgent =
             |call: &Call<A>| matches!(call.place, Place::Backoff(_)) && call.is_urgent(now);

@@ -30,8 +30,8 @@ pub(in crate::core) struct SeedCheck {
     /// Maps each seed address to the cluster id that it reported, or to `None` until it answers.
     seeds: BTreeMap<Arc<str>, Option<[u8; 16]>>,
     first_answer_at: Option<Moment>,
-    /// True once the seeds' answers have been compared. If they named different clusters, the check is never removed,
-    /// which prevents any topology fetch.
+    /// True once the seeds' answers have been compared. If they named different clusters, this `SeedCheck` stays in
+    /// `Core::seeds` forever, which prevents any topology fetch.
     is_over: bool,
 }
 
@@ -94,8 +94,8 @@ impl<A: ShardRequest> Core<A> {
         check.is_over = true;
         let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
         let conflict = conflict(answers.into_iter());
-        // Keep one connection to fetch the topology, and close the others. They would count towards the connection
-        // limits of nodes that the client may never use.
+        // Keep one seed connection to fetch the topology, and close the rest. If left open, they would count towards
+        // the connection limits of nodes that the client may never use.
         let links = self.seed_links();
         let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
         for link in links.iter().filter(|link| Some(*link) != kept) {

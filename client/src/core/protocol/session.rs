@@ -56,8 +56,8 @@ pub(in crate::core) enum CallClass {
     Call,
     /// A call that releases a lock, a message or another resource that the session holds.
     GiveBack,
-    /// A call that may wait for long. It uses the separate *wait window*, so that it does not block
-    /// ordinary calls.
+    /// A call that may wait for a long time. It takes its sequence number from a separate *wait window*, so that it
+    /// does not keep the window of ordinary calls from advancing.
     LongWait,
 }
 
@@ -146,8 +146,8 @@ impl ShardSession {
         }
     }
 
-    /// Starts a new run (a gateway's block of sequence numbers) at `run`. This applies to each window that has no open
-    /// call, or whose current run was superseded by another gateway's.
+    /// Moves both windows ahead to the block of sequence numbers that starts at `run`. A window with open calls keeps
+    /// its current block, unless another gateway has superseded that block.
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
@@ -224,8 +224,8 @@ impl ShardSession {
     /// Returns the call's identity, which the shard uses to apply the call exactly once.
     #[inline]
     pub fn identity(&mut self, session: SessionId, sequence: u64) -> wire::Call {
-        // Cap `answered_below` at `sequence`, so that the call does not declare itself answered. The window is already
-        // past `sequence` if a new run began after the call was numbered.
+        // Cap `answered_below` at `sequence`, so that the call does not declare itself answered. A gateway's window can
+        // be past `sequence` if it skipped to a new block of numbers while this call was open.
         let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
     }
@@ -280,7 +280,7 @@ pub(in crate::core) struct Session {
     origin: Origin,
 }
 
-/// The way in which a session was opened: by this client, by a process that it resumes, or by a proxied owner.
+/// The opener of a session: this client, an earlier process whose session it resumes, or a gateway's caller.
 #[derive(Clone, Copy)]
 enum Origin {
     Own,
@@ -349,9 +349,9 @@ impl Session {
             ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
         if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
         {
-            // The session is not confirmed yet. `SessionOpen` is normally resent ahead of the next call, but one of the
-            // two shards may get no further call. So make a heartbeat due in both: `beat_for` sends `SessionOpen` in
-            // its place.
+            // The session is not confirmed yet, so both shards need `SessionOpen`. It is normally resent with the next
+            // call, but a shard may get no further call. So make a heartbeat due in both: for an unconfirmed session,
+            // `beat_for` sends `SessionOpen` instead of the heartbeat.
             inherited.opening = Opening::Due { since: Some(since) };
             (in_shard.beat_at, inherited.beat_at) = (now, now);
         }
@@ -370,8 +370,8 @@ impl Session {
         }
     }
 
-    /// Returns the earliest of `until` and the ends of the session's leases in all shards that have split off from this
-    /// one. A grant that this shard made may have moved to any of them.
+    /// Caps `until` at the end of the session's lease in each shard that has split off from `in_shard`. A lock or
+    /// message that was granted before a split may now belong to any of those shards.
     #[inline]
     pub fn capped_by_children(
         &self,

@@ -61,7 +61,8 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Returns the descendant of `shard` to which splits have moved `name`, or else `shard`.
+    /// Corrects a shard number that the caller may have chosen before a split. Returns the shard that now has `name` if
+    /// that is a descendant of `shard`, and `shard` otherwise.
     pub(in crate::core) fn present_shard(&self, shard: u32, name: &[u8]) -> u32 {
         let initial_shards = self.birth_shards();
         if self.layout.count() == initial_shards || name.is_empty() {

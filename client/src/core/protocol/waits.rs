@@ -22,7 +22,7 @@ use core::time::Duration;
 /// The short-TTL sessions in which a gateway makes calls that wait. Empty unless the core belongs to a gateway.
 #[derive(Default)]
 pub(in crate::core) struct WaitSessions {
-    /// The `SessionKey` of the first session reserved for waiting calls. The other such sessions have consecutive keys.
+    /// The `SessionKey` of the first wait session. The remaining ones have the keys that follow it.
     first: u32,
     /// The time at which each wait session was last assigned a call.
     used_at: Vec<Moment>,
@@ -39,8 +39,10 @@ impl WaitSessions {
         (key.0.wrapping_sub(self.first) as usize) < self.used_at.len()
     }
 
-    /// Returns whether a call is resent when its session is lost, even if it may have been applied. That is true for a
-    /// call in a wait session whose request can obtain a lock or a message.
+    /// Returns whether a call is resent when its session is lost, even if it may have been applied.
+    ///
+    /// This is true for a gateway's call that waits for a lock or a message. Resending is safe: the shard recognizes an
+    /// acquire by its idempotency key, and a gateway's waiting receive takes no message.
     pub fn repeats<A: ShardRequest>(&self, call: &Call<A>) -> bool {
         self.contains(call.session) && call.ask.facts().grants
     }
@@ -51,8 +53,10 @@ impl WaitSessions {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Puts this core in gateway mode: from now on, calls that wait use short-TTL wait sessions. Those calls must not
-    /// make a wait session the owner of a lock or a message. The requests that [`gateway`](crate::core::gateway) builds
+    /// Puts this core in gateway mode. From now on, calls that wait use separate sessions with a short TTL, so that
+    /// they end soon after the gateway dies.
+    ///
+    /// Those sessions must never own a lock or a message. The requests that [`gateway`](crate::core::gateway) builds
     /// ensure this.
     pub fn use_wait_sessions(&mut self, now: Moment) {
         if self.waits.are_used() {
@@ -120,7 +124,8 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() > 0 {
             let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
             let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
-            // Wait at least 1 ms, because only a retry that itself waits replaces the earlier attempt's wait.
+            // Wait at least 1 ms. The earlier attempt may still be waiting in the shard, and only a retry with a
+            // nonzero wait replaces it.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
         call.slot = None;

@@ -48,10 +48,10 @@ impl Window {
         self.is_superseded |= sequence >= self.first;
     }
 
-    /// Skips ahead to a new run (a block of sequence numbers) that starts at `first`, if `first` is ahead of the
-    /// window.
+    /// Skips ahead to the block of sequence numbers that starts at `first`, if `first` is ahead of the window.
     ///
-    /// A run that has open calls and is not superseded continues instead, so that those calls can still succeed.
+    /// Skipping would make the numbers of open calls stale. So a window with open calls skips only if they are stale
+    /// already (`is_superseded`).
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
         if first > self.next && (self.is_superseded || self.answered_below == self.next) {
             self.begin_run(first);

@@ -409,7 +409,7 @@ fn a_wait_that_nobody_wants_any_more_is_cancelled_at_once() {
     world.core.abandon(world.now, waits);
     let cancel = world.only(CallCancel::KIND);
     assert_eq!(CallCancel::decode(&cancel.body).unwrap().waits, Call::WAIT_WINDOW_START + 1);
-    // The lock was granted just before the cancellation, so the core releases it.
+    // Answer as if the lock had been granted just before the cancellation arrived. The core must release it.
     assert_eq!(world.done(&acquire, 7), None);
     assert_eq!(LockRelease::decode(&world.only(LockRelease::KIND).body).unwrap().fence, 7);
 }
@@ -422,8 +422,8 @@ fn an_acquire_that_nobody_wants_any_more_is_not_asked_again() {
     let acquire = world.only(LockAcquireFor::KIND);
     world.core.abandon(world.now, waits);
     world.only(CallCancel::KIND);
-    // The acquire was not applied, and must not be retried: with a minimum hold time, it would block the lock although
-    // no caller wants it.
+    // Refuse the abandoned acquire with `Busy`, which normally causes a retry. The core must not retry it: an acquire
+    // with a minimum hold time would block the lock, although no caller wants it.
     assert_eq!(world.refuse(&acquire, Code::Busy, 0), None);
     world.pass(ms(500));
     assert!(!world.kinds().contains(&LockAcquireFor::KIND));
@@ -477,7 +477,8 @@ fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
     let sent = world.sent();
     let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
     assert_eq!((sent.len(), unanswered(&world)), (6, 6));
-    // The shard answers only the latest attempt of the waiting call, but every attempt of the put.
+    // A shard answers only the latest attempt of a waiting call, so this one reply must settle all three of its frames.
+    // The put's three attempts each need their own reply.
     assert!(world.done(&sent[4], 7).is_some());
     assert_eq!(unanswered(&world), 3);
     for (put, left) in [(&sent[1], 2), (&sent[3], 1), (&sent[5], 0)] {

@@ -99,8 +99,8 @@ struct ReferenceModel {
 }
 
 impl ReferenceModel {
-    /// Applies a put, unless its sequence number was seen before. Returns the `version` field, which identifies a put
-    /// in these tests, of the first put that had this sequence number. Returns `None` if the sequence number is stale.
+    /// Applies a put, unless its sequence number was seen before. These tests identify a put by its `version` field.
+    /// Returns the `version` of the first put that had this sequence number, or `None` if the number is stale.
     fn apply(&mut self, frame: &Frame) -> Option<u64> {
         let CachePut { call, version, .. } = CachePut::decode(&frame.body).unwrap();
         call.validate().unwrap();

@@ -76,7 +76,8 @@ fn a_moved_call_keeps_its_sequence_and_each_half_goes_on_numbering() {
         places
     };
     assert_eq!(places(world.sent_of(CachePut::KIND)), [(0, (2, 2)), (CHILD, (3, 3))]);
-    // The caller chooses shard 0 for both names, as in the layout before the split.
+    // Submit both puts to shard 0, as a caller that is unaware of the split would. The core must redirect the moved
+    // name to the child.
     for shard in [0, CHILD] {
         world.ask(ONE, 0, put(&name_in(shard)));
     }

@@ -23,8 +23,8 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// Returns the shard layout. While splits are doubling the shard count, each row of `placement` beyond `shards`
-    /// counts as one shard that has already split.
+    /// Returns the shard layout. While splits are doubling the shard count, `placement.len() - shards` is the number of
+    /// shards that have already split.
     pub fn layout(&self) -> Layout {
         let count = u32::try_from(self.placement.len()).unwrap_or(0);
         let even = Layout::even(self.shards.max(1));

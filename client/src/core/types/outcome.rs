@@ -218,7 +218,7 @@ pub struct NodeError<'f> {
     pub code: u16,
     /// The human-readable message, in UTF-8. It may be empty.
     pub text: Cow<'f, [u8]>,
-    /// The state that caused the refusal, if the node reported it.
+    /// Details of what caused the refusal, if the node reported any.
     pub detail: Option<Detail<'f>>,
 }
 

@@ -60,8 +60,8 @@ pub trait ShardRequest: Clone {
         true
     }
 
-    /// Returns whether the request releases something. Such a request is retried even after its deadline, or after its
-    /// caller has gone.
+    /// Returns whether the request releases a lock or a message, or cancels a wait. The core retries these requests
+    /// even after their deadline, or after the caller has abandoned them.
     #[inline]
     fn is_owed(&self) -> bool {
         self.facts().gives_back && self.facts().is_call

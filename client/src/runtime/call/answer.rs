@@ -38,8 +38,8 @@ pub(crate) enum OwnedReply {
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Validated rows of a listing or a read, with the cursor of the next page or the read's
-    /// watermark.
+    /// Validated rows of a listing or a read. For a listing, `cursor` is the position of the next page. For a read, it
+    /// is the read's watermark.
     Rows {
         cursor: u64,
         rows: Bytes,
@@ -102,7 +102,8 @@ impl OwnedReply {
     }
 }
 
-/// A call's reply. If the reply grants a lock or a message, this also has the data needed to keep that grant.
+/// A call's reply. If it grants a lock or a message, the other fields say how long the grant is valid and how to
+/// release it.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub reply: OwnedReply,

@@ -69,8 +69,8 @@ impl Op {
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
     }
 
-    /// Rewrites the request so that it carries the owner or idempotency key of a gateway's caller. A request that has
-    /// no such form is returned unchanged.
+    /// Rewrites the request for a gateway's caller, so that it carries the owner or idempotency key in `behalf`. A
+    /// request that needs no rewriting is returned unchanged.
     pub fn on_behalf(self, behalf: Behalf) -> Op {
         let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
         rewritten.unwrap_or(self)

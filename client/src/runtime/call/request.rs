@@ -102,8 +102,8 @@ impl ShardRequest for CallRequest {
             return None;
         }
         let call = Call::NONE;
-        // A lock conversion that keeps the fencing token grants nothing new, so there is nothing to undo. The existing
-        // guard releases the lock.
+        // There is nothing to undo for a lock conversion that keeps its fencing token. The caller's `LockGuard` still
+        // has that token, and will release the lock.
         if let (
             Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
             Reply::Done { token, .. },

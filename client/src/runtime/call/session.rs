@@ -48,7 +48,7 @@ impl SharedLease {
         if let Some(why) = self.session_state.ended.get() {
             return Some(why.clone());
         }
-        // Before the first confirmed heartbeat, `until` is 0: the lease is neither valid nor lost.
+        // An `until` of 0 means that no heartbeat has been confirmed yet. Do not report that as an expired lease.
         let until = self.until();
         (until > Moment(0) && now >= until)
             .then(|| String::from("no heartbeat was confirmed in time"))

@@ -1,8 +1,8 @@
 //! Blocking on a future.
 //!
-//! A thread that blocks on a call reads the client's sockets itself if it is the only one blocked.
-//! Its reply then reaches it without a second thread being woken. Further threads are parked: with
-//! many of them, passing the sockets from one to the next costs more than it saves.
+//! If only one thread is blocked on a call, it reads the client's sockets itself. Its reply then reaches it without
+//! waking the I/O thread. Any further blocked threads are parked, because passing the sockets from thread to thread
+//! would cost more than it saves.
 
 use super::shared::Shared;
 use crate::limits::{SPIN_MAX, SPIN_PAUSE};
@@ -200,11 +200,13 @@ impl Parker {
     }
 }
 
-/// The state that decides whether a blocked thread busy-polls the sockets before it sleeps. Busy-polling saves a
-/// wake-up, which costs as much as a read over loopback, but only if the reply comes within [`SPIN_MAX`].
+/// The state that decides whether a blocked thread busy-polls the sockets before it sleeps.
+///
+/// If the reply arrives within [`SPIN_MAX`], busy-polling saves a thread wake-up, which costs as much as a read over
+/// loopback. Otherwise it only wastes CPU time.
 #[derive(Default)]
 struct Spin {
-    /// Whether each of the last two waits was short.
+    /// For each of the last two waits for a reply, true if it took less than twice `SPIN_MAX`.
     were_short: [bool; 2],
     paused_until: Option<Moment>,
 }
@@ -216,8 +218,8 @@ impl Spin {
         if pays { now + SPIN_MAX } else { now }
     }
 
-    /// Records the duration of a wait. The threshold is twice `SPIN_MAX`, because the duration includes the wake-up
-    /// latency if the thread slept.
+    /// Records whether a wait was short enough for busy-polling to help. The threshold is twice `SPIN_MAX`, because
+    /// `length` includes the wake-up latency if the thread slept.
     fn on_wait(&mut self, length: Duration) {
         self.were_short = [length < 2 * SPIN_MAX, self.were_short[0]];
     }

@@ -5,8 +5,8 @@
 //! is being looked up. A `driver` does the I/O thread's work on the application's event loop.
 //!
 //! # Invariants
-//! - Slots are completed, threads are started and sockets are read or written only after the mutex
-//!   is released.
+//! - Outcomes are passed to callers, threads are started and sockets are read or written only after the mutex is
+//!   released.
 //! - The I/O thread is awake while a connection waits for a flush.
 //! - A thread that does the client's I/O never waits for the client's shutdown.
 
@@ -61,7 +61,7 @@ impl Drop for DoingIo {
 /// The state that all threads of a client share.
 pub(crate) struct Shared {
     pub config: Config,
-    /// The host name and process id, which prefix the note of each lock request.
+    /// The host name and process id. They start the free-text note of each lock request, to identify the holder.
     pub whoami: String,
     pub(in crate::runtime) poller: Poller,
     /// The number of threads that are blocked on a call.
@@ -165,7 +165,7 @@ impl Shared {
     }
 
     /// Abandons a call that its caller no longer waits for. `unseen` is an outcome that arrived but was never taken by
-    /// the caller. If it is a success, it is passed to `undo`.
+    /// the caller. Any lock or message that it granted is released.
     pub fn abandon(self: &Arc<Shared>, call: Option<CallId>, unseen: Option<Outcome>) {
         self.with(|inner, now| {
             if let Some(Ok(answer)) = unseen {

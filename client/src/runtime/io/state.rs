@@ -297,7 +297,8 @@ impl Inner {
 
     fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
         let finished = self.core.on_frame(now, link, header, body.bytes());
-        // Handle the frame's events first, so that the answer refers to the updated session state.
+        // Handle the core's events before completing the call. The frame may have renewed or ended the session, and the
+        // call's `Answer` must reflect that.
         self.drain(now);
         if let Some(finished) = finished {
             self.complete(now, finished, |part| body.to_bytes(part));
@@ -436,8 +437,9 @@ impl Inner {
     /// the handle.
     fn shared_lease(&mut self, standing: &SessionLease) -> Arc<SharedLease> {
         if standing.session != self.session_state.id {
-            // Only the main session's lease is tracked here, so return one that never expires. A proxied session's
-            // owner tracks its lifetime, and a session used only for waiting holds no locks or messages.
+            // The call was not made in the main session, the only one whose lease is tracked here. Return a lease that
+            // never expires. That is safe for a gateway's other sessions: a caller tracks its own session's lifetime,
+            // and a session used only for waiting holds no locks or messages.
             return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
         let shared_lease = self.leases.entry(standing.shard);

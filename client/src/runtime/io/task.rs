@@ -5,8 +5,8 @@
 //! block. There is one task per type, created on first use.
 //!
 //! # Invariants
-//! - A task changes only through [`Tasks`], which caches the earliest wake-up time afterwards.
-//!   Ordinary calls read that time and never enter a task.
+//! - A task is only run through [`Tasks`], which then caches the earliest wake-up time of all tasks. An ordinary call
+//!   reads the cached time, and so runs no task code.
 
 use crate::core::{self, Caller, Core, SessionKey, Submission};
 use crate::runtime::call::{CallRequest, Op, Outcome, Recipient, Slot};

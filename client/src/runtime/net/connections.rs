@@ -1,7 +1,7 @@
 //! The client's connections: name lookup, connecting, the handshake, and buffered output.
 //!
-//! The table is under the client's mutex, but reads and writes are not. A thread takes a [`Read`] or
-//! a [`Write`] out of the table, makes the system call, and then returns it.
+//! The table of connections is protected by the client's mutex, but socket reads and writes happen outside it. A thread
+//! takes a [`Read`] or a [`Write`] out of the table, makes the system call, and then returns it.
 //!
 //! # Invariants
 //! - A connection has at most one `Read` and one `Write` at a time, so its bytes stay in order.
@@ -31,7 +31,7 @@ use wire::Header;
 use wire::message::Hello;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
-/// The number of failed socket addresses that are remembered.
+/// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently failed.
 const UNWELCOMED_MAX: usize = 64;
 
 /// The connections of one client, by the index of their link.
@@ -43,8 +43,8 @@ pub(crate) struct Connections {
     unsent: VecDeque<LinkId>,
     /// The failed connections that have not been reported to the core yet, each with its error.
     failed: Vec<(LinkId, ConnectionError)>,
-    /// The socket addresses whose last connection attempt got no welcome, oldest first. If a host name has several
-    /// addresses, these are tried last, so that one hung node does not block access to the others.
+    /// The socket addresses whose last connection attempt got no `Welcome`, oldest first. When a host name resolves to
+    /// several addresses, those in this list are tried last, so that one hung node does not hide the healthy ones.
     unwelcomed: VecDeque<SocketAddr>,
     /// The addresses whose DNS lookups are in progress.
     lookups: Vec<Arc<str>>,
@@ -135,8 +135,8 @@ pub(crate) struct Read {
     pub is_greeting: bool,
     decryptor: Option<Box<Decryptor>>,
     socket: Arc<TcpStream>,
-    /// True if the socket's event reported a close or an error. The socket is then read again, because buffered data
-    /// comes before the end of the stream.
+    /// True if the socket's event reported a close or an error. A successful read must then be followed by another: the
+    /// first may return only buffered data, and the edge-triggered socket does not report the close again.
     is_closing: bool,
     /// The result of the read: `Ok(true)` if the socket may have more data, or an error that says why the connection
     /// has ended.
@@ -286,8 +286,8 @@ impl Connections {
                 Stage::Open => unreachable!("an open connection has no deadline"),
             }
         }
-        // Start another lookup thread. A DNS lookup cannot be interrupted, and one slow host name must not delay the
-        // others.
+        // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup cannot be
+        // interrupted, so one slow name would otherwise delay all queued names.
         if is_lookup_stuck && self.resolvers == self.lookups.len() && self.queued_name().is_some() {
             self.add_resolver();
         }
@@ -472,9 +472,9 @@ impl Connections {
 
     /// Schedules a write for each connection on which the core has new output.
     ///
-    /// If direct writes are allowed, it returns the write of one connection with few requests in flight, for the
-    /// calling thread to run. All other connections are queued for [`Connections::next_write`], so that many requests
-    /// share a system call.
+    /// Connections are normally queued for [`Connections::next_write`], so that many requests share a system call. If
+    /// `allows_direct_writes` is set, one connection with at most `DIRECT_WRITES_MAX` replies due skips that queue. Its
+    /// `Write` is returned for the calling thread to run.
     pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         let mut direct = None;
         while let Some(link) = core.next_to_send() {

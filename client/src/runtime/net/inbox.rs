@@ -12,8 +12,8 @@ use wire::{HEADER_BYTES, Header};
 
 /// The initial size of the read buffer, in bytes. The buffer grows as needed to hold the largest frame.
 const READ_BYTES: usize = 64 << 10;
-/// A frame that fills at least `1 / PARTS_MAX` of the receive buffer's allocation shares that allocation instead of
-/// being copied.
+/// A frame is handed out without copying if it fills at least `1 / PARTS_MAX` of the receive buffer's allocation. A
+/// smaller frame is copied, so that it does not keep the whole allocation alive.
 const PARTS_MAX: usize = 4;
 
 /// The bytes that were read from a connection and not used yet.

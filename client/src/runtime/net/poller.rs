@@ -1,8 +1,8 @@
 //! Waiting for the client's sockets, either on the I/O thread or on a blocked caller's thread.
 //!
-//! All sockets are in one epoll instance, and the thread that holds the [`Reader`] reads them. The
-//! I/O thread sleeps on a second instance, which watches the first. A caller that takes over turns
-//! that watch off and later on again. Each is one system call that wakes no thread.
+//! All sockets are in one epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread sleeps on
+//! a second instance, which watches the first. A blocked caller that takes over the reading turns that watch off, and
+//! turns it on again afterwards. Each change is one system call, and wakes no thread.
 //!
 //! A client with a [`Driver`](crate::Driver) has no I/O thread and no second instance. The
 //! application's event loop watches the first one, and no caller takes over.
@@ -144,7 +144,7 @@ impl Poller {
         match &self.runner {
             Runner::Thread { alarm, .. } => alarm.wake().expect("an eventfd can be written"),
             Runner::Driver(waker) => {
-                // The lock is released first, because a waker may run its task at once.
+                // Clone the waker and release its mutex before waking, because a waker may run its task at once.
                 let waker = waker.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 waker.wake();
             }

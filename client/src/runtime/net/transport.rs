@@ -19,8 +19,8 @@ const TOKEN_BYTES_MAX: usize = 8_000;
 /// addresses, so it also serves for nodes that are discovered later.
 ///
 /// Get one from [`ConnectionString::transport`](crate::ConnectionString::transport) or
-/// [`Client::transport`](crate::Client::transport). Its methods are the functions of
-/// [`admin`](crate::admin), which themselves use plain text.
+/// [`Client::transport`](crate::Client::transport). Its methods mirror the functions of [`admin`](crate::admin). Those
+/// functions always connect in plain text, whereas the methods use this transport.
 ///
 /// ```no_run
 /// let servers = client::ConnectionString::parse("@admin.tercet")?;

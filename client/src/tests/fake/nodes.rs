@@ -73,8 +73,8 @@ impl Nodes {
     fn drain(&mut self, node: u32, count: usize) -> (Kind, Vec<u8>) {
         match (self.outside.contains(&node), self.drained.contains(&node)) {
             (true, _) => refusal(Code::NodeUnknown, 0, 0),
-            // Restart the move timer, so that a repeated drain finds the replicas still moving even if its process
-            // started slowly.
+            // The node is already draining. Restart the move timer, so that a repeated drain command still finds the
+            // replicas moving, however slowly the test started that command.
             (_, true) => {
                 self.moves_until = Some(Instant::now() + MOVE_TIME);
                 done(self.epoch)

@@ -56,8 +56,9 @@ impl Bootstrap {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
             None if engines == self.record.engines => engines,
-            // Ignore the announcement until the next discovery round has adopted the cluster's engine count. The counts
-            // differ because this node restarted after it was added, and so reverted to its own count.
+            // The cluster requires equal engine counts, and this node's differs. That happens if the node restarts
+            // after it was added, which reverts it to its own count. Ignore the announcement until the next discovery
+            // round has adopted the cluster's count.
             None => return,
         };
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
@@ -72,8 +73,8 @@ impl Bootstrap {
         let own = self.record.clone();
         let mut record =
             NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
-        // Do not save the member list on an initial member. There a saved list means that the node has served before,
-        // and it would then refuse to start without a WAL (`repair::may_start_empty`).
+        // Save the member list only on a node that was added later. For an initial member, `repair::may_start_empty`
+        // takes a saved list as proof that it has served before. This node has no WAL yet, so it would refuse to start.
         if !record.is_initial_member() {
             record.nodes = nodes.to_vec();
         }

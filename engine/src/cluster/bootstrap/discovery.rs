@@ -199,8 +199,8 @@ impl Bootstrap {
         self.discovery.waiting_for = text;
     }
 
-    /// Records that a peer already belongs to a cluster. If no announcement follows within `REPORT_AFTER`, that cluster
-    /// presumably does not list this node, so the operator is asked to add it.
+    /// Records that a peer already belongs to a cluster. A cluster that lists this node as a member sends it an
+    /// announcement. If none arrives within `REPORT_AFTER`, the operator is asked to add this node.
     fn see_cluster(&mut self, now: Time, cluster: &str) {
         if now.since(*self.discovery.cluster_seen_at.get_or_insert(now)) >= REPORT_AFTER {
             self.ask_for_admission(cluster);
@@ -231,8 +231,9 @@ impl Bootstrap {
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
         let cluster = self.config.new_cluster;
         let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
-        // Save the origin before the record. Otherwise a crash in between would leave a cluster founded without
-        // `--peers` with the default origin, `Origin::Explicit`.
+        // Save the `Origin` before the `NodeRecord`. In the other order, a crash in between would leave the default
+        // `Origin::Explicit` on a cluster that was founded without `--peers`. A roll call could then not halt that
+        // cluster if it was founded by accident.
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));

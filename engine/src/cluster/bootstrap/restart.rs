@@ -17,8 +17,8 @@ impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
         let (cluster, own) = (self.record.cluster.0, self.record.node);
         let members = self.record.members();
-        // A removed node sends no roll calls, because they could halt unrelated nodes that now use its former peers'
-        // addresses.
+        // Send roll calls only if this node is still a member. A removed node's peer addresses may now belong to
+        // unrelated nodes, which a roll call could halt.
         let is_member = members.node(own).is_some();
         for peer in members.nodes().filter(|peer| peer.node != own) {
             let address =
@@ -41,12 +41,12 @@ impl Bootstrap {
         }
     }
 
-    /// Returns a reason to halt if a cluster that was restored from this cluster's backup answers at a member's
-    /// address. The operator has then given this cluster up, and its old nodes must not revive it.
+    /// Returns `Halt::Superseded` if a member's address now belongs to a cluster that was restored from this cluster's
+    /// backup. The operator has then replaced this cluster, and its old nodes must not revive it.
     ///
-    /// Returns `None` if a member of this cluster reports that it has linked to a peer since it started. This cluster
-    /// is then alive, and the restore may be a mistake. Halting would leave only the restored cluster, which has older
-    /// data.
+    /// As an exception, returns `None` if a member of this cluster has been connected to a peer since it started. This
+    /// cluster is then alive, and the restore may be a mistake. Halting would leave only the restored cluster, which
+    /// has older data.
     fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
         let own = self.record.cluster.0;
         let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));

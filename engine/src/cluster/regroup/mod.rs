@@ -1,10 +1,12 @@
 //! Regrouping: a member changes its number of engines while it starts, before any engine runs.
 //!
-//! A group's engine follows from the engine count, so most replicas change their engine. Each keeps its incarnation, term, vote,
-//! snapshot and log. To its group the node has only restarted, so no peer is needed and a single node can regroup too.
+//! The engine that hosts a Raft group is computed from the engine count, so most replicas move to another engine. Each
+//! keeps its incarnation, term, vote, snapshot and log. To its group the node has only restarted, so no peer is needed
+//! and a single node can regroup too.
 //!
-//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones. The driver stages them beside the
-//! old ones, with the snapshots, pages and stamps. Saving the record that [`decide`] returned is the commit point.
+//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones. The driver stages them
+//! beside the old ones, with the snapshots, page files and saved clock readings. Saving the `NodeRecord` that
+//! [`decide`] returned is the commit point.
 //!
 //! # Invariants
 //!
@@ -79,8 +81,8 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }
-    // Clear `renewed`. It only keeps an engine with an empty WAL from founding its groups again, and no WAL is empty
-    // after regrouping.
+    // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an empty WAL from
+    // creating its Raft groups a second time, and regrouping leaves no WAL empty.
     let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };
     Decision { record: Some(record), limit }
 }

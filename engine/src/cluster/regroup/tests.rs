@@ -133,11 +133,12 @@ fn every_record_arrives_at_the_engine_of_its_group() {
     for seed in 0..40 {
         let mut rng = Random::new(seed);
         let (from, to) = (rng.u32(1..=4), rng.u32(1..=6));
-        // The WALs have 4 more groups than the node's record lists, as they would after splits.
+        // Generate WALs with 9 groups, although the `NodeRecord` implies 5 (the meta shard and 4 shards). This
+        // simulates a node whose shards have split.
         let old = node(&mut rng, from, 9, 10);
         let new = rewrite(&record(from, Level::SCALING), &old, to).unwrap();
         assert_eq!(contents(&new), contents(&old), "seed {seed}");
-        // Regrouping back would fail if a replica were on the wrong engine.
+        // Regroup back to check the placement: `rewrite` fails if it finds a replica in the wrong engine's WAL.
         let back = rewrite(&record(to, Level::SCALING), &new, from).unwrap();
         assert_eq!(contents(&back), contents(&old), "seed {seed}");
     }

@@ -159,15 +159,15 @@ impl Writer {
         let seed = shape.seed ^ u64::from(engine);
         let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
         let mut wal = wal.expect("a WAL without segments is new");
-        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An initial member with an
-        // empty WAL would found its groups again.
+        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An initial member would take
+        // an empty WAL for a first start, and create its Raft groups a second time.
         wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
         Writer {
             engine,
             batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
             segments: 0,
-            // A running engine limits uncommitted entries to `tail_bytes_max`, but a leader's internal entries may
-            // exceed that, so allow twice as much.
+            // Allow twice `tail_bytes_max` of uncommitted entries. A running engine applies that limit to clients'
+            // entries, but the entries that a leader proposes itself may exceed it.
             tail_bytes_left: wal.tail_bytes_max().saturating_mul(2),
             wal,
             commit: Index::ZERO,
@@ -201,8 +201,8 @@ impl Writer {
 
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let (group, index) = (entry.header.group, entry.header.index);
-        // Charge an entry above the commit index to `tail_bytes_left`. It cannot be dropped, because this replica may
-        // have acknowledged it.
+        // Count an uncommitted entry against `tail_bytes_left`, and fail if it does not fit. Dropping it is not an
+        // option, because this replica may have acknowledged it to its leader.
         if index > self.commit {
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
             self.tail_bytes_left = left.ok_or(self.too_long())?;
@@ -219,7 +219,8 @@ impl Writer {
     /// Writes the collected entries as one record.
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
-        // Check against the limit for a leader's internal entries, which may be larger than a client's.
+        // Check the size with `has_internal_room`, because `self.entries` may include entries that a leader proposed
+        // itself. Those can be larger than a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }
@@ -246,7 +247,8 @@ impl Writer {
     fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
         self.append_run(write)?;
         self.seal(write)?;
-        // The WAL needs room for the first entry of a new term. Without it, nothing commits and no segment is freed.
+        // Fail if the new WAL is already full. After the restart, a leader must append an entry in its new term before
+        // anything can commit, and without commits no segment is ever freed.
         if !self.wal.has_room(0) {
             return Err(self.too_long());
         }

@@ -51,8 +51,8 @@ struct RunFacts {
 pub struct Checker {
     disks: [DiskFacts; HOSTS],
     runs: [RunFacts; HOSTS],
-    /// `expected[a][b]` is the time since which host `b`, a running member of another cluster, has continuously listed
-    /// host `a` as a peer and been able to reach it.
+    /// `expected[a][b]` is the time since which host `b` should have been sending roll calls to host `a`. That is the
+    /// case while `b` is a running member of another cluster, lists `a` as a peer, and can reach it.
     expected: [BTreeMap<usize, Time>; HOSTS],
     /// The initial members and the engine count of each cluster.
     shapes: BTreeMap<ClusterId, (Vec<Incarnation>, u32)>,
@@ -83,8 +83,8 @@ impl Checker {
     pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
         let (node, peers) = (Some(flags.node), flags.peers.len());
         self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
-        // A halted node that has no cluster may run again if it restarts with other nodes in `--peers`. The halt's
-        // error message advises this.
+        // Stop expecting the node to stay halted if it has no cluster and restarts with other nodes in `--peers`. The
+        // halt's error message recommends that restart.
         self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
     }
 
@@ -174,8 +174,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a lone node that founded a cluster without `--peers` stops serving within `HEARD_WITHIN` once its
-    /// old cluster can reach it.
+    /// Checks that a cluster founded by accident stops serving. This is a one-node cluster, founded without `--peers`,
+    /// whose node another cluster still lists. It must stop within `HEARD_WITHIN` once that cluster can reach it.
     ///
     /// `hosts` has a pair for each host: the members of other clusters that list it as a peer and can reach it, and the
     /// size of its own cluster if it is serving.

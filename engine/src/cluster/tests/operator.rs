@@ -103,7 +103,7 @@ fn inject_fault(world: &mut World, cluster: ClusterId, founding_host: usize) {
         9..=11 => world.sides[host] = true,
         12..=16 => world.sides = [false; HOSTS],
         17 => {
-            // An unrelated node without peers takes over this host's address.
+            // Simulate an unrelated node that takes over this host's address, and starts without `--peers`.
             world.wipe(host);
             let node = NodeId(100);
             world.hosts[host].flags = Some(Flags { node, peers: [].into(), engines: 1 });
@@ -145,8 +145,9 @@ fn heal(world: &mut World) {
     let initial_members =
         kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.initial_members.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        // Keep a disk only if it has no cluster and the right node id. Also wipe an initial member that has not served
-        // yet, because it needs its original `--peers`, which are replaced below.
+        // Wipe the disk unless it has no cluster and the right node id. Even then, wipe it if it is an initial member
+        // of the surviving cluster. That member could join only with its original `--peers`, which `configure` replaces
+        // below.
         let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
             let is_initial_member =
                 initial_members.iter().any(|it| it.incarnation == record.incarnation);

@@ -1,6 +1,7 @@
-//! Four hosts on virtual time, which run the real bootstrap, admission and roll call.
+//! A simulation of four hosts on virtual time, which run the real bootstrap, admission and roll call code.
 //!
-//! Consensus is not simulated. Each cluster's member list is one real [`Meta`], which running members learn late.
+//! Consensus is not simulated. Each cluster has one authoritative member list, a real [`Meta`], whose changes reach the
+//! running members after a delay.
 
 use super::checker::Checker;
 use crate::cluster::admission::{Admission, Identity};
