@@ -39,8 +39,8 @@ impl Fill {
         amount <= self.room(self.used) || (amount <= self.room(0) && amount <= self.room(own()))
     }
 
-    /// True if a tenant with `own` connections may exceed its share by opening another one, in order to renew or
-    /// release what it holds.
+    /// True if a tenant with `own` connections may exceed its share by opening another one, so that an existing session
+    /// can still renew or release its locks.
     ///
     /// Two conditions leave room for other tenants. The tenant must be using less than 7/8 of the table, and more than
     /// twice the administrators' reserve must be free.

@@ -13,8 +13,9 @@ pub struct EngineStatus {
     pub engine: u32,
     /// The status of each replica on this engine.
     pub groups: Vec<GroupStatus>,
-    /// The number of Raft groups that this engine should replicate, but whose local replica is still missing or is not
-    /// yet a voter.
+    /// The number of Raft groups whose replica on this engine is missing, or does not yet have the role that the
+    /// placement assigns to it. On a new node, the meta shard's engine adds 1 until the meta shard has the node's
+    /// profile.
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
@@ -32,11 +33,12 @@ pub struct EngineStatus {
     pub access: AccessStatus,
     /// The shard layout, as far as this engine knows it.
     pub layout: wire::layout::Layout,
-    /// The connected clients that cannot follow a split.
+    /// The connected clients that assume a fixed shard count, and so cannot adapt to a shard split.
     pub fixed_clients: Vec<FixedClient>,
 }
 
-/// A set of connections that share a client name and host, and cannot follow shard splits.
+/// A set of connections with the same client name and host, whose clients assume a fixed shard count and so cannot
+/// adapt to a shard split.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FixedClient {
     /// The client name in the connections' hellos.
@@ -103,8 +105,8 @@ pub struct LinkStatus {
     pub node: NodeId,
     /// True if the link to the node is established.
     pub linked: bool,
-    /// The failure detector's suspicion: the negative decimal logarithm of the probability that a live node is silent
-    /// for this long.
+    /// The failure detector's suspicion level, `-log10(p)`, where `p` is the probability that a live node stays silent
+    /// as long as this one has. For example, 3 means a probability of 1 in 1,000.
     pub phi: f64,
     /// The last measured round-trip time.
     pub round_trip: Option<Duration>,
@@ -245,11 +247,12 @@ pub struct NearCacheStatus {
     pub near_caches: u64,
     /// The number of entries that near caches hold.
     pub cached_entries: u64,
-    /// The number of writes that went ahead after waiting for invalidations, since the replica was created.
+    /// The number of times that a key's invalidation completed in all near caches, since the replica was created. Each
+    /// counts once, however many writes waited for it. Invalidations that no write caused count too.
     pub drops: u64,
-    /// The total time that writes waited for invalidations.
+    /// The total duration of the invalidations counted in `drops`. Writes of a key wait while it is being invalidated.
     pub waited: Duration,
-    /// The longest time that a write waited for invalidations.
+    /// The longest duration of an invalidation counted in `drops`.
     pub waited_max: Duration,
     /// The number of times that a near cache was allowed to keep an entry.
     pub granted: u64,
@@ -266,7 +269,8 @@ pub struct NearCacheStatus {
     pub late_near_cache: Option<u64>,
     /// The number of requests to near caches to give up an entry that they own.
     pub recalls: u64,
-    /// The total time for which cache writes were blocked after this replica became leader, summed over its elections.
+    /// The total time for which cache writes waited, after this replica's elections, for near caches to drop the
+    /// entries that earlier leaders granted.
     pub closed: Duration,
 }
 
@@ -277,7 +281,7 @@ pub struct PagesStatus {
     pub memory_bytes: u64,
     /// The size of the page files, in bytes.
     pub file_bytes: u64,
-    /// The number of pages that are in use, but are neither in memory nor on the disk.
+    /// The number of pages that must be fetched from other replicas, because their files are missing or damaged.
     pub lacking: u64,
     /// The number of messages that were removed because no replica could read their page, since the shard was created.
     pub messages_lost: u64,

@@ -12,8 +12,8 @@ use wire::request::Facts;
 /// Selects the requests whose timings an engine reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observed {
-    /// The latency at or above which a request is reported as slow. Time spent in a requested wait does not count.
-    /// `None` disables these reports.
+    /// The latency at or above which a request is reported as slow. Waiting that the client asked for, such as for a
+    /// lock, does not count. `None` disables these reports.
     pub slow_after: Option<Duration>,
     /// The requests to trace.
     pub traced: Traced,

@@ -85,9 +85,9 @@ pub fn merge(
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
-    // Rank the survivors by the number of splits first, and only then by their last entry. A frozen parent's log keeps
-    // growing after the `SPLIT` entry. So a state that has taken its half of the range is newer, even if its log is
-    // shorter.
+    // Rank the survivors by the number of splits that they have applied, and only then by their last entry. The last
+    // entry alone would mislead: a parent shard's log keeps growing while the parent is frozen for a split, so a state
+    // from before the split can have a longer log than one from after it.
     let halvings = |it: &SurvivorState<'_>| match group {
         GroupId::META => Ok(0),
         _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),

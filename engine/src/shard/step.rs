@@ -134,7 +134,8 @@ impl Shared {
         }
     }
 
-    /// Adopts a layout if it is later than the known one. Call it before any reply that depends on that layout.
+    /// Adopts a shard layout and announces it to clients, if it is newer than the known one. Call it before any reply
+    /// that depends on that layout.
     pub fn raise_layout(&mut self, layout: Layout, effects: &mut Effects) {
         if layout > self.layout {
             self.layout = layout;
@@ -154,7 +155,7 @@ impl Shared {
         Responder::new(&mut self.conns, &mut effects.clients)
     }
 
-    /// The read mode that is in effect now.
+    /// The read mode that is in effect now: the configured one, or `ReadIndex` while clock drift is detected.
     pub fn reads(&self, now: Time) -> ReadMode {
         self.peers.reads(now, self.reads)
     }

@@ -155,7 +155,8 @@ pub(super) fn begin(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);
     wal.base.clear();
-    // Cap each commit index at the group's last index, because it may be ahead of the entries appended so far.
+    // Cap each saved commit index at the group's last index, because the commit index may be ahead of the entries
+    // appended so far.
     let rows = wal.groups.rows.iter();
     wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
     wal.base_first_live = wal.first_live;
@@ -193,7 +194,8 @@ fn open(wal: &mut Wal) -> bool {
         return false;
     }
     wal.rng = rng;
-    // Look for segments to free at the next seal: this checkpoint supersedes a segment that has only votes.
+    // Make the next `seal` look for segments to free. The new checkpoint repeats every group's term and vote, so an
+    // older segment without live entries is no longer needed.
     wal.freeing = true;
     let groups = wal.base.len();
     let bytes = record::checkpoint_bytes(groups);

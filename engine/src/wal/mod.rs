@@ -11,11 +11,12 @@
 //! at a time, and records appended meanwhile form the next. A batch's number is its *position*: a record is durable once the caller has
 //! synced up to its batch.
 //!
-//! A segment's first batch opens with a *checkpoint* of every group's state before that batch. So only entries keep an old segment alive,
-//! and [`Wal::reclaim`] names them. Their group either makes a snapshot, which is durable before its record is appended, or has them
-//! *carried*: rewritten at the end of the WAL. Once nothing in the oldest segment is live, the next batch includes a record that frees
-//! it. When that batch is synced, the segment is reused without being zeroed. A new WAL starts with sparse segments, and requests
-//! zero-filled ones only once it is in use (`segments.rs`).
+//! A segment's first batch opens with a *checkpoint* of every group's state before that batch. An older segment is then
+//! needed only for its log entries, and [`Wal::reclaim`] reports those entries. Their group either makes a snapshot,
+//! which is durable before its record is appended, or has them *carried*: rewritten at the end of the WAL. Once nothing
+//! in the oldest segment is live, the next batch includes a record that frees it. When that batch is synced, the
+//! segment is reused without being zeroed. A new WAL starts with sparse segments, and requests zero-filled ones only
+//! once it is in use (`segments.rs`).
 //!
 //! # Invariants
 //!
@@ -25,8 +26,8 @@
 //! - A synced page is not written again before its segment is freed.
 //! - The high-water mark never exceeds what was synced. A batch that opens a segment is reported as synced only after both copies of the
 //!   mark include it.
-//! - A segment is freed only when a later batch that says so is synced, and with it every snapshot record and carried entry that made
-//!   the segment free. The last segment is never freed.
+//! - A segment is freed only after the batch with its `Free` record is synced. By then, the snapshot records and
+//!   carried entries that replace the segment's entries are synced too. The last segment is never freed.
 //! - A batch's number is higher than that of any earlier batch, including torn batches and those of earlier runs.
 //!
 //! # Recovery
@@ -38,22 +39,26 @@
 //! without a batch that has the segment's seed and a higher number. Whatever is there is *torn*, and the next run overwrites it.
 //!
 //! Each batch also records the lowest number that was not known to be synced when it was written. Recovery looks for later batches in the
-//! rest of that segment, in the next segment, and in segments whose first batch is unreadable. If one claims that more was durable than
-//! was found, the hole is *damage*. The engine then does not open, because it could vote or answer as if it had never had the data:
+//! rest of that segment, in the next segment, and in segments whose first batch is unreadable. If a later batch says
+//! that a missing batch was synced, the hole is *damage*. The engine then does not open, because it could vote or
+//! answer as if it had never had the data:
 //!
 //! 1. Node 1 acknowledges an entry with batch 7, then writes batch 8, which says that everything below 8 is synced.
 //! 2. A bit of batch 7 flips. Node 1 restarts, and the log seems to end at batch 6.
-//! 3. Batch 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot vote away an entry that it promised to keep.
+//! 3. Batch 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot help to elect a leader that
+//!    lacks the acknowledged entry.
 //!
 //! Only one batch is in flight, so an intact batch with a higher number than the last one found was written after that one was synced.
-//! Recovery should have reached it, wherever it is. That is damage too, even if the batch claims no more than was found:
+//! Recovery should have reached it, wherever it is. An unreachable batch is therefore damage too, even if every batch
+//! that it reports as synced was found:
 //!
 //! 1. Node 1 writes batch 41, which opens its third segment. The disk misdirects it to the start of a free slot.
 //! 2. Node 1 writes batch 42 after the place where 41 should be, and acknowledges an entry.
 //! 3. Node 1 restarts. It finds 41 in the other slot, which satisfies the high-water mark, and nothing after it.
 //! 4. Batch 42 is intact but unreachable, which is damage.
 //!
-//! No later batch proves that the last one was synced. An idle engine therefore writes one empty batch (`mark` in the code).
+//! The last batch has no successor to prove that it was synced, so damage to it would look like a torn write. An idle
+//! engine therefore writes one empty batch after it (`Wal::mark`).
 //!
 //! The records are then replayed in write order, noting only where each group's entries are. The entries that are still live at the end
 //! are returned, each group's in log order.
@@ -68,9 +73,9 @@
 //! 3. Node 1 writes batch 21, which opens segment 5 in slot 4 again. Power fails, and its first page is missing.
 //! 4. The first page is batch 11's, and the others are the same in both. Batch 11 is now intact, and segment 5 seems older than batch 20.
 //!
-//! Batch 11 must not return even without batch 20: the start in between may have removed a snapshot that it names. So recovery lists the
-//! first page of each torn batch ([`Wal::torn`]). The caller zeroes these pages and syncs them before it writes anything else. Then
-//! no torn batch is ever found intact:
+//! Batch 11 must not become intact even if there is no batch 20, because the start in step 2 may have deleted a
+//! snapshot that batch 11 refers to. So recovery lists the first page of each torn batch ([`Wal::torn`]). The caller
+//! zeroes these pages and syncs them before it writes anything else. Then no torn batch is ever found intact:
 //!
 //! 1. A batch is intact only with its header. Only that batch's own write produces the header, because numbers are unique.
 //! 2. Node 1 starts and finds batch 11 torn. Its write is over, so no more of its pages will be written.
@@ -352,9 +357,9 @@ pub struct WalStatus {
 pub struct Pin {
     /// The group.
     pub group: GroupId,
-    /// The log index of the first of these entries.
+    /// The log index of the first entry that pins the segment.
     pub first: Index,
-    /// The log index of the last of these entries.
+    /// The log index of the last entry that pins the segment.
     pub last: Index,
 }
 
@@ -369,9 +374,10 @@ pub struct Wal {
     id: u64,
     /// The generator of segment seeds.
     rng: Random,
-    /// Each group's state, including the pending batch. Entries are located by segment number.
+    /// Each group's state, including the effects of the pending batch. The `u64` is the number of the segment that
+    /// stores a range of entries.
     groups: Groups<u64>,
-    /// The positions in `groups` of the groups with entries in the pending batch.
+    /// For each group that has entries in the pending batch, its index in `groups`.
     touched: Vec<usize>,
     /// Each group's state before the pending batch, which is what a checkpoint records.
     base: Vec<GroupRow>,
@@ -382,7 +388,8 @@ pub struct Wal {
     base_first_live: u64,
     /// True if the oldest segment may no longer be needed, and so may be ready to free.
     freeing: bool,
-    /// True if the pending batch frees a segment, or replaces older entries.
+    /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older entries. Only such a
+    /// batch may be sealed once the WAL is down to its last reserve of space.
     reclaims: bool,
     /// The pending batch: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
@@ -390,7 +397,7 @@ pub struct Wal {
     records: u32,
     /// True if the pending batch must be written even if it is empty.
     mark: bool,
-    /// Whether the last sealed batch holds no records.
+    /// True if the last sealed batch has no records, so that `Wal::mark` need not request another empty batch.
     marked: bool,
     /// The pending batch's number.
     next: Position,
@@ -457,7 +464,8 @@ impl Wal {
         append::append(self, record)
     }
 
-    /// Whether a replica of the group may be created. Each group takes space in every segment's checkpoint.
+    /// True if the WAL already knows the group, or has room for one more. The number of groups is limited because each
+    /// takes a row in every segment's checkpoint.
     pub fn can_add_group(&self, group: GroupId) -> bool {
         self.groups.find(group).is_some()
             || Room::fits(self.segments.bytes(), self.groups.ids.len() + 1)
@@ -472,9 +480,9 @@ impl Wal {
 
     /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be appended now.
     ///
-    /// Internal entries may use half of the reserved segments; the other half is needed to reclaim space. Each batch
-    /// also reserves space for them, so they still fit after client entries or carried entries have reached their
-    /// limit.
+    /// Client entries may not use the last `SEGMENTS_RESERVED` segments. Internal entries may use half of those; the
+    /// other half is needed to reclaim space. Each batch also reserves space for internal entries, so they still fit
+    /// after client entries or `Record::Carry` copies have reached their limit.
     pub fn has_internal_room(&self, bytes: usize) -> bool {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.own
@@ -503,8 +511,11 @@ impl Wal {
         self.room.carry.saturating_sub(self.pending.len() + record::RECORD_HEADER_BYTES)
     }
 
-    /// Requests an empty batch, which proves to recovery that the previous batch was synced. Does nothing if the last batch is already
-    /// empty, records are pending, no batch has been written, or only reserved space is left.
+    /// Requests an empty batch, which proves to recovery that the previous batch was synced. Recovery can then tell
+    /// damage to that batch from a torn write.
+    ///
+    /// Does nothing if the last batch is already empty, records are pending, no batch has been written, or only
+    /// reserved space is left.
     pub fn mark(&mut self) {
         let last = self.records == 0 && self.sealed > Position::ZERO && !self.marked;
         self.mark |= last && self.has_room(0);

@@ -5,9 +5,10 @@
 //!
 //! # Invariants
 //!
-//! - The rights of an open connection never shrink: it is closed instead. So a request that was admitted, such as a watch, is
-//!   never answered beyond its caller's rights.
-//! - A tenant stays as long as the policy has its principal, so reconnecting does not refill its buckets.
+//! - The rights of an open connection never shrink: it is closed instead. So a long-running request, such as a watch,
+//!   never returns data that its caller has since lost the right to see.
+//! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the token buckets of its
+//!   rate quotas.
 
 use super::rates::{Exceeded, Rates};
 use crate::anonymous::{AnonymousClients, Label};
@@ -157,7 +158,7 @@ pub struct Access {
     pub anonymous: AnonymousClients,
     /// The labels of the open connections that are listed in `anonymous`.
     labels: BTreeMap<ConnId, Label>,
-    /// For tests: a table, and the small capacity to assume for it when computing shares, so that a test can fill it.
+    /// For tests: makes the share checks assume this small capacity for this table, so that a test can fill it.
     #[cfg(test)]
     pub small_table: Option<(crate::machine::SharedTable, u64)>,
 }

@@ -1,8 +1,10 @@
 //! An engine's client connections, and their flow control in both directions.
 //!
-//! A request takes *credit* from its connection, and its reply returns the credit. Requests that may wait for long have
-//! separate credit, and those that release something have a reserve. A large reply is admitted only while its client
-//! keeps reading and the engine's output budgets allow it.
+//! *Credit* limits the number and total size of a connection's unanswered requests. A request takes credit, and its
+//! reply returns it. Requests that may wait for a long time have separate credit. Requests that release a resource,
+//! such as a lock, may also use a reserve.
+//!
+//! A large reply is sent only while its client keeps reading and the engine's output budgets allow it.
 
 use super::access::{Access, Applicant, Rejection, Standing, Tenant, TenantId};
 use super::caller::{Caller, CallerFlags};
@@ -115,7 +117,7 @@ pub struct Conns {
     pub(crate) access: Access,
     /// The audit events of the connections' requests.
     pub(crate) trail: AuditTrail,
-    /// Each client's knowledge of the shard layout.
+    /// Tracks which clients have subscribed to shard layout changes, and which assume a fixed shard count.
     pub(crate) followers: Followers,
 }
 
@@ -300,8 +302,8 @@ impl Conns {
         self.answered = 0;
     }
 
-    /// True if a connection may be sent a large reply in the next loop iteration, even if the client reads none of its
-    /// pending output.
+    /// True if the connection is open, its output buffer is not full, and the engine's total output is not congested.
+    /// Unlike `admits_reply`, this ignores the budgets that reset with each loop iteration.
     pub fn accepts_large_replies(&mut self, id: ConnId) -> bool {
         let is_congested = self.is_congested;
         self.get(id).is_some_and(|conn| !conn.is_full && !is_congested)

@@ -110,8 +110,8 @@ impl Filter<'_> {
         match all {
             // No filtering is needed: the request named this lock, so the caller's rights to it have been checked.
             Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
-            // The names in these rows may be truncated. Checking a truncated name is safe, because it passes only if
-            // every name that starts with it would.
+            // The lock names in these rows may be truncated. That is safe, because rights are granted by prefix: a
+            // caller that may see the truncated name may also see the full name.
             Rows::Busy(all) => {
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
             }

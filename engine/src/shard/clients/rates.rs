@@ -1,10 +1,11 @@
-//! A principal's quotas of requests and bytes a second, at one engine.
+//! A principal's quotas of requests and bytes per second, at one engine.
 //!
-//! Each quota is a token bucket that holds 1 s of its rate. A request is admitted while the bucket is not empty, and may leave it
-//! in debt. So a request or reply that is larger than the bucket passes, and the average still holds.
+//! Each quota is a token bucket with a capacity of one second's tokens. A request is admitted while the bucket is not
+//! empty, and may leave the bucket in debt. So even a request or reply that exceeds the capacity can pass, and the debt
+//! keeps the average rate within the quota.
 //!
-//! A principal at its quota must keep its locks, and be able to give them back. So a heartbeat is never refused, and requests that
-//! release or renew something have a bucket of their own.
+//! A principal at its quota must still be able to keep and release its locks. So a heartbeat is never refused, and
+//! releases and renewals are charged to a separate reserve bucket.
 
 use crate::limits::{QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS, QUOTA_RETRY_MS_MAX};
 use crate::time::Time;
@@ -130,8 +131,9 @@ impl Rates {
     }
 }
 
-/// True if a request is charged to the reserve token bucket instead of the ordinary one. This applies to releases,
-/// renewals, and the leader lookups that they need, because other principals may be waiting for such a request.
+/// True if a request is charged to the reserve token bucket instead of the ordinary one. The reserve is for releases,
+/// renewals, and the leader lookups that they need. It lets a principal at its quota keep its locks, and release those
+/// that other principals wait for.
 #[inline]
 fn is_reserved(facts: &Facts) -> bool {
     facts.gives_back || renews(facts.kind())
@@ -145,7 +147,7 @@ fn renews(kind: Kind) -> bool {
             | OwnerRenew::KIND
             | LockHandOver::KIND
 | LockCancelAs::KIND
-// A gateway uses `LockWatch` to confirm that a renewed lock is still held.
+// `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed lock is still held.
 | LockWatch::KIND
             | CacheFollow::KIND
             | CacheAnnounce::KIND

@@ -147,8 +147,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Refuses a request that the client routed by the shard layout from before a split. It uses an error code after
-    /// which every released client version retries.
+    /// Refuses a request that the client routed by an outdated shard layout, from before a split. The error code is
+    /// `Busy`, because every released client version retries on it.
     #[cold]
     pub fn shard_was_split(&mut self, to: Caller) {
         let text = "the shard was split, and nothing was done. A client that does not follow splits works again if it is restarted \
@@ -274,7 +274,7 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), &text);
     }
 
-    /// Refuses a tenant's request to raise a limit that somebody else has set.
+    /// Refuses a non-administrator's request to raise or remove a quota or budget that another principal has set.
     #[cold]
     pub fn deny_raise(&mut self, to: Caller) {
         let text = "not allowed: raising or removing a quota or budget that another principal has set needs the permission cluster:admin";

@@ -4,8 +4,8 @@
 //!
 //! Nearly every request arrives whole and is proposed in one loop iteration, and is answered in the iteration that
 //! commits it. Its [`Caller`] has all that is needed to time it: the arrival time and the [`TimingState`]. Such a request
-//! needs no row here, and costs a few comparisons. Any other request is *tracked*: it gets a row when it leaves that
-//! fast path. A traced request gets its row on arrival.
+//! needs no row in the `Timings` table, and costs a few comparisons. Any other request is *tracked*: it gets a row when
+//! it leaves that fast path. A traced request gets its row on arrival.
 //!
 //! # Invariants
 //!
@@ -14,9 +14,9 @@
 //!
 //! # Limitations
 //!
-//! A request that was fast until it began to wait in the state machine is not timed any further, unless it already has
-//! a row, because a row for each waiter would slow down every contended lock. If its reply later waits for pages, that
-//! delay is not seen.
+//! Timing stops when an untracked request starts to wait in the state machine, because a row for each waiter would slow
+//! down every contended lock. If that request's reply later waits for queue pages to load from disk, the delay is not
+//! reported.
 
 use super::caller::Caller;
 use crate::ids::{ConnId, GroupId, Index};

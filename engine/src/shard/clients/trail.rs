@@ -26,8 +26,10 @@ pub struct AuditTrail {
 }
 
 impl AuditTrail {
-    /// Starts to audit a request, and returns its caller with the `AUDITED` flag set. If an unanswered request has the
-    /// same id, their outcomes could be confused, so the new request is reported at once with an unknown outcome.
+    /// Starts to audit a request, and returns its caller with the `AUDITED` flag set.
+    ///
+    /// If the connection already has an unanswered audited request with the same id, the two replies could not be told
+    /// apart. The new request is then reported at once with an unknown outcome, and the flag is not set.
     pub fn begin(&mut self, caller: Caller, event: Event) -> Caller {
         assert!(event.outcome == Outcome::Unknown, "the request has not been answered");
         let Entry::Vacant(place) = self.unanswered.entry((caller.conn, caller.request)) else {

@@ -11,7 +11,8 @@
 //! Any of these steps may be lost, duplicated or delayed, and either leader may change between any two. Exactly-once
 //! delivery rests on the two state machines alone (`machine/outbox`); the state here lasts for one term.
 //!
-//! Topics write their messages to the outbox in entries of their own, which the leader proposes when one is due.
+//! Topic control messages (create, grow, delete) are added to the outbox by a separate log entry, which the leader
+//! proposes when such a message is due.
 //!
 //! # Invariants
 //!
@@ -57,7 +58,7 @@ pub struct Outbox {
     /// The log index of the latest proposal that adds topic control messages (create, grow, delete) to the outbox. At
     /// most one such proposal is in flight.
     topics_proposed: Option<Index>,
-    /// The time at which the topics' messages are next due to be written to the outbox.
+    /// The time at which topic control messages are next due to be written to the outbox.
     topics_due_at: Option<Time>,
 }
 
@@ -131,8 +132,8 @@ impl Outbox {
         groups.sort_unstable();
         groups.dedup();
         for from in groups {
-            // Read the number from the state machine, because an entry may accept fewer messages than it carries. That
-            // happens if the shard is paused or has no room to forward them.
+            // Take the acknowledged sequence number from the state machine, not from the proposed batch. The state
+            // machine accepts fewer messages than were proposed if the shard is paused, or has no room to forward them.
             let upto = cx.replica.state.last_accepted_from(from);
             let taken = MailTaken { by: cx.replica.group.0, upto };
             // Ignore a failure to send: the sender then repeats its batch, which is acknowledged again.
@@ -174,8 +175,10 @@ impl Outbox {
     /// Proposes the messages that another shard sent. The sending shard resends any that cannot be accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        // Topic control messages must wait until the shard knows its hash range. Without the range, the shard would
-        // reply to the sender directly, and the reply might overtake the shard's own forwarded messages.
+        // Ignore topic control messages for now if the feature level is too low, or if a split created their sender and
+        // this shard does not know its hash range yet. Replies are normally routed through the shard that owned the
+        // name at bootstrap, which needs the range. Without it, a reply would go straight to the sender, and could be
+        // reordered with messages that take the normal route.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
         let is_early = (!cx.replica.is_at(Level::TOPIC_INCARNATIONS)
             || (mail.from > step.shared.bootstrap_shards && lacks_range()))

@@ -1,15 +1,15 @@
 //! The checks of an authenticated write that need a shard's state: session ownership, and the quotas of locks and waiters.
 //!
-//! A write is checked before it is proposed, but is applied after all entries that are in the log by then. So the leader also
-//! counts those entries. Otherwise:
+//! A write is checked before it is proposed, but is applied after all entries that are in the log by then. So the check
+//! must also take those unapplied entries into account. Otherwise:
 //!
 //! 1. Principal A opens session S. The entry is proposed, and not applied yet.
 //! 2. Principal B sends a call in S. The state has no S, so nothing forbids it.
 //! 3. Both entries are applied, and B's call acts in A's session.
 //!
 //! An entry that may create a session or a lease therefore *claims* its id until it is applied. A new leader rebuilds the claims
-//! from its log. An id that neither the state nor a claim knows is let through, and the state machine answers for it. So the check
-//! never reports a live session as unknown.
+//! from its log. A write whose id is neither in the state nor claimed passes the check, and the state machine decides
+//! whether the session exists. So the check never reports a live session as unknown.
 
 use super::base::stage::Proposal;
 use crate::entry::Entry;
@@ -32,7 +32,7 @@ use wire::{Kind, Request, batch};
 pub enum Refusal {
     /// The write names another principal's session, lease or delivery.
     Foreign,
-    /// The answer depends on entries that are not applied yet.
+    /// The write cannot be checked yet, because the result depends on log entries that are not applied.
     Undecided,
     /// The write would exceed a quota.
     Quota(Limit),
@@ -257,8 +257,8 @@ fn usage_of(request: &Request<'_>) -> Usage {
     Usage { locks: acquires.into(), waiters: (keeps_place || request.wait_ms() > 0).into() }
 }
 
-/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Unlike `QueueSettle`, those work from
-/// any session.
+/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Those two need an ownership check
+/// because, unlike `QueueSettle`, they can end a delivery that was made to another session.
 #[inline]
 fn may_ack_or_nack(kind: Kind) -> bool {
     matches!(
@@ -270,8 +270,9 @@ fn may_ack_or_nack(kind: Kind) -> bool {
 /// Refuses an ack or nack of a message that was delivered to another principal. The recursion is bounded, because the
 /// permission check has already limited how deeply the request nests.
 ///
-/// A new leader must apply an entry from its own term before it knows all receipts that earlier leaders issued. A
-/// receipt that has not been issued yet passes this check, and the state machine checks it later.
+/// An unknown delivery gives `Undecided` until the leader has applied an entry of its own term, because an earlier
+/// leader may have made that delivery. After that, an unknown delivery passes this check, and is left to the state
+/// machine.
 fn check_deliveries(
     replica: &Replica,
     request: &Request<'_>,

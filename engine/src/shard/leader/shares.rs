@@ -6,8 +6,9 @@
 //! write.
 //!
 //! Counting is incremental, so that a large table causes no pause: each of the tenant's writes advances the count by
-//! one step. Until the count is complete, the previous decision to admit or refuse stays in force. A tenant can
-//! therefore exceed its share by one write per step, but it can never use the table's reserve.
+//! one step. Until the count is complete, the previous decision to admit or refuse stays in force. So if a count takes
+//! N steps, the tenant can exceed its share by N writes. It can never use the part of the table that is reserved for
+//! administrators.
 
 use crate::ids::Index;
 use crate::machine::{Holder, Machine, SharedTable, Tally};
@@ -18,9 +19,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use wire::Request;
 use wire::auth::PrincipalId;
 
-/// When a row count shows that a tenant has used up its share, the tenant's writes are refused for a while without a
-/// recount. That period is this duration times the number of steps that the count took. It bounds the CPU time spent on
-/// recounting.
+/// Limits the CPU time spent on recounting a tenant's rows. Once a count shows that the tenant has used up its share,
+/// its writes are refused without a recount for this duration times the number of steps that the count took.
 const REFUSAL_PER_STEP: Duration = Duration::from_millis(2);
 
 /// A tenant's write.
@@ -42,7 +42,7 @@ pub struct Shares {
 struct Accounts {
     /// The sum of this table's amounts in [`Shares::unapplied`].
     unapplied: u64,
-    /// The row count of each tenant. Empty while the table is too empty for any tenant to exceed its share.
+    /// The row count of each tenant. Empty while the table has so few rows that no tenant can exceed its share.
     tenants: BTreeMap<PrincipalId, Account>,
 }
 

@@ -9,14 +9,16 @@
 //! watches at the marked places are evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No
 //! other watch is evaluated.
 //!
-//! All cache watches share one place. The cursor of each advances past the changes that it was evaluated against.
+//! All cache watches share one place. Each cache watch has a cursor, which advances past the changes that the watch has
+//! already been checked against.
 //!
 //! A watch that times out gets an empty reply, and its client may ask again.
 //!
 //! # Invariants
 //!
 //! - Only a leader has watches, and only for open connections.
-//! - After a loop iteration no watch has an answer, except for those that are queued for the next iteration.
+//! - At the end of a loop iteration, every watch with something to report has been answered, or is queued for
+//!   evaluation in the next iteration.
 //!
 //! # Limitations
 //!
@@ -74,15 +76,16 @@ pub struct Watches {
     all: BTreeMap<u64, Watch>,
     places: BTreeSet<(Place, u64)>,
     ends: BTreeSet<(Time, u64)>,
-    /// Maps a connection's (index, generation) to the numbers of its watches.
+    /// Maps a connection's (index, generation) to the ids of its watches.
     conns: BTreeMap<(u32, u32), BTreeSet<u64>>,
-    /// The `Place`s whose watches must be evaluated again, each with the number of the last watch evaluated there so
-    /// far.
+    /// The `Place`s whose watches must be evaluated again. Each comes with the id of the last watch evaluated there,
+    /// after which evaluation resumes.
     marked: VecDeque<(Place, u64)>,
     /// The subset of `marked` for which no watch has been evaluated yet.
     newly_marked: BTreeSet<Place>,
     /// Maps the hash of a lock's name to the fencing token of the grant that last waited for an upgrade to exclusive.
-    /// Any log entry about the lock may complete the upgrade, which gives the grant a new token.
+    /// The watches on that grant are evaluated after every log entry about the lock, because any such entry may
+    /// complete the upgrade and give the grant a new token.
     upgrading: BTreeMap<u64, u64>,
     /// The sequence number of the last cache change that the watches have seen.
     last_change: u64,
@@ -145,7 +148,7 @@ impl Watches {
         ) {
             return step.responder().over_share(caller, "watches", 1_000);
         }
-        // The connection may have closed while the read waited for its barrier.
+        // Create no watch if the connection closed while the read waited for its read barrier.
         if !step.shared.conns.is_open(caller.conn) {
             return;
         }
@@ -212,7 +215,7 @@ impl Watches {
         let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
         let (kind, payload) = (step.shared.kinds.read(entry.header.kind), entry.payload);
         let facts = Request::facts_of(kind).filter(|facts| facts.family == Family::Lock);
-        // A write that is guarded by a lock does not change that lock.
+        // Skip entries that cannot change a lock. That includes `LockGuarded`, which only checks its lock.
         if facts.is_none() || kind == LockGuarded::KIND {
             return;
         }

@@ -98,8 +98,9 @@ impl Leader {
         let (conns, sender) = (&step.shared.conns, proposal.sender);
         let rights = &conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: sender.principal, rights };
-        // A gateway's own session is exempt from fair-share limits, because the gateway needs it to renew or release
-        // anything. Each gateway thread has only one such session per principal.
+        // Let a gateway open its own session even if the principal has used up its share. Without that session, the
+        // gateway could not renew or release anything. The exemption is bounded, because each gateway thread has only
+        // one such session per principal.
         if proposal.kind == SessionOpenFor::KIND
             && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
         {
@@ -179,7 +180,8 @@ impl Leader {
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
             let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
-            // Check the write again: its session may have been opened, or its quota used up, while it was staged.
+            // Check the write again. While it was staged, another principal may have opened a session with the same id,
+            // or the sender may have used up its quota.
             if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
             {
                 continue;

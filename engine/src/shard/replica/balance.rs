@@ -7,19 +7,20 @@
 //!
 //! # How it works
 //!
-//! - The delay is the `after` of [`Balance::new`], staggered by shard, so that a node that returns does not get all of
-//!   its shards at once. During a transfer, writes wait in the [`stage`](crate::shard::leader::base::stage) for a round
-//!   trip.
+//! - The preferred replica must keep up for a delay, the `after` argument of [`Balance::new`]. The delay varies by
+//!   shard, so that a node that returns does not get all of its shards at once. During a transfer, writes wait in the
+//!   [`stage`](crate::shard::leader::base::stage) for a round trip.
 //! - A follower *keeps up* if it is heard from, is not suspected to be down, is replicating, and lags by at most
 //!   [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered message causes such a lapse, because
 //!   its entries are requested again.
-//! - A node at its connection limit is skipped. It is the last choice of a leader that must transfer.
+//! - Balancing never transfers to a node that is at its connection limit. A leader that must transfer chooses such a
+//!   node only as a last resort.
 //! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps leading.
 //!   The clients may fill that node in turn, so the pause between such transfers doubles from [`OFFLOAD_PAUSE_MIN`] to [`OFFLOAD_PAUSE_MAX`].
 //! - The delay doubles each time that this replica transfers the shard, up to 8 times the initial delay, so that a
 //!   flapping node does not take the shard with it each time.
 //! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
-//!   request is accepted only [`REQUEST_INTERVAL`] after the election and after the last transfer.
+//!   request is accepted only [`REQUEST_INTERVAL`] after the election and after the last accepted request.
 //!
 //! # Invariants
 //!
@@ -44,7 +45,8 @@ const STAGGER: Duration = Duration::from_millis(50);
 const STAGGERED: u32 = 16;
 /// A leader's disk counts as stalled if it is behind the commit index and makes no progress for this long.
 const DISK_STALLED_AFTER: Duration = Duration::from_secs(1);
-/// The minimum time after an election or a failed leadership transfer before a client may request a transfer.
+/// The minimum time after an election, or after the last accepted transfer request, before a client may request a
+/// leadership transfer.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of times that the balancing delay doubles after repeated transfers.
 const DOUBLINGS_MAX: u32 = 3;
@@ -62,7 +64,8 @@ pub struct Balance {
     after: Duration,
     /// The number of leadership transfers that this replica has started for balancing.
     transfers: u32,
-    /// Two times: when the preferred leader began to keep up with the log, and when it was last seen able to lead.
+    /// The time at which the preferred leader began to keep up with the log, and the time at which it was last seen
+    /// able to lead.
     kept_up: Option<(Time, Time)>,
     /// This replica's durable log index, and the time since which that index has been stalled.
     durable: (Index, Time),

@@ -9,9 +9,10 @@ use crate::shard::step::Step;
 use wire::Code;
 
 impl Replica {
-    /// True if the shard has reached feature level `level`, so that entries which need that level may be proposed. Such
-    /// entries cannot reach the log of a follower whose version is too old: that follower refuses the entry that raised
-    /// the level, and every entry after it.
+    /// True if the shard has reached feature level `level`, so that entries which need that level may be proposed.
+    ///
+    /// This is safe even if a follower's build is too old for those entries. That follower refuses the entry that
+    /// raised the level, so it never stores any later entry.
     pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
         level <= self.state.level()
     }

@@ -15,7 +15,8 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{Join, Stray};
 
-/// A learner that has been silent for this long no longer blocks the addition of other learners.
+/// The silence after which a learner no longer counts as catching up. An engine lets only one learner catch up at a
+/// time, so a failed learner would otherwise block the addition of others.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
 /// The maximum number of leadership transfers that a replica attempts while its node is stopping. Without a limit,
 /// replicas would keep passing leadership to each other when all nodes stop together.

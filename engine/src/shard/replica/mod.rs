@@ -72,7 +72,7 @@ pub struct Replica {
     pub(super) forming: Option<Box<Forming>>,
     /// The target of this replica's last leadership transfer.
     pub(super) transferee: Option<NodeId>,
-    /// The number of leadership transfers since the node began to stop.
+    /// The number of leadership transfers attempted since the node began to stop. `None` if the node is not stopping.
     pub(super) resignations: Option<u8>,
     /// True if the replica has caught up with all committed entries at least once since it was opened.
     pub(super) has_caught_up: bool,
@@ -140,7 +140,8 @@ impl Replica {
         if !self.has_caught_up
             && let Message::Append(append) = message
         {
-            // The leader's commit index is current only once an entry of the leader's own term is committed.
+            // The replica has caught up once it reaches the leader's commit index. That index must point to an entry of
+            // the current term, because a new leader's commit index may be out of date until then.
             let commit = self.raft.commit();
             self.has_caught_up = commit.0 >= append.commit
                 && append.term == self.raft.term().0

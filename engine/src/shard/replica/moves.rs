@@ -7,11 +7,13 @@
 //! # How it works
 //!
 //! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica.
-//! 2. A learner that is to vote is promoted once it has caught up. An observer stays a learner, and any other is removed.
+//! 2. A learner that the placement lists as a voter is promoted once it has caught up. One that it lists as an observer
+//!    (a non-voting replica) stays a learner. Any other learner is removed.
 //! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a
 //!    learner.
-//! 4. Once all wanted voters vote, any other voter is removed, the leader itself last. One that is to observe joins again.
-//!    A group that has [`VOTERS_MAX`] voters removes one earlier, to make room for its learner.
+//! 4. Once all of the placement's voters have been promoted, any other voter is removed, the leader itself last. If a
+//!    removed voter should be an observer, it joins again as a learner. A group that already has [`VOTERS_MAX`] voters
+//!    removes one earlier, so that its learner can be promoted.
 //!
 //! So a shard never has fewer voters than it should, except for those that are lost.
 //!
@@ -21,8 +23,8 @@
 //!   adds it, and that entry is proposed once. A node that has lost its disk returns as a new replica, so its earlier
 //!   votes and acknowledgements do not count for it.
 //! - **Removed replicas**: a removed replica no longer hears from a leader. After [`ORPHAN_AFTER`] it asks all nodes
-//!   whether it is still a member ([`wire::peer::Stray`]). A leader that knows that it is not replies with
-//!   [`wire::peer::Leave`].
+//!   whether it is still a member ([`wire::peer::Stray`]). If a leader knows that the replica was removed, it replies
+//!   with [`wire::peer::Leave`].
 //!
 //! # Invariants
 //!

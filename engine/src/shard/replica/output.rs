@@ -35,8 +35,9 @@ impl Replica {
         out.messages.clear();
         for event in out.events.drain(..) {
             let note = Note::of_raft(self.group, event);
-            // Do not report "no leader" for a split's child that is still copying its parent. The engine learns that
-            // shard's leader from its peers, and the report would make the node's other engines forget it.
+            // Do not report "no leader" for a split's child that is still copying its parent. The child shard may
+            // already have a leader on another node, which this engine learns of from its peers. The report would make
+            // this node's other engines forget that leader.
             if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
                 step.effects.notes.push(note);
             }

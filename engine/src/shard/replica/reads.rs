@@ -41,8 +41,8 @@ impl Replica {
         }
     }
 
-    /// The shard's clock and term for a read that is answered now. A leader never replaces its state machine within a
-    /// term, so two reads with the same term were answered by the same instance.
+    /// The shard's clock and term for a read that is answered now. The term identifies the state machine instance that
+    /// answers, because a leader never replaces its state machine within a term.
     pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }

@@ -15,9 +15,9 @@
 //! - The leader's snapshot is restored beside the current state and written to disk piece by piece. It then replaces
 //!   the current state, which is also freed in slices.
 //!
-//! One snapshot is made at a time. One for followers waits for one for the disk, and one for a [backup](super::backup)
-//! or for a split's child waits for both. A request for one for the disk does not wait, and is repeated later. At most one snapshot is being
-//! written to disk.
+//! One snapshot is made at a time. If one is already being made, a request for a snapshot for followers is queued. A
+//! [backup](super::backup) or a split's child also waits, with lower priority than followers. A request for a snapshot
+//! for the disk is not queued, and must be repeated later. At most one snapshot is being written to disk.
 
 use super::Replica;
 use super::state::{Restoring, State, Unreadable};
@@ -427,8 +427,9 @@ impl Replica {
         !self.snapshots.is_busy() && !self.pages.is_busy()
     }
 
-    /// Stops entries `first..=last` from pinning the oldest WAL segment. If `first` is applied, this takes a snapshot.
-    /// Otherwise it copies the entries to the end of the WAL. Returns true if a snapshot was started.
+    /// Lets the WAL free its oldest segment, which still has this replica's entries `first..=last`. If `first` is
+    /// applied, this starts a snapshot. Otherwise it copies the entries to the end of the WAL. Returns true if a
+    /// snapshot was started.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
             // Abandon any snapshot installation that is still fetching pages, because it blocks a new snapshot.
@@ -465,10 +466,10 @@ impl Replica {
     /// Records a saved snapshot in the WAL once the snapshot's pages are also on disk. A snapshot received from the
     /// leader is abandoned if no replica supplies its pages. Otherwise the shard could deadlock:
     ///
-    /// 1. Node 1 sends a snapshot to node 2, and fails. Node 3 has the entries, but does not know that they are
-    ///    committed.
-    /// 2. Node 3 has not sealed the pages yet. It commits nothing without node 2, which accepts no entries while it
-    ///    installs.
+    /// 1. Node 1 sends a snapshot to node 2, and fails. Node 2 accepts no entries until it has the snapshot's pages.
+    /// 2. Node 3 has the entries that fill those pages, but does not know that they are committed. So it has not
+    ///    applied them, and cannot supply the pages.
+    /// 3. Node 3 can commit nothing without node 2, so each waits for the other.
     pub(in crate::shard) fn record_if_saved(&mut self, step: &mut Step<'_>) {
         if self.awaits_pages() {
             if self.pages.is_starved(step.now) {
@@ -519,7 +520,8 @@ impl Replica {
                 self.process_output(step);
             }
             None => {
-                // The record refers to the snapshot on disk, even if more entries have been applied since.
+                // Record the saved snapshot's own index and term. `self.applied` may have advanced while it was
+                // written.
                 step.shared.wal.append(Record::Snapshot { group: self.group, index, term });
             }
         }

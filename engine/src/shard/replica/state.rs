@@ -382,7 +382,7 @@ impl State {
         matches!(self, State::Data(machine) if machine.needs_eviction())
     }
 
-    /// Resets the cache's replacement state, because this replica has become the leader.
+    /// Resets the state of the cache's eviction policy, because this replica has become the leader.
     pub(in crate::shard) fn begin_leading(&mut self) {
         if let State::Data(machine) = self {
             machine.begin_leading();
@@ -414,8 +414,8 @@ impl State {
         matches!(self, State::Data(machine) if machine.has_waits())
     }
 
-    /// Returns the lock waits with a ticket above `ticket`. Only transactions that may hold locks in other shards are
-    /// included.
+    /// Returns the lock waits whose ticket (arrival number) is above `ticket`. Only transactions that may hold locks in
+    /// other shards are included.
     #[inline]
     pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let machine = match self {

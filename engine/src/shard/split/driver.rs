@@ -45,8 +45,8 @@ impl Driver {
             self.readiness.note(step.now, replica.node, report);
         }
         self.readiness.review(replica, step.now);
-        // Wait until an entry of this term is applied. Until then, the applied state may show an earlier split than the
-        // one at the end of the log.
+        // Propose nothing until an entry of this term is applied. Before that, the log may have split entries from
+        // earlier leaders that the applied state does not reflect yet.
         let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
         if !may_propose || !is_current || self.proposed > replica.applied {
             return;

@@ -1,4 +1,5 @@
-//! A shard's part in an online split: it pauses and resumes with its state, and its leader drives the split on.
+//! A shard's part in an online split: the shard pauses and resumes when its state machine does, and its leader proposes
+//! the split's log entries.
 //!
 //! # How it works
 //!
@@ -6,7 +7,8 @@
 //! 2. **Cut.** Once the child of every voter is durable and has nearly caught up, the leader proposes `SPLIT`, which names those
 //!    replicas. Applying it freezes the state, in the parent and in each child. Each child then appends its configuration
 //!    (`raft/fork.rs`), and the children elect a leader.
-//! 3. **Take.** The child's leader proposes `SPLIT_TAKE`. The parent's leader asks for that until it is applied, then proposes its own.
+//! 3. **Take.** The child's leader proposes `SPLIT_TAKE`. This entry narrows a shard to its half of the range. The
+//!    parent's leader polls the child until the child has applied it, then proposes the parent's own `SPLIT_TAKE`.
 //! 4. **Resume.** Each half drops the other's rows and resumes by itself (`machine/split`).
 //!
 //! The state is copied before the cut, so the pause from 2 to 4 is an election and three commits, whatever the state's size.
@@ -14,16 +16,18 @@
 //! # Safety
 //!
 //! - **There is one child.** A range is cut once, and the cut names the child's replicas by incarnation. A replica that is created
-//!   again has a new random one, so it can neither vote for the old one nor found a second group.
+//!   again has a new random incarnation, so it can neither vote in place of the old replica nor start a second group.
 //! - **No name has two owners.** The child serves only after the cut is committed. The parent serves nothing from the cut until it has
 //!   given the child's names up. A leader that inherits an unapplied cut serves nothing either, not even heartbeats: its clock may be
 //!   behind the child's.
 //! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can seed a child from it. The parent stays
-//!   frozen, with the same members, until the child has committed an entry of its own, which is after a majority has all of the prefix.
+//!   frozen, with the same members, until the child has committed an entry of its own. By then a majority of the
+//!   child's replicas has everything up to the cut.
 //! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the leader that proposed the cut starts
 //!   a new term. So near caches, list cursors and waiting callers see an ordinary change of leader, in both halves.
 //!
-//! A child's replica that the cut does not name is an orphan, which the child's leader dismisses. No other rule deletes one.
+//! A child's replica that the cut does not name is an orphan, which the child's leader tells to delete itself. Nothing
+//! else deletes such a replica.
 
 mod driver;
 mod readiness;

@@ -2,9 +2,9 @@
 //! node has caught up. The leader collects these reports, and throttles client writes while a child lags.
 //!
 //! Without the throttle, a child that applies entries more slowly than its parent accepts them would never be ready.
-//! The log that the parent retains for it would also outgrow its limit. So each report carries a *pressure*, and the
-//! leader uses the highest one. Each increase by one halves the allowed write rate, down to a floor, so writes never
-//! stop.
+//! The log that the parent retains for it would also outgrow its limit. So each report carries a *pressure*, a number
+//! that rises with the child's lag, and the leader uses the highest one. Each increase by one halves the allowed write
+//! rate. The pressure is capped, so writes never stop.
 
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
@@ -27,7 +27,8 @@ const BURST: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(in crate::shard) struct Readiness {
     reports: BTreeMap<NodeId, (SplitReady, Time)>,
-    /// The throttle's virtual clock, which each admitted write advances by its cost.
+    /// The time up to which the allowed write rate is used up. Each admitted write advances it by the time that the
+    /// write's bytes take at that rate. Writes are refused while it is more than `BURST` in the future.
     spent_until: Time,
 }
 

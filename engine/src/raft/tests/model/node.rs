@@ -40,8 +40,10 @@ pub enum Input {
     Deliver(u16),
     /// The oldest unsynced batch becomes durable.
     Sync,
-    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted. A timeout does
-    /// not make a learner campaign, so the learner is also sent a pre-vote request from a candidate with an empty log.
+    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted.
+    ///
+    /// A timeout alone does not make a learner campaign. To prompt it, the model also sends it a pre-vote request from
+    /// a candidate with an empty log.
     Campaign,
     /// The node's election timeout passes, and it asks for pre-votes as in production.
     Timeout,
@@ -246,7 +248,7 @@ impl Node {
     fn forget_time(&mut self) {
         let raft = &mut self.raft;
         raft.now = Time::ZERO;
-        // Stop the replicated clock, so that otherwise equal entries have the same time.
+        // Stop the clock that timestamps entries, so that states do not differ only in their entries' timestamps.
         raft.clock = Clock::new(Elapsed::ZERO, Time::MAX);
         raft.sticky_until = Time::ZERO;
         raft.campaign_at = Time::ZERO;

@@ -33,7 +33,8 @@ pub struct View {
     pub pending: u8,
     /// The number of voters according to the node's log. The voters are the nodes with the lowest indexes.
     pub voters: u8,
-    /// A progress score that rarely falls, except in a crash. It orders the search, and no result depends on it.
+    /// A score of how far the node has advanced, which rarely falls except in a crash. It decides only the order in
+    /// which states are searched.
     pub progress: u32,
     granted: [bool; SLOTS],
     matched: [u64; SLOTS],
@@ -66,7 +67,7 @@ pub struct Space {
     nodes: Vec<Known>,
     by_hash: QuickMap<u64, u32>,
     envelopes: Vec<Envelope>,
-    /// Maps each message id to the message's id under each renaming of the nodes.
+    /// For each message id, the ids of the messages that result from each permutation of the node ids in `RENAMINGS`.
     renamed: Vec<[u16; RENAMINGS.len()]>,
     by_key: HashMap<String, u16>,
     by_envelope: HashMap<Envelope, u16>,
@@ -120,7 +121,8 @@ impl Space {
         &self.envelopes[envelope as usize]
     }
 
-    /// A message's id after the given renaming of the nodes. Messages that are then equal get the same id.
+    /// Returns a message's id after the node ids are permuted by `RENAMINGS[renaming]`. Messages that are equal after
+    /// the permutation get the same id.
     pub fn renamed(&self, envelope: u16, renaming: usize) -> u16 {
         self.renamed[envelope as usize][renaming]
     }

@@ -1,7 +1,7 @@
-//! Liveness: after the loss of any one node, the others elect a leader that commits.
+//! A liveness check: after the loss of any one node, the surviving nodes elect a leader that commits.
 //!
-//! The survivors run on a network that loses nothing, with real pre-votes. Their election timeouts pass one after the
-//! other. States in which they have the same roles, terms, votes and logs are tried once.
+//! The survivors run on a lossless network, with real pre-votes, and time out one at a time. The check is skipped if
+//! survivors with the same roles, terms, votes and logs have already passed it.
 
 use super::key::{self, Quick, mix};
 use super::node::{Input, Node, SLOTS};

@@ -141,9 +141,8 @@ impl Context<'_> {
         self.allows_cross_shard() && step.shared.envelopes.put(to, Probe::KIND, |b| probe.encode(b))
     }
 
-    /// True if this replica may send and accept cross-shard messages. It must belong to a data shard whose feature
-    /// level is at least `Level::OUTBOX`. As with client writes, a new leader must first advance the expiry clock past
-    /// any outage.
+    /// True if this replica may send and accept cross-shard messages. That requires a data shard at `Level::OUTBOX` or
+    /// above, whose leader is not still adding an outage to the expiry clock.
     pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()

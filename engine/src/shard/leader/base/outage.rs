@@ -1,10 +1,10 @@
-//! Before it serves, a new leader *counts* any outage: it advances the expiry clock by the time for which the shard was
-//! down. [`crate::outage`] describes how nodes measure that time.
+//! Before it serves, a new leader *counts* any outage: it advances the expiry clock, which times TTLs and delays, by
+//! the time for which the shard was down. [`crate::outage`] describes how nodes measure that time.
 //!
-//! If the leader's own measurement comes from a stored timestamp, or is ahead of its expiry clock, it asks the voters
-//! for their measurements. If a majority measured a later time, it commits that time in an [`kind::OUTAGE`] entry.
-//! Until then it holds reads back, refuses writes as busy, and proposes nothing else. After an ordinary election
-//! nothing is asked, and nothing waits.
+//! The leader polls the voters for their measurements if its own is missing, was restored from disk, or is ahead of the
+//! expiry clock. If a majority measured a time later than the expiry clock, the leader commits that time in an
+//! [`kind::OUTAGE`] entry. Meanwhile it delays reads, refuses writes as busy, and proposes nothing else. An ordinary
+//! election needs no poll, so it delays no request.
 
 use super::Context;
 use crate::effects::Note;
@@ -31,7 +31,7 @@ const DISAGREEMENT_WAIT: Duration = Duration::from_millis(250);
 pub enum Outage {
     /// There was no outage, or the expiry clock already includes it.
     Counted,
-    /// The replica leads a group whose feature level is below [`Level::OUTAGES`].
+    /// Outages are not counted yet, because the group's feature level is below [`Level::OUTAGES`].
     BelowLevel,
     Asking(Box<Poll>),
     /// The `OUTAGE` entry has been proposed at this index, and is not applied yet.
@@ -70,8 +70,8 @@ impl Context<'_> {
         }
         let is_live =
             step.shared.readings.get(self.replica.group).is_some_and(|it| !it.is_from_stamp);
-        // Skip the poll if this leader itself raised the feature level. All deadlines set at the new level then date
-        // from its own term, so an earlier outage cannot affect them.
+        // Skip the poll if this leader itself raised the feature level. Every deadline set at the new level was then
+        // set during this leader's term, so no outage has happened since.
         let has_raised = self.base.raised > Index::ZERO;
         if self.replica.state.level() < Level::OUTAGES {
             self.base.outage = Outage::BelowLevel;

@@ -87,17 +87,17 @@ impl Context<'_> {
         }
     }
 
-    /// True if the state machine has a pending deadline, and the newest log entry is at least
-    /// [`CLOCK_REPLICATED_EVERY`] old. A tick is then needed, because the time since the newest entry would be lost if
-    /// all nodes failed.
+    /// True if a tick is needed to record the clock in the log: the state machine has a pending deadline, and the
+    /// newest entry is at least [`CLOCK_REPLICATED_EVERY`] old. If all nodes fail, the clock resumes from the newest
+    /// entry's timestamp, so the tick limits how far the clock can fall back.
     fn is_clock_replication_due(&self, now: Time) -> bool {
         let replicated = self.replica.raft.log().last_time();
         self.replica.due.is_some()
             && self.replica.raft.clock(now) >= replicated + CLOCK_REPLICATED_EVERY
     }
 
-    /// Proposes a tick to replicate the clock, if the state machine has a pending deadline. Without it, a restarted
-    /// replica's clock could be far behind, because it resumes from the newest entry of its log.
+    /// Proposes a tick to record the clock in the log, if the state machine has a pending deadline. A restarted
+    /// replica's clock resumes from its newest log entry, so it would be far behind if that entry were old.
     pub fn replicate_clock(&mut self, step: &mut Step<'_>) {
         if self.replica.due.is_some() {
             self.propose_tick(step);
@@ -147,7 +147,7 @@ impl Context<'_> {
         if !self.replica.is_at(since) || self.base.outage.is_pending() && kind != kind::OUTAGE {
             return None;
         }
-        // Raft reserves room for these entries, so clients' entries cannot crowd them out.
+        // Raft reserves log space for `propose_internal`, so client entries cannot crowd out this entry.
         let index = self.replica.raft.propose_internal(step.now, kind, payload).ok()?;
         assert!(index > self.replica.applied, "what is proposed is still to be applied");
         step.take_room(payload.len());

@@ -1,7 +1,7 @@
 //! The queue of held reads, and [`read`], which answers one from the applied state.
 //!
 //! A read is held until the end of the loop iteration. It is held longer if the leader lease has run out, if every read
-//! must be confirmed by a majority, or if its subject has expired and the expiry is not applied yet.
+//! must be confirmed by a majority, or if the item that it reads has expired and the expiry is not applied yet.
 //!
 //! A read of any service is stored as its kind and its body, which the state machine interprets. The bodies share one
 //! buffer that is reused.
@@ -140,8 +140,8 @@ pub fn read(
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
         }
-        // A near cache's read that gets here is not recorded in the near-cache directory. So reply with a keep time of
-        // 0, which forbids caching the value.
+        // This path does not record the near cache as a holder of the key, so a later write would not invalidate its
+        // copy. Reply with a keep time of 0, which forbids caching the value.
         View::Entry { version, value }
             if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
         {

@@ -105,7 +105,8 @@ impl Context<'_> {
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
         let deadline = self.replica.state.session_deadline(session);
         let lasts = deadline.is_some_and(|deadline| deadline >= self.replica.raft.clock(now) + ttl);
-        // Once this leader has committed an entry in the current term, all later leaders inherit its clock.
+        // Also require a committed entry in this term. Only then do all later leaders inherit this leader's clock, by
+        // which `lasts` was computed.
         lasts && self.replica.raft.is_confirmed(now)
     }
 

@@ -7,16 +7,17 @@
 //! # How it works
 //!
 //! A write that need not wait goes straight to Raft. One that waits is copied. One tree orders the writes by
-//! (condition, ticket), and another orders those with a deadline by (deadline, ticket). So every operation is
-//! logarithmic in the number of staged writes.
+//! (condition, ticket), where the ticket is the arrival order, and another orders those with a deadline by (deadline,
+//! ticket). So every operation is logarithmic in the number of staged writes.
 //!
 //! # Invariants
 //!
 //! - Writes that wait for the same condition leave in their order of arrival. Writes that wait for different conditions
 //!   may overtake each other.
-//! - A write is proposed in the term in which it arrived, or not at all. Its condition was met in that term.
-//! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release something have
-//!   [`STAGED_RESERVED`] more slots, as they have a reserve of credit on their connection.
+//! - A write is proposed in the term in which it arrived, or not at all, because its condition is known to be met only
+//!   in that term.
+//! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release a resource, such as a
+//!   lock, may use [`STAGED_RESERVED`] more slots. This mirrors their reserve of flow-control credit on a connection.
 
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
@@ -33,8 +34,8 @@ use wire::Kind;
 pub enum Awaited {
     /// The write waits for a leadership transfer to succeed or fail.
     Transfer,
-    /// The completion of the invalidation with this ticket, after which no near cache has the invalidated key. Ticket 0
-    /// stands for all keys cached under earlier leaders. See [`near`](crate::shard::leader::cache::near).
+    /// The write waits until near caches have dropped a key. The field is the ticket that identifies the invalidation.
+    /// Ticket 0 means all keys cached under earlier leaders. See [`near`](crate::shard::leader::cache::near).
     Invalidation(u64),
     /// Free space in the cache: eviction has caught up with the writes. See
     /// [`evictions`](crate::shard::leader::cache::evictions).

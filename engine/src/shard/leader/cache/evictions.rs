@@ -1,8 +1,8 @@
-//! Cache eviction. Only the leader sees reads, so the leader chooses the victims and lists them in a log entry.
+//! Cache eviction. Only the leader sees reads, so the leader chooses the keys to evict and lists them in a log entry.
 //!
-//! One round of victims is in flight at a time. Writes that outpace eviction wait in the
-//! [stage](crate::shard::leader::base::stage), in their order of arrival. So the eviction policy applies at any write
-//! rate, and a budget is exceeded by at most 1/16 plus the writes that were already proposed.
+//! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction frees it, they wait in
+//! the [stage](crate::shard::leader::base::stage), in their order of arrival. So the eviction policy applies at any
+//! write rate. Memory use exceeds a budget by at most 1/16 of it, plus the writes that were already proposed.
 
 use super::keys::keys_written;
 use super::near::Directory;
@@ -22,8 +22,9 @@ use wire::{Kind, Request};
 
 /// The pause after an eviction round that found nothing to evict, or whose log entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
-/// The time for which eviction waits to learn which keys are in use. It starts at a leader change, and whenever
-/// eviction invalidates keys in near caches to see whether clients read them again.
+/// The time for which eviction waits for reads that show which keys are in use. The wait starts at the leader's
+/// election. It starts again whenever eviction invalidates keys in near caches, to test whether clients still read
+/// them.
 const READERS_GRACE: Duration = Duration::from_secs(1);
 /// The size of the first field of an eviction log entry, which is the leader's last applied index.
 const APPLIED_BYTES: usize = size_of::<u64>();

@@ -16,8 +16,8 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     };
     let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
     let batched = batch::read(writes).map_while(Result::ok);
-    // Include the keys that a list of operations only checks or reads. Such a key may have been evicted from the shard
-    // while a near cache still serves it, so it must be invalidated too.
+    // Include the keys that a `CacheApply` only checks or reads. If such a key was evicted, the request sees it as
+    // missing, so near caches must first stop serving its old value.
     let listed = Keyed::each(ops).take(APPLY_OPS_MAX).map_while(Result::ok).map(|it| it.key);
     single.into_iter().chain(batched).filter_map(key_written).chain(listed)
 }

@@ -11,11 +11,11 @@
 //!    growing intervals ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
 //! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder waits, and the search
 //!    continues there. Each shard adds an edge to the search's path: a wait, and the grant that blocks it.
-//! 3. The search reaches a lock that a transaction on the path holds. That cycle may be a phantom, because its edges
-//!    were observed at different times. So it is sent to the shard in which its youngest member waits, and from there
-//!    around the cycle once more.
-//! 4. Each leader on the way confirms its edges behind a read barrier. An edge that has gone never returns, so all
-//!    confirmed edges existed at the moment at which the confirmation round began.
+//! 3. The search reaches a lock that a transaction on the path holds. That cycle may never have existed as a whole,
+//!    because its edges were observed at different times. So it is sent to the shard in which its youngest member
+//!    waits, and from there around the cycle once more.
+//! 4. Each leader on the way confirms its edges after passing a read barrier. An edge that has gone never returns, so
+//!    all confirmed edges existed at the moment at which the confirmation round began.
 //! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that wait if it is unchanged.
 //!
 //! Any probe may be lost, duplicated or delayed, and leaders may change: the next search finds what the last one
@@ -26,8 +26,8 @@
 //!
 //! - A wait is ended only if it is the youngest member's wait in a cycle whose edges all existed at one moment, at most
 //!   [`CYCLE_AGE_MS_MAX`] ago.
-//! - Only transactions that may hold several locks cause work, and only while they wait. No search starts behind a lock
-//!   that changes hands quickly, because a holder that releases the lock is in no cycle.
+//! - Only transactions that may hold several locks cause work, and only while they wait. No search starts from a wait
+//!   for a lock that changes hands quickly, because a holder that releases the lock is in no cycle.
 //! - A search causes at most [`CYCLE_PROBES_MAX`] probes, however many holders the locks on its way have.
 //!
 //! # Limitations
@@ -84,14 +84,16 @@ const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
 /// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the counters are kept.
 pub struct Deadlocks {
-    /// The ticket of the last lock wait that was queued for deadlock checks. Most waits end before they are queued.
+    /// The ticket (arrival number) of the last lock wait that was added to `waits`. Most waits end before they are old
+    /// enough to be added.
     noticed: u64,
     /// The time of the next scan for new waits, or [`Time::MAX`].
     notice_at: Time,
     /// This shard's lock waits, each with the time of its next deadlock check. The array is indexed by the number of
     /// checks so far, and each queue is ordered by time.
     waits: [VecDeque<(Time, LocalWait)>; CHECK_DELAYS_MS.len()],
-    /// For a wait on a lock with many holders: the holder at which the next search continues.
+    /// For each wait on a lock with many holders, the holder at which the next search starts. One search follows only
+    /// some of the holders.
     holder_cursors: BTreeMap<WaitId, HolderCursor>,
     /// The time of the next scan for new waits, or of the next check of a queued wait if that is earlier.
     wake_at: Time,

@@ -2,8 +2,8 @@
 //!
 //! The fields are those of crontab(5): minute, hour, day of the month, month, and day of the week. Each is a list of
 //! `*`, numbers, names and ranges, with optional steps. If both day fields are restricted, a day matches if either
-//! does. A local time that a clock change skips ticks later by the length of the gap. A local time that occurs twice
-//! ticks once, unless the schedule names every hour.
+//! does. If a clock change skips a local time, its tick is delayed by the length of the gap: 02:30 becomes 03:30. A
+//! local time that occurs twice ticks once, unless the schedule names every hour.
 //!
 //! From [`Level::PAGE_SALVAGE`] on, a schedule may also use a nickname such as `@daily`, an interval with a unit, a range of
 //! weekdays that ends with Sunday, and the name of a zone. A leader with an older build could not parse those, and

@@ -96,8 +96,9 @@ impl Deliveries {
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
         let (mut responder, mut served) = (step.responder(), Served::Yes);
         match (cursor, wanted) {
-            // All pages are loaded, yet a body is missing. Entries that this replica has not applied must have removed
-            // it, so another replica leads by now. Tell the client to retry.
+            // All pages are loaded, yet one lacks a body that the state refers to. The body must have been removed by
+            // log entries that this replica has not applied, which means that a newer leader exists. Tell the client to
+            // retry.
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }

@@ -1,12 +1,13 @@
-//! Gives up a page that no replica can read, so that only the page's own messages are lost.
+//! Handles a page of message bodies that no replica can read, by removing only the messages that are stored in it.
 //!
-//! Such a page blocks the queues whose next messages are in it, every backup, and every snapshot for a new replica.
+//! Until then, such a page blocks the queues whose next messages are in it, every backup, and every snapshot for a new
+//! replica.
 //!
 //! 1. A replica counts a page as unreadable if it has no file of it, or if several reads in a row found the file
 //!    damaged (`replica/pages/unreadable.rs`).
 //! 2. A leader with such a page asks every other member, learners included, whether the page is unreadable there.
-//! 3. While all of them have confirmed that recently, the leader proposes entries that remove the page's messages, and
-//!    logs each removal.
+//! 3. As long as it has a recent confirmation from every member, the leader proposes entries that remove the page's
+//!    messages, and logs each removal.
 //! 4. The page is then unused, and is freed like any other. A damaged file is kept under another name.
 //!
 //! A member that is down may have the only good copy, so nothing is removed without its answer.

@@ -66,8 +66,8 @@ impl Queues {
         refuses
     }
 
-    /// Sends the replies whose pages of message bodies have been loaded, runs the replica's page maintenance, and
-    /// advances the check of whether an unreadable page is lost on all replicas.
+    /// Sends the replies whose pages of message bodies have been loaded, and runs the replica's page maintenance. If
+    /// the leader cannot read a page, also continues asking whether any other replica can.
     pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let pinned = self.deliveries.serve_cold(cx, step);
         cx.replica.maintain_pages(step, &pinned);

@@ -61,7 +61,8 @@ impl QueueDuties {
         let (machine, group) = (replica.state.machine(), replica.group);
         let ((rows, room), bodies, partitions) =
             (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
-        // Warn while there is still room, before pushes start to be refused.
+        // True if a budget is nearly used up. The threshold is low enough that the warning comes before pushes are
+        // refused.
         let is_short =
             |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
         let mut warn = |note| {
@@ -153,8 +154,8 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
             bodies_bytes,
             current.bodies_bytes,
         );
-    // Wait until a split has finished. Otherwise the messages that moved to the other shard would count against the
-    // reduced budget.
+    // Do not lower the budget during a split. The shard may still store the messages that move to the other shard, and
+    // they would count against the lower budget.
     let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }

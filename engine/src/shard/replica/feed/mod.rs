@@ -1,18 +1,20 @@
 //! The feed: a parent's replica copies itself to the replica of its child on the same node, before and during a split.
 //!
-//! The two may be on different engines, so they exchange frames that can be lost, delayed or reordered. The child drives:
+//! The two may be on different engines, so they exchange frames that can be lost, delayed or reordered. The child's
+//! requests drive the copy:
 //!
 //! 1. The parent sends [`FeedOffer`](wire::peer::FeedOffer) until a child asks. The first offer creates the child's replica.
 //! 2. The child sends [`FeedAsk`](wire::peer::FeedAsk) whenever its position changes, and every [`ASK_EVERY`].
 //! 3. The parent answers with the entries after that position, as soon as it has applied any. If they have left its memory, it answers
-//!    with the next piece of a snapshot, the *seed*, and pins its log from there on.
+//!    with the next piece of a snapshot, the *seed*, and keeps all log entries after that snapshot in memory.
 //! 4. The child fetches the seed's pages from the parent, as a follower would from its leader.
 //!
 //! One frame is in flight at a time, and the child asks only for what its WAL has room for.
 //!
 //! # Invariants
 //!
-//! - The parent gives no entry after the cut, and no state or page that such an entry has changed.
+//! - The parent sends no entry that follows the `SPLIT` entry, and no state or page that such a later entry has
+//!   changed.
 //! - A child's log always starts with a seed, so it never replays an earlier split of its parent.
 
 mod child;

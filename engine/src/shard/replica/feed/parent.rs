@@ -20,9 +20,9 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// The time without a request after which the child counts as gone. Long enough to tolerate a pause of the child's
 /// engine.
 const CHILD_SILENT: Duration = Duration::from_secs(5);
-/// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half of the split. This
-/// timeout is shorter because the parent's log is growing again, and the child can catch up from the child shard's
-/// leader.
+/// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half of the split. It is
+/// shorter because the parent accepts writes again, so the log that it retains for the child keeps growing. By then the
+/// child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
 
 /// The state of a parent shard's replica while it copies data to the child shard of a split.
@@ -35,7 +35,8 @@ pub(in crate::shard) struct Feeder {
     heard_at: Time,
     /// The last time at which the meta shard's state called for this split.
     wanted_at: Time,
-    /// The `[last, seed, received]` fields of the last answered request, and the time of that answer.
+    /// The child's position in the last `FeedAsk` that was answered, as `[last, seed, received]`, and the time of the
+    /// answer.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
     /// The time since which the child has needed only log entries, and no snapshot.
@@ -187,7 +188,8 @@ impl Replica {
             _ => self.set_seed(Seed::Due),
         }
         let Some(feeder) = &mut self.feeder else { return };
-        // A repeated request is answered again only if the first answer seems to be lost.
+        // Ignore a request for a position that was just answered. If the child still asks for it `ASK_EVERY / 2` after
+        // the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
         let is_answered = |(at, time)| at == position && feeder.heard_at < time + ASK_EVERY / 2;
         if feeder.answered.is_some_and(is_answered) {
@@ -308,12 +310,13 @@ impl Replica {
         }
     }
 
-    /// Sends a page file to the child, but only if the file has every message body that the state from before the split
-    /// refers to.
+    /// Sends a page file to the child, but only if the file has every message body that the pre-split state refers to.
     ///
-    /// The file may lack bodies even though the state still covers the whole range. After a split, the parent drops the
-    /// child's queues, and may rewrite its files without their bodies. A restart can then return to a state from before
-    /// the `SPLIT` entry, while the rewritten files remain.
+    /// Checking that the state still covers the whole hash range is not enough:
+    ///
+    /// 1. After the split, the parent drops the child's queues, and rewrites a file without their bodies.
+    /// 2. The node restarts, and returns to a state from before the `SPLIT` entry.
+    /// 3. That state covers the whole range, but the rewritten file lacks the child's bodies.
     pub(in crate::shard) fn feed_page(&self, step: &mut Step<'_>, give: PageGive<'_>) {
         let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
             return;

@@ -58,7 +58,7 @@ const REVIEWS_TURN_MAX: usize = 256;
 /// A replica's sealed pages.
 #[derive(Default)]
 pub(in crate::shard) struct PageStore {
-    /// True if the store is in use. An unused store needs no maintenance.
+    /// True if the store may have pages or pending work. While it is false, `maintain_pages` is skipped.
     pub(in crate::shard) is_used: bool,
     /// True if the last loop iteration left work to do.
     has_more: bool,
@@ -70,7 +70,8 @@ pub(in crate::shard) struct PageStore {
     unsaved_bytes: u64,
     /// Pages below this number must be written to disk.
     save_below: u64,
-    /// Pages below this number belong to the last backup.
+    /// The latest backup may refer to any page below this number. While that backup is in progress, those pages are not
+    /// deleted and keep all their bodies.
     pub(in crate::shard) backup_below: u64,
     /// Maps a page number to the size of its file, in bytes.
     files: BTreeMap<u64, u32>,
@@ -113,7 +114,8 @@ impl PageStore {
             match it {
                 PageEvent::Sealed(page, bodies) => {
                     self.hold(page, bodies, Time::ZERO);
-                    // Overwrite any file from before a restart: it is unverified, unlike this copy from the WAL.
+                    // Mark the page as unsaved even if it has a file from before a restart. That file has not been
+                    // verified, so replace it with this copy, which was rebuilt from the WAL.
                     self.note_unsaved(page);
                 }
                 PageEvent::Shrunk(page) => _ = self.shrunk.insert(page),

@@ -8,11 +8,11 @@ use crate::shard::step::Step;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// The number of consecutive reads that must find a file damaged before its page counts as unreadable. A transient read
-/// error does not repeat this often.
+/// The number of consecutive reads that must find a file damaged before its page counts as unreadable. Several are
+/// required so that a transient read error is not mistaken for permanent damage.
 const BAD_READS_MIN: u8 = 8;
-/// The maximum number of missing page files at which a leader still discards lost messages. A larger number suggests an
-/// incomplete copy of the data directory, or a wrong mount, which an operator can still correct.
+/// If more page files than this are missing, the leader does not discard their messages as lost. So many missing files
+/// suggest an incomplete copy of the data directory, or a wrong mount, which an operator can still correct.
 const MISSING_FILES_MAX: usize = 8;
 
 impl PageStore {

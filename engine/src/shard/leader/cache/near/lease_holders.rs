@@ -6,13 +6,13 @@
 //!
 //! An empty list means that any client may hold a lease: there are too many to list, or the feature level is too low.
 //! The new leader then waits until all leases have expired. The list that names only [`NOBODY`] means that no client
-//! holds a lease, so the new leader does not wait. A leader of an older release takes that id for a near cache that has
-//! failed, which is safe.
+//! holds a lease, so the new leader does not wait. A leader of an older release mistakes `NOBODY` for a near cache that
+//! has failed, and waits for its lease to expire, which is safe.
 //!
 //! # Invariants
 //!
-//! - A near cache with a lease is on the applied list and on the proposed list. It is therefore on the last list of any
-//!   log with which a replica can be elected.
+//! - A near cache with a lease is on the applied list and on the proposed list. So the next leader finds it on the
+//!   newest list in its log, whether or not the proposed list was committed.
 //! - A near cache that has not announced itself yet stays on the list, because the leader may change again before its
 //!   lease expires.
 
@@ -159,8 +159,9 @@ impl Directory {
         let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
         // Take at most one holder beyond the limit, which is enough to detect that the limit is exceeded.
         near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
-        // Keep the earlier leaders' lease holders that have not announced themselves, because their leases may still be
-        // valid. If they are unknown, log an empty list, which stands for any client.
+        // Keep the earlier leaders' lease holders that have not yet reported dropping their entries, because their
+        // leases may still be valid. If those holders are unknown, log an empty list, which means that any client may
+        // hold a lease.
         let are_known = match &self.lease_holders.call {
             Some(RollCall { missed, .. }) => {
                 near_caches.extend(missed.iter().flatten());

@@ -32,8 +32,8 @@
 //! - Only applied values are cached, and never those of a key with a write in progress.
 //! - A lease expires on the leader after it has expired in the client: the client counts from when it sent the poll,
 //!   and the leader from when the poll arrived.
-//! - No read reports a key as missing while a near cache may serve it. That needs a check of its own, because eviction
-//!   removes a key without a write.
+//! - No read reports a key as missing while a near cache may serve it. `hides_cached_key` checks that separately,
+//!   because eviction removes a key without a write.
 //!
 //! # Sources
 //!
@@ -73,8 +73,9 @@ const WRITTEN_SLOTS: usize = 1024;
 /// margin allows for clock drift.
 const LEASE: Duration = Duration::from_millis(NEAR_CACHE_LEASE_MS as u64 * 11 / 10);
 
-/// Once less than 1/`RESERVE_PART` of a limit on cached entries is free, each new entry invalidates an older one. The
-/// reserve is needed because an invalidated entry counts until its near cache acknowledges.
+/// Once less than 1/`RESERVE_PART` of a limit on cached entries is free, each new entry invalidates an older one. This
+/// must start before the limit is reached, because an invalidated entry counts towards the limit until its near cache
+/// acknowledges the invalidation.
 const RESERVE_PART: usize = 8;
 
 type CacheKey = Arc<[u8]>;
@@ -104,16 +105,16 @@ pub struct Directory {
     /// For each key hash slot, the log index of the last write to any of its keys. Empty until the first near cache
     /// polls.
     written: Vec<Index>,
-    /// No key may be cached until the log is applied up to this index, because `written` does not show which keys those
-    /// log entries affect.
+    /// No key may be cached until the log is applied up to this index, because entries up to it may affect keys that
+    /// `written` does not record. Set when the first near cache registers, and by `cut_all_off`.
     unseen: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if there are no such
     /// entries.
     closed_until: Option<Time>,
     /// The log index of the last proposed `NEAR_CACHE_LEASE` entry, which records until when leases may exist.
     leases_logged: Index,
-    /// No near cache may cache a new key before this time. The pause protects a waiting write of several keys, which
-    /// might otherwise never find all of them uncached at once.
+    /// No near cache may cache a new key before this time. The pause keeps a write of several keys from starving: while
+    /// the write waits for key A to be invalidated, key B could be cached again, and so on.
     paused_until: Time,
     lease_holders: LeaseHolders,
     /// The near cache statistics, including counts from earlier leader terms.
@@ -137,8 +138,8 @@ struct NearCacheState {
     invalidations: VecDeque<(u64, CacheKey, Time)>,
     /// The sequence number of the last invalidation.
     last: u64,
-    /// The keys that this near cache owns and other clients want. Recalls are not numbered, because no write waits for
-    /// their acknowledgement.
+    /// The keys that this near cache owns and is asked to release, because other clients want them. Unlike
+    /// invalidations, these recalls have no sequence numbers, because no write waits for their acknowledgement.
     recalls: BTreeSet<CacheKey>,
     /// True if the leader refuses to renew the near cache's lease for the rest of this epoch.
     is_cut_off: bool,
@@ -351,7 +352,8 @@ impl Directory {
         if !record.holders.is_empty() {
             return;
         }
-        // Keep the key's record while writes wait for it, so that it is not cached again before they are proposed.
+        // If writes wait for this key, leave it in `self.keys` until `next_released` lets them proceed. That prevents
+        // the key from being cached again before they are proposed.
         match record.awaited {
             0 => drop(self.keys.remove(key)),
             _ => self.released.push_back(Arc::clone(key)),
@@ -440,7 +442,8 @@ impl Directory {
                 gone.iter().for_each(|key| self.remove_holder(id, key));
             }
             before => {
-                // In a new epoch, the near cache has dropped all of its entries.
+                // The near cache is new, or has begun a new epoch by dropping all its entries. In the second case,
+                // count its pending invalidations as acknowledged. Then start a fresh record.
                 match before {
                     Some(near_cache) => {
                         self.counts.acknowledged += near_cache.invalidations.len() as u64

@@ -134,7 +134,8 @@ impl NearCaches {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
-        // Invalidate all keys at once. The write waits for one of the invalidations, and is then checked again.
+        // Start invalidating all keys at once. A staged write can wait for only one invalidation, so its other keys are
+        // checked again when that one completes.
         let mut awaited = None;
         for key in keys_written(request) {
             if !self.is_uncacheable(cx.replica, step.now, key) {
@@ -178,11 +179,12 @@ impl NearCaches {
         is_owned
     }
 
-    /// True if a request writes a key whose namespace forbids near caching, while this new leader has not yet applied
-    /// all log entries of earlier leaders. Those entries could still change the namespace's mode.
+    /// True if it is too early for `is_uncacheable` to exempt this write from waiting. One of its keys is in a
+    /// namespace that forbids near caching, but unapplied log entries of earlier leaders could still change that
+    /// setting.
     ///
-    /// The caller refuses such a write as busy, so that it is retried shortly. If it were staged, it would have to wait
-    /// for the leases of any failed near caches to expire.
+    /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take much longer, because
+    /// it would wait for the leases of any failed near caches to expire.
     fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
         let seems_uncacheable =
             |key| replica.state.machine().sharing(key).0 == NearCacheMode::Uncopied;
@@ -266,8 +268,9 @@ impl NearCaches {
     }
 
     /// Proposes a `NEAR_CACHE_LEASE` entry, which records the lease holders and the time until which leases may exist.
-    /// It does so if the list has changed, or if there are lease holders and the logged time is less than half of
-    /// `NEAR_CACHE_HORIZON_MS` away.
+    /// An entry is needed in two cases:
+    /// - The list of lease holders has changed.
+    /// - There are lease holders, and the recorded time is less than half of `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let (horizon, clock) = (millis(NEAR_CACHE_HORIZON_MS), cx.replica.raft.clock(step.now));
         let is_known = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
@@ -284,7 +287,8 @@ impl NearCaches {
             return;
         }
         let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
-        // Without lease holders, log the current time. The state machine keeps the maximum, so this extends no lease.
+        // Without lease holders, there is no lease to extend, so log the current time. This cannot shorten an earlier
+        // lease, because the state machine keeps the latest time ever logged.
         let until = if has_holders { clock + horizon } else { clock };
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {

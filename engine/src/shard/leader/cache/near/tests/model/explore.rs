@@ -125,8 +125,8 @@ impl<'a> Explorer<'a> {
                 first.remove();
                 continue;
             };
-            // Skip the state if its place has since been reached with a superset of its messages. `visited` has then
-            // dropped its reference to `state.net`.
+            // Skip the state if its `Place` has since been reached with a superset of its messages. A reference count
+            // of 1 shows this, because `visited` drops each message set that is superseded.
             if self.order == Order::Fullest && Rc::strong_count(&state.net) == 1 {
                 continue;
             }

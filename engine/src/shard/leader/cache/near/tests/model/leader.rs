@@ -84,8 +84,8 @@ pub struct View {
 #[derive(Clone)]
 pub struct Leader {
     directory: Directory,
-    /// The slots of the model's two keys in the directory's `written` table. Between steps only these slots are stored,
-    /// because the whole table would take 8 KiB per state.
+    /// The values of the two slots in `Directory::written` that the model's keys hash to. Only these are stored between
+    /// steps, because the whole table would take 8 KiB per state.
     written: Option<[Index; KEY_COUNT]>,
     term: u8,
     applied: Index,
@@ -263,9 +263,9 @@ impl Leader {
         }
     }
 
-    /// Models `hides_cached_key`, for a read of an evicted key. The client is told that the key is missing only if no
-    /// near cache has to be invalidated first. The client may rely on that answer, so it counts as a new version of the
-    /// key.
+    /// Models `hides_cached_key`, for a read of an evicted key. The read reports the key as missing only if no near
+    /// cache has to be invalidated first. That answer counts as a new version of the key, because no near cache may
+    /// serve the old value afterwards.
     fn read(&mut self, now: Time, key_index: u8) {
         let key = KEYS[usize::from(key_index)];
         let may_be_cached = self.directory.closed_until.is_some() || self.directory.has_value(key);
@@ -314,8 +314,8 @@ impl Leader {
     fn receive(&mut self, now: Time, number: u16, message: &Message) {
         match message {
             Message::Call(write) => {
-                // Propose a repeated call only if it was lost or refused as busy. Retries of completed calls are
-                // checked separately, by `Store`.
+                // Ignore a duplicate of a call that is already staged, proposed or applied. `Store` separately checks
+                // that retrying an applied call changes nothing.
                 let done = self.store.iter().flat_map(|store| &store.done).map(|(write, _)| write);
                 let staged = self.staged.iter().map(|(_, write)| write);
                 if !done.chain(staged).chain(self.proposed()).any(|it| it == write) {
@@ -448,7 +448,8 @@ impl Leader {
             });
         let closes = lease_holders.is_some();
         self.directory.begin(closes.then(|| now + LEASE));
-        // Pass index zero: only namespaces that forbid caching use that argument, and the model has no such namespace.
+        // `Index::ZERO` is a dummy value for `inherited`. That argument matters only for namespaces that forbid near
+        // caching, and the model has none.
         self.directory.begin_roll_call(now, Index::ZERO, &named(lease_holders.unwrap_or(0)));
     }
 

@@ -29,15 +29,15 @@
 //!
 //! *State reduction.* Each state of a leader or a near cache is stored once, and each of its steps is computed once
 //! ([`space`]). A message is dropped once its near cache would ignore every reply to it. Near caches with the same role
-//! are symmetric, and so are keys, so they join in a fixed order. A state subsumes all states that differ from it only
-//! by having fewer messages. States of a leader or a near cache are distinguished by a 64-bit hash.
+//! are symmetric, and so are keys, so the search introduces them in a fixed order. A state subsumes all states that
+//! differ from it only by having fewer messages. States of a leader or a near cache are distinguished by a 64-bit hash.
 //!
 //! # Limitations
 //!
 //! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] restates it, in a few lines
 //! for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and no
-//! lease record in the log that is older than 30 s. No policy changes, no owned key is evicted, and the shard's clock
-//! loses no time when the leader changes. The simulator covers these.
+//! lease record in the log that is older than 30 s. Namespace policies never change, no owned key is evicted, and the
+//! shard's clock loses no time when the leader changes. The simulator covers these.
 
 mod near_cache;
 mod explore;
@@ -318,8 +318,8 @@ fn no_near_cache_of_a_small_scope_serves_a_stale_entry() {
     assert_enough(&prove(SMALL, 2_000_000));
 }
 
-/// Run by `make model WHAT=cache`. `SCOPE="2100 0020: 1 2 1 0 2 250"` explores only that scope; commas separate
-/// several.
+/// Run by `make model WHAT=cache`. To choose the scopes, set `SCOPE` to a comma-separated list, such as `SCOPE="2100
+/// 0020: 1 2 1 0 2 250"`. `Scope::parse` describes the format.
 #[test]
 #[ignore = "takes minutes: make model WHAT=cache"]
 fn no_near_cache_of_a_larger_scope_serves_a_stale_entry() {

@@ -111,8 +111,8 @@ impl NearCache {
         drop(self.cache.drain_changes());
     }
 
-    /// The version of each key that the near cache may serve at `now`; 0 = none. At moment 0, all stored entries are
-    /// usable.
+    /// The version of each key that the near cache may serve at `now`; 0 = none. No lease has expired at time 0, so
+    /// passing that time returns all stored entries.
     pub fn usable(&self, now: Moment) -> [u8; KEY_COUNT] {
         KEYS.map(|key| self.cache.get(now, key).map_or(0, |(version, _)| version as u8))
     }
@@ -139,7 +139,8 @@ impl NearCache {
         (epoch as u8, dropped as u8)
     }
 
-    /// A hash of the near cache's observable behaviour: its response to each input that can distinguish two states.
+    /// A hash that identifies the near cache's state by its behaviour. It covers the near cache's response to each
+    /// input that can distinguish two states.
     pub fn key(&self, moment: impl Fn(Tick) -> Moment, ticks: Tick, terms: u8) -> u64 {
         let mut key = DefaultHasher::new();
         let position = self.position();

@@ -126,8 +126,8 @@ impl Owner {
 
     fn send(&mut self, now: Moment, effects: &mut Effects) {
         let before = KEYS.map(|key| self.owned.state(key));
-        // The event can be inferred exactly only with a single key, so transition coverage is counted only in
-        // single-key scopes.
+        // Infer which event causes the write-backs, to record the coverage of `TRANSITIONS`. The inference is exact
+        // only with a single key, so coverage is counted only in single-key scopes.
         let event = if self.owned.is_flushed() { Event::Due } else { Event::Wanted };
         for send in self.owned.take_sends(now) {
             let key_index =

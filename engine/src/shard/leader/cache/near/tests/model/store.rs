@@ -1,8 +1,8 @@
 //! Runs the production `Machine` for scopes in which near caches own keys. A state is stored as the machine's snapshot.
 //! The result of applying an entry to a state is memoized.
 //!
-//! A completed call is retried here after every later entry. It must get the same reply and change nothing, so no log
-//! in the model needs to contain it twice.
+//! In each new state, this module retries every completed call, and asserts that the retry gets the same reply and
+//! changes nothing. The model therefore need not explore logs that contain a call twice.
 
 use super::quick::QuickMap;
 use super::{ClientIndex, KEY_COUNT, KEYS, NEAR_CACHES_MAX, Newest, near_cache_id};
@@ -123,8 +123,8 @@ impl Store {
             && machine.show_entry(KEYS[usize::from(key_index)], at).version > mark
         {
             values[usize::from(key_index)] = value;
-            // A write-back does not update `newest`, because its value was already acknowledged when it was written in
-            // the owner's memory.
+            // A write-back does not update `newest`. Its value became the newest one earlier, when the owner wrote it
+            // in its own memory.
             if !matches!(how, How::Back(..)) {
                 newest[usize::from(key_index)] = Some(value);
             }
@@ -182,8 +182,8 @@ impl Write {
     }
 }
 
-/// Builds a call identity that acknowledges no earlier reply, so an abandoned call may still be applied at any later
-/// time.
+/// Builds a `Call` whose `answered_below` is always 1. The state machine therefore never treats an earlier call as
+/// obsolete, and may still apply an abandoned call at any time.
 fn call(from: ClientIndex, sequence: u8) -> Call {
     Call { session: near_cache_id(from), sequence: sequence.into(), answered_below: 1 }
 }
