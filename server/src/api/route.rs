@@ -214,8 +214,9 @@ impl Route {
             fingerprint,
         };
         let mut run = (self.run)(ctx, body);
-        let answer =
-            poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await?;
+        let answer = poll_fn(|context| client::traced(trace, || run.as_mut().poll(context)))
+            .await
+            .map_err(|problem| api.gateway.attribute_session_loss(problem))?;
         match undeclared {
             None => Ok(answer),
             Some(conditions) => conditions.apply(&api.gateway, answer).await,

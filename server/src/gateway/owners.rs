@@ -46,6 +46,12 @@ impl Gateway {
         self.delegate().await.map(Some)
     }
 
+    /// Corrects a request's problem if the lost session that it reports was the gateway's and not the caller's.
+    pub fn attribute_session_loss(&self, problem: Problem) -> Problem {
+        let uses_callers_sessions = self.shared.legacy.is_initialized() && !self.is_upgraded.get();
+        if uses_callers_sessions { problem } else { problem.in_own_session() }
+    }
+
     /// Returns a proxy that acts for the caller's session `id`. Used below feature level 15.
     pub async fn borrowed(
         &self,

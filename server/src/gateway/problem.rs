@@ -19,12 +19,14 @@ pub struct Problem {
     detail: String,
     /// Additional fields of the JSON problem document.
     more: Vec<(&'static str, Value)>,
+    /// True if the request failed because the session in which the gateway sent it has ended.
+    is_session_lost: bool,
 }
 
 impl Problem {
     /// Creates a problem with an explicit HTTP status.
     pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Problem {
-        Problem { status, code, detail: detail.into(), more: Vec::new() }
+        Problem { status, code, detail: detail.into(), more: Vec::new(), is_session_lost: false }
     }
 
     /// Creates a problem with the usual HTTP status of its code.
@@ -65,6 +67,19 @@ impl Problem {
     pub fn in_part(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
+    }
+
+    /// Reports a lost session as an outage. Use it if the request was sent in the gateway's own session, whose end says
+    /// nothing about the caller's session or the requested name.
+    pub fn in_own_session(self) -> Problem {
+        if !self.is_session_lost {
+            return self;
+        }
+        let code = Code::Unavailable;
+        let status =
+            if self.status == status_of(self.code) { status_of(code) } else { self.status };
+        let detail = "this node had no contact with the shard for too long. Try again".into();
+        Problem { status, code, detail, ..self }
     }
 
     /// If this is a 5xx problem and the node is not ready, appends the reason for the unreadiness to the message.
@@ -146,7 +161,10 @@ impl From<client::Error> for Problem {
             | client::Error::Refused { code: Code::OwnerUnknown, subject, .. } => {
                 let why = "the session has ended or never existed, so it holds no locks or \
                     messages. Open a new session, or acquire the lock again";
-                Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
+                Problem {
+                    is_session_lost: matches!(error, client::Error::SessionLost { .. }),
+                    ..Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
+                }
             }
             // For compatibility, keep the error code that earlier releases of the HTTP API returned.
             client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),

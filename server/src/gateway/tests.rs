@@ -67,3 +67,16 @@ fn a_gateway_is_dropped_when_its_principal_is_removed_or_has_been_idle() {
         assert_eq!(b.strong_count(), 0);
     });
 }
+
+#[test]
+fn the_loss_of_the_gateways_own_session_is_an_outage_and_not_a_missing_name() {
+    with_tenants(|node, tenants| {
+        let gateway = gateway(&node, tenants, "").upgrade().unwrap();
+        let status = |problem| gateway.attribute_session_loss(problem).answer().status().as_u16();
+        let error = client::Error::SessionLost { subject: "put".into(), why: "expired".into() };
+        let lost = Problem::from(error);
+        assert_eq!(status(lost.clone()), 503);
+        assert_eq!(status(lost.in_part()), 409, "a partly applied request must not be retried");
+        assert_eq!(status(Problem::of(Code::SessionUnknown, "the caller's session")), 404);
+    });
+}
