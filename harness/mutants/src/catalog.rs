@@ -46,6 +46,10 @@ pub enum Detector {
     Raft,
     /// The model checker for the near-cache protocol.
     Cache,
+    /// The engine's scripted tests of splits, for cases that random seeds rarely reach.
+    Engine,
+    /// The client core's scripted tests of splits.
+    Client,
 }
 
 /// One change of source text. Matching ignores white space, comments and trailing commas.

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 pub enum Program {
     Simulator,
     EngineTests,
+    ClientTests,
 }
 
 impl Program {
@@ -19,6 +20,7 @@ impl Program {
         let arguments: &[&str] = match self {
             Program::Simulator => &["build", "-p", "simulator"],
             Program::EngineTests => &["test", "--no-run", "-p", "engine", "--lib"],
+            Program::ClientTests => &["test", "--no-run", "-p", "client", "--lib"],
         };
         let output = Command::new("cargo")
             .args(arguments)
@@ -50,6 +52,8 @@ impl Detector {
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),
             Detector::Cache => (Program::EngineTests, &["--ignored", "near::tests::model::"]),
+            Detector::Engine => (Program::EngineTests, &["engine::tests::splits::"]),
+            Detector::Client => (Program::ClientTests, &["core::tests::splits::"]),
         }
     }
 }
@@ -72,7 +76,8 @@ impl Search<'_> {
         let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());
         };
-        // Check that the seed passes without the bug. A model check has no seed; `make model` runs it bug-free.
+        // Check that the seed passes without the bug. Detectors without seeds run bug-free in `make model` or
+        // `make test`.
         let Some(seed) = failure.seed else { return Ok(failure.message) };
         match self.attempt(None, seed, 1)? {
             None => Ok(format!("seed {seed}: {}", failure.message)),
@@ -88,7 +93,7 @@ impl Search<'_> {
             Program::Simulator => command
                 .args(["--fail-fast", "--jobs=1"])
                 .args([format!("--from={from}"), format!("--count={count}")]),
-            Program::EngineTests => command
+            Program::EngineTests | Program::ClientTests => command
                 .env("SCOPE", self.scope)
                 .env("RAFT_SEEDS", (from + count).to_string())
                 .envs(bug.is_none().then(|| ("RAFT_SEED", from.to_string()))),

@@ -150,6 +150,14 @@ impl Cluster {
         }
     }
 
+    /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of an older client.
+    pub fn reconnect_without_following(&mut self) {
+        for place in self.running.keys().copied().collect::<Vec<_>>() {
+            self.tell(place, Input::Closed { conn: CONN });
+            self.tell(place, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+        }
+    }
+
     fn tell(&mut self, place: Place, input: Input<'_>) {
         if let Some(it) = self.running.get_mut(&place) {
             it.engine.on(self.now, input, &mut it.effects);

@@ -208,3 +208,20 @@ fn a_parent_that_outruns_its_child_is_slowed_down_until_the_child_is_ready() {
     load.cluster.across_delay = Duration::ZERO;
     load.finish(6);
 }
+
+#[test]
+fn a_session_from_before_a_split_is_confirmed_only_to_a_client_that_follows_splits() {
+    let is_confirmed = |cluster: &mut Cluster| {
+        let heartbeat = Heartbeat { session: SESSION };
+        let request = cluster.send(PARENT, Heartbeat::KIND, |b| heartbeat.encode(b)).unwrap();
+        cluster.step();
+        !Alive::decode(&cluster.answers[&request].body).unwrap().shards.is_empty()
+    };
+    let mut load = Load::new(Cluster::new(1, 1, 1));
+    load.split(2);
+    load.until("the split ends", |it| it.engines().all(|it| it.nodes().layout().count() == 2));
+    load.pass(100);
+    assert!(is_confirmed(&mut load.cluster));
+    load.cluster.reconnect_without_following();
+    assert!(!is_confirmed(&mut load.cluster));
+}
