@@ -14,7 +14,7 @@
 use super::ChaosError;
 use super::holder::{CYCLES, HOLD, NAMES};
 use super::schedule::SESSION_TTL_MS;
-use crate::checks::{Belief, FenceCheck, Violations, Writer, Written};
+use crate::checks::{Belief, FenceCheck, Violation, Violations, Writer, Written};
 use crate::cluster::Servers;
 use crate::cluster::launch::sibling_program;
 use rustix::process::{Pid, Signal, kill_process};
@@ -215,6 +215,9 @@ impl Holders {
                         break;
                     }
                 }
+                // Holders are killed only after the results have been read, so an exit that is reported is a crash.
+                let what = format!("holder {holder} exited during the run");
+                lock(&fenced).violations.take(Err(Violation { rule: "holder-exited", what }));
             };
             std::thread::Builder::new().name("fenced".into()).spawn(serve).map_err(failed)?;
         }
