@@ -263,10 +263,10 @@ const GROUP_COUNTERS: [GroupCount; 30] = [
     }),
     (
         "cache_copies_dropped",
-        "Writes that first waited for near caches to invalidate the key",
+        "Key invalidations in near caches that the leader had to wait for",
         |g| g.near_cache.drops as f64,
     ),
-    ("cache_copies_waited_seconds", "Total time that writes waited for invalidations", |g| {
+    ("cache_copies_waited_seconds", "Total time spent waiting for key invalidations", |g| {
         g.near_cache.waited.as_secs_f64()
     }),
     ("cache_copies_granted", "Entries granted to near caches", |g| g.near_cache.granted as f64),
