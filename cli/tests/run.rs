@@ -127,8 +127,8 @@ fn runs(pid: Pid) -> bool {
     stat.is_ok_and(|stat| !stat[stat.rfind(')').unwrap()..].starts_with(") Z"))
 }
 
-/// A script that starts three writers: a child, a grandchild, and a process in its own session. All ignore SIGTERM, and
-/// append to a file for as long as they run.
+/// A script with four processes that each append to a file for as long as they run: the shell itself, a child, a
+/// grandchild, and a process in its own session. All ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM
     write() { while :; do echo x >> $1; sleep 0.01; done; }
     write one & echo $! > one.pid

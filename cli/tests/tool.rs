@@ -112,8 +112,9 @@ fn a_message_whose_reader_has_gone_is_not_acknowledged() {
         assert_eq!(code(&pop.args(json).stdout(full).output().unwrap()), 7);
         assert!(fake.seen(QueueAck::KIND).is_empty());
     }
-    // A pop without `--ack` must also return the message to the queue if its output fails, because nobody has the ID
-    // and delivery number needed to acknowledge it. Closing the session returns it.
+    // If a pop without `--ack` cannot write its output, it must also return the message to the queue, because nobody
+    // has seen the ID and delivery number needed to acknowledge the message. The tool does that by closing its session,
+    // so expect one more `SessionClose`.
     assert_eq!(code(&run(&fake, &["queue", "push", "q", "three"])), 0);
     let closed = fake.seen(SessionClose::KIND).len();
     let popped = tercet(&fake, &["queue", "pop", "q"]).stdout(closed_pipe()).output().unwrap();

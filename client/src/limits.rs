@@ -52,8 +52,9 @@ pub const SPIN_PAUSE: Duration = Duration::from_millis(100);
 /// The number of slots reserved for releases and acknowledgements in the window of open calls to a shard. It equals the
 /// number of such frames that a server accepts beyond a connection's flow-control credit.
 pub const SLOTS_RESERVED: u64 = 64;
-/// The maximum time that a long-waiting call may keep its slot in the session's window of ordinary calls, in
-/// milliseconds. Keeping the slot can block later calls, so after this time the request is sent again as a new call.
+/// The maximum wait of one request, in milliseconds, for a long-waiting call that had to take its sequence number from
+/// the window for ordinary calls. A window cannot advance past its oldest open call, so a longer wait could block the
+/// session's other calls. After this time, the request is sent again with a new number.
 pub const WAIT_AMONG_OTHERS_MS_MAX: u32 = 1_000;
 /// The TTL of the sessions that a gateway uses for waiting calls. A shard ends such a session at most 2.5 s after its
 /// last renewal.
@@ -92,13 +93,14 @@ pub const ADMIN_ANSWER_MAX: Duration = Duration::from_secs(5);
 pub const REACH_MAX: Duration = Duration::from_secs(20);
 /// The maximum number of attempts to read one shard during a backup.
 pub const BACKUP_TRIES_MAX: u32 = 20;
-/// The number of heartbeats per session TTL. It must exceed 4, because a node can confirm a full TTL only while the
-/// session's last renewal is at most a quarter of the TTL old.
+/// The number of heartbeats per session TTL. A shard keeps a session for 5/4 of the TTL after the last renewal in its
+/// log. So it can promise a heartbeat a full TTL only while that renewal is at most a quarter of the TTL old.
+/// Heartbeats trigger the renewals, so there must be more than 4 per TTL.
 pub const HEARTBEATS_PER_TTL: u32 = 6;
 /// The maximum number of locks in one `acquire_all` or `acquire_any`.
 pub const LOCKS_AT_ONCE_MAX: usize = 64;
-/// The maximum number of lock notifications that a client's guards wait for. Each uses an open
-/// call, so this leaves part of [`CALLS_MAX`] for other calls.
+/// The maximum number of locks for which a client's guards wait for a notification, such as of the lock's loss. Each
+/// wait is an open call, so this leaves half of [`CALLS_MAX`] for other calls.
 pub const NOTICES_MAX: usize = CALLS_MAX / 2;
 /// The duration of one long poll for a lock notification.
 pub const NOTICE_WAIT: Duration = Duration::from_secs(60);

@@ -9,9 +9,10 @@ use wire::auth::{
 
 /// The time for which an expired token stays in the policy, so that its users are told that it has expired.
 ///
-/// Pruning uses this tool's clock, which may be wrong. The value therefore equals the lifetime of a node's certificate:
-/// a tool whose clock is further ahead sees the certificate as expired and cannot connect. So a wrong clock can prune
-/// valid tokens only when the policy is full.
+/// The value equals the lifetime of a node's certificate, which protects valid tokens from a wrong clock.
+/// `prune_tokens` uses this tool's clock, so it would remove a valid token if that clock were more than this far ahead.
+/// But the tool would then also see the node's certificate as expired, and could not connect. This protection does not
+/// apply to a policy that exceeds its size limit, because `prune_tokens` then ignores this delay.
 const EXPIRED_KEPT_MS: u64 = 90 * 86_400_000;
 
 pub fn refused(why: String) -> Failure {

@@ -19,8 +19,8 @@ impl Tool<'_> {
     ) -> Result<Outcome, Failure> {
         let refuse =
             |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
-        // Do not require the cluster to look available: nodes are probed at their old addresses, so those that have
-        // moved appear to be down.
+        // Do not check that `view` shows an available cluster. It is built by probing the nodes at their registered
+        // addresses, so a node that has moved appears to be down until this command registers its new address.
         let view = self.view()?;
         check_member(&view, id)?;
         if view.node(id).is_some_and(|node| node.standing.as_deref() == Some("drained")) {
@@ -92,8 +92,8 @@ impl Tool<'_> {
         Err(Failure::Other(exit::UNAVAILABLE, text))
     }
 
-    /// Fails if any node cannot reach the candidate at `address`. An unresponsive node causes only a warning, because
-    /// it may be the node that is being replaced.
+    /// Fails if any cluster member reports that it cannot reach `candidate` at `address`. A member that does not
+    /// respond causes only a warning, because it may be the node that `candidate` replaces.
     pub(super) fn check_reach(
         &mut self,
         candidate: &Candidate,

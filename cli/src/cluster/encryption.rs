@@ -18,8 +18,8 @@ use wire::backup::{BackupError, Parser, Part};
 
 /// The magic bytes at the start of every binary file in the `age` encryption format.
 const MAGIC: &[u8] = b"age-encryption.org/";
-/// The maximum number of attempts at a backup to a file. A leader change restarts the whole backup, because the
-/// encrypted stream cannot be rewound.
+/// The maximum number of attempts at a backup to a file. If a shard's leader changes, that shard must be read again.
+/// The encrypted stream cannot be rewound to the start of the shard, so the whole backup restarts.
 const TRIES_MAX: u32 = 3;
 
 /// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have passed a secret key by

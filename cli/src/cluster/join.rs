@@ -13,7 +13,8 @@ const PEERS_MAX: usize = 9;
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Fails if the joining node is not a member yet, and its ID differs from a member's ID by a multiple of
-/// `NODE_ID_SPAN`.
+/// `NODE_ID_SPAN`. An HTTP gateway puts its node ID modulo `NODE_ID_SPAN` into the sequence numbers of its calls, so
+/// the two nodes could give different calls the same number.
 pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(), Failure> {
     let id = candidate.node;
     let is_member = topology.nodes.iter().any(|node| node.id == id);
@@ -58,8 +59,9 @@ impl Tool<'_> {
         Ok(None)
     }
 
-    /// Prints a recommended `--peers` value for each member whose current value lists no other node. `joiner` is the ID
-    /// of the node at `address`, which was just added to `members`.
+    /// Prints a recommended `--peers` value for each member whose current value lists no other node. After losing its
+    /// disk, such a member would try to bootstrap a second cluster. `joiner` and `address` are the ID and address of
+    /// the node that has just joined.
     pub(super) fn advise_peers(
         &self,
         members: &Topology,

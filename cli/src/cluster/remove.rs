@@ -58,8 +58,8 @@ impl Tool<'_> {
             !gone.contains(&it.id) && !is_drained(it) && !growth.non_voting.contains(&it.id)
         };
         match view.nodes.iter().filter(stays).count() {
-            // No voting node would remain. Fail before draining any node, because the cluster itself would refuse only
-            // the last one.
+            // No voting node would remain, so fail before draining any node. The nodes are drained one at a time, and
+            // the cluster would refuse only to drain the last voting node, when the rest are already drained.
             0 if gone.len() > 1 => Err(Failure::Other(
                 exit::FAILED,
                 "nothing was done: no voting node would remain. Add one first".into(),

@@ -73,8 +73,8 @@ fn listed(lock: &Listed) -> Value {
 pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
-    // Estimate the wait from the lock's history. Omit the estimate on an error, because an older cluster keeps no
-    // history.
+    // Estimate how long a waiter waits, from the lock's history. If reading the history fails, omit the estimate
+    // instead of failing the command, because a cluster of an older release keeps no history.
     let pace = match seen.waiters {
         0 => None,
         _ => client.locks().history(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),

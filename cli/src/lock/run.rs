@@ -33,8 +33,8 @@ use wire::text::Readable;
 
 /// The interval at which the lock's state is polled between events.
 const POLL_EVERY: Duration = Duration::from_millis(50);
-/// The capacity of the event channel. It fits one event per signal, one for the lock's grant and one for its loss.
-/// Senders block when it is full.
+/// The capacity of the event channel. It fits one event for each kind of signal that this process handles, one for the
+/// lock's grant and one for its loss. Senders block when it is full.
 const EVENTS_MAX: usize = 9;
 
 /// The options of `tercet lock run`.
@@ -65,8 +65,8 @@ pub fn note_of(command: &[OsString]) -> String {
 impl RunOptions {
     /// The time between SIGTERM and SIGKILL: `--grace`, capped at a third of the TTL.
     ///
-    /// SIGTERM is sent this long before the lock can expire. Without the cap, a single late heartbeat could therefore
-    /// terminate the command.
+    /// SIGTERM is sent as soon as the lock is within this time of expiring, and each heartbeat postpones the expiry. If
+    /// the grace period were close to the TTL, a single late heartbeat would be enough to trigger SIGTERM.
     fn grace(&self) -> Duration {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
@@ -147,8 +147,9 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let (was_held, reported) = (guard.is_valid(), guard.lost());
     let released = guard.release().wait();
     client.close_within(CLOSE_MAX);
-    // Detect a revocation that the supervisor did not see. Either the guard has just been notified of it, or the guard
-    // still looked valid but the cluster refused the release.
+    // Report the lock as lost if it was revoked too late for the supervisor to notice. There are two signs of that: the
+    // guard has been notified of the revocation (`reported`), or the guard still looked valid (`was_held`) but the
+    // cluster refused the release.
     let taken = reported.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
     let why = why.or(taken.map(|error| error.to_string()));

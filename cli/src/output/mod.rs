@@ -1,7 +1,8 @@
 //! Text and JSON output, and the mapping from failures to exit statuses.
 //!
-//! Commands escape names with [`wire::text::Readable`]. Everything except a piped payload also passes through `escape`, because messages
-//! quote text from servers and files.
+//! Unprintable characters are escaped, so that they cannot control the terminal. Commands escape names with
+//! [`wire::text::Readable`]. In addition, all output except a piped payload passes through the `escape` module, because
+//! error messages and notes quote text from servers and files.
 
 mod escape;
 

@@ -98,8 +98,9 @@ fn note_if_missing(client: &Client, name: &OsStr, output: &Output) -> Result<(),
     missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
-/// Returns a plain queue handle for the partition that stores a message. The plain queue API accepts an ack or nack
-/// from any session.
+/// Returns a plain queue handle for the partition that stores message `id`. `tercet queue ack` and `nack` run in a
+/// different session from the `pop` that received the message, and the plain queue API accepts an ack or nack from any
+/// session.
 fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
     client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))
 }
@@ -130,8 +131,8 @@ fn push(
     output: &Output,
 ) -> Result<(), Failure> {
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
-    // Use the plain queue API unless the name is a topic or a topic option is given, because that API works at every
-    // cluster feature level.
+    // Prefer the plain queue API, because it works at every cluster feature level. Use the topic API only if `name` is
+    // a topic, or if `extras` has an option that only topics support.
     let Sent { id, fate: send_status } =
         if extras == Extras::default() && topic.policy().wait()?.is_none() {
             let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;

@@ -13,8 +13,8 @@ pub fn set(
     is_interval: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    // Skip the warnings for an `--every` schedule. They concern a missing unit or the time zone, and neither applies to
-    // an interval.
+    // Skip the warnings for an `--every` schedule. `Schedule::warnings` checks an expression that the user wrote for a
+    // missing time unit and for time zone mistakes. With `--every`, the expression is generated and uses no time zone.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
     // Ignore a failure to read the next firing time, because the schedule is already set.

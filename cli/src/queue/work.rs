@@ -182,8 +182,9 @@ fn extend_until_exit(
         if is_lost || stops.count() > 1 {
             supervisor.revoke(Duration::ZERO);
         }
-        // Set the deadline 10% before the visibility timeout expires, because the server's clock may run faster than
-        // ours and killing the command takes time.
+        // Tell the supervisor by when the command must be killed: before the message can be delivered again. Allow only
+        // 90% of the visibility timeout, because the server's clock may run faster than ours and killing the command
+        // takes time.
         let hidden_until = extended_at.after(visibility - visibility / 10);
         supervisor.hold_until(hidden_until.min(now.after(message.session_remaining())));
         // Poll often at first, so that the end of a short command is noticed quickly.

@@ -94,8 +94,8 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
-    // Do not start the command if its deadline has already passed, unless `--on-lost warn` was given. This process may
-    // have been suspended since it was started.
+    // Do not start the command if its deadline has already passed, unless `--on-lost warn` was given. The deadline can
+    // have passed if this supervisor process was suspended during its startup.
     let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
         true => Err(Report::NotStarted),
         false => start(command),
@@ -124,9 +124,9 @@ fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Mome
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
             Order::Held(newer) => until = Some(newer),
-            // Pass other orders to the main loop with `try_send`, because nothing reads the channel yet and `send`
-            // could block forever. A full channel drops the order. There are only a few distinct orders, so a dropped
-            // one is most likely a duplicate.
+            // Pass other orders to the main loop through `events`. The main loop has not started yet, so `send` would
+            // block forever on a full channel. `try_send` drops the order instead. That is acceptable because there are
+            // only a few distinct orders, so a full channel most likely has the same order already.
             other => drop(events.try_send(Event::Order(other))),
         }
     }
@@ -167,8 +167,8 @@ impl Supervised {
                 self.lost |= now > self.until;
                 return Ok(self.ended.expect("the command is one of those that were reaped").0);
             }
-            // Cap the wait, because `recv_timeout` does not count time during which the host is suspended, whereas the
-            // deadline does.
+            // Wake at least every `WAIT_MAX` to check the deadline. Time during which the host is suspended counts
+            // towards the deadline but not towards `recv_timeout`, so one long wait could end well after the deadline.
             let wait = self.enforce_deadline(now)?.min(WAIT_MAX);
             match inbox.recv_timeout(wait) {
                 Ok(Event::Order(Order::Held(until))) => self.until = until,

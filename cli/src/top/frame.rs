@@ -109,7 +109,7 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
 }
 
 /// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock history, as in `tercet
-/// lock top`. Unlike the other rows, they do not cover the interval between two samples.
+/// lock top`. So unlike the rates of queues and namespaces, they do not cover the interval between two samples.
 fn lock_row(lock: &Activity) -> Row {
     let row = json!({
         "lock": name(&lock.name),

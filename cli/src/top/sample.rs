@@ -26,8 +26,8 @@ const QUEUES_MAX: u64 = 10_000;
 pub struct Sample {
     /// The time at which the nodes were asked for their status.
     pub at: Instant,
-    /// The time at which locks, queues and namespaces were listed. It is a second later than `at` if a node does not
-    /// respond.
+    /// The time at which locks, queues and namespaces were listed. Listing follows the status requests, so this is a
+    /// second later than `at` if the request to an unresponsive node had to time out.
     pub listed_at: Instant,
     pub view: View,
     /// The status document of each responding node, by node ID.

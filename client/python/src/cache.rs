@@ -79,8 +79,8 @@ pub fn prepare_delete(
 impl Cache {
     fn get(&self, key: Data<'_>) -> PyResult<Call> {
         let (cache, key) = (self.0.get()?.clone(), key.0.into_owned());
-        // Call `get` inside the future, so that the request is sent on the first poll. A blocking caller has released
-        // the GIL by then.
+        // Call `get` inside the future, so that the request is sent on the first poll instead of here. A blocking
+        // caller releases the GIL before it polls, so other Python threads can run during the send.
         Ok(Call::new(async move { Ok(cache.get(key).await?.map(|entry| Binary(entry.value))) }))
     }
 

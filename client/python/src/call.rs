@@ -86,8 +86,10 @@ impl Call {
             let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
             let steps = self.steps().get_mut()?;
             let finish = py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL)));
-            // Raise a pending `KeyboardInterrupt` before converting the result. If it were raised afterwards, Python
-            // would discard a result that has already been consumed.
+            // Raise a pending `KeyboardInterrupt` before `finish` converts the result to a Python object. The
+            // conversion can consume data: for a cache watch, it removes the change from the watch. An interrupt raised
+            // after that would make Python discard the return value, and the change would be lost. Raised here, it
+            // leaves the change for the next call.
             py.check_signals()?;
             match finish {
                 Some(finish) => return finish(py),

@@ -5,8 +5,9 @@
 //!
 //! # Invariants
 //! - No thread of the client takes the GIL, so busy Python code cannot delay heartbeats.
-//! - This module calls no function that is written in Python. Such a function can release the GIL, and before 3.14 an exiting
-//!   interpreter then ends a daemon thread with `pthread_exit`, which aborts the process if it unwinds Rust frames.
+//! - This module calls no function that is written in Python. Such a function can release the GIL, and must then take
+//!   it again. Before Python 3.14, a daemon thread that does so while the interpreter exits is ended with
+//!   `pthread_exit`. That would unwind this module's Rust frames, which aborts the process.
 //! - Every value of the Rust client is in a [`local::Local`], so a forked child neither uses nor drops it.
 
 mod batch;

@@ -1,7 +1,8 @@
-//! Values that belong to the process that created them.
+//! Makes the Python package safe across `fork`: a value wrapped in `Local` belongs to the process that created it.
 //!
-//! A forked child shares its parent's sockets, and has copies of mutexes that the parent's I/O thread may have held. If the
-//! child dropped a guard or a client, it would release the parent's locks, or deadlock. So it leaks these values.
+//! A forked child shares its parent's sockets, and has copies of mutexes that the parent's I/O thread may have held. If
+//! the child dropped a lock guard or a client, it would release the parent's locks through those sockets, or deadlock
+//! on one of those mutexes. So in a child, `Local` leaks its value instead of dropping it.
 
 use crate::convert::error;
 use pyo3::prelude::*;

@@ -26,11 +26,12 @@ pub struct Outgoing(pub client::topic::Outgoing);
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Message {
     pub received: Local<Received>,
-    /// The consumer's slot for the message whose visibility timeout it keeps extending. This message stays in the slot
-    /// until it is acked or the next message is requested.
+    /// The slot in which this message's consumer keeps the message being processed, or `None` if this message came from
+    /// `pop`. A background thread keeps extending the visibility timeout of whichever message is in the slot. This
+    /// message stays there until it is acked or the next message is requested.
     current: Option<Local<Current>>,
-    /// True once Python has read the message. An unread message belongs to an interrupted call, and is given back to
-    /// the queue when dropped.
+    /// True once Python code has read the message. If this is still false on drop, the call that received the message
+    /// was interrupted before the application saw it, so the message is given back to the queue.
     is_read: AtomicBool,
 }
 

@@ -149,8 +149,9 @@ impl Auth {
         }
     }
 
-    /// Determines the outcome of a write that went unanswered, and whose retry got a version conflict. The conflict may
-    /// be with the first attempt, so this reads the current policy and returns:
+    /// Determines the outcome of a policy write that went unanswered, and whose retry got a version conflict. The
+    /// unanswered attempt may itself have succeeded and changed the version. So this reads the current policy and
+    /// returns:
     ///
     /// - `Ok` if its content equals `written`;
     /// - `conflict` if it differs and is exactly one version newer, which means that another writer won;

@@ -194,8 +194,8 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Like [`take`], but passes the bytes to `put` as they arrive. It fails if a shard has to be read
-/// again.
+/// Like [`take`], but passes the bytes to `put` as they arrive. Those bytes cannot be taken back, so the backup fails
+/// if a shard has to be read again, for example after a leader change.
 ///
 /// # Errors
 /// A [`Failure`]. The bytes written are then not a valid backup, which [`verify`] detects.
@@ -385,9 +385,10 @@ impl Backup<'_> {
 
     /// Checks for shard splits since the backup began. Called right after `node` has taken the snapshot of `group`.
     ///
-    /// The meta shard is read first, before the backup's header is written, so at that point the header adopts the new
-    /// shard count. For a data shard, returns `ReadError::Split` if that shard itself has split. A split after a
-    /// shard's snapshot is harmless, because the snapshot has the data of both halves.
+    /// If `group` is the meta shard, the backup's header has not been written yet, so this only updates the shard count
+    /// in `self.head`. If `group` is a data shard that has split, its snapshot lacks the data that moved to the new
+    /// shard, so this returns `ReadError::Split`. A split after a shard's snapshot is harmless, because the snapshot
+    /// has the data of both halves.
     fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
         let Some((initial_shards, now)) = announced.and_then(|it| Some((it.birth, it.layout()?)))

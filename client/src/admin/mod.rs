@@ -53,8 +53,8 @@ use wire::{Code, Header, Kind};
 pub struct NodeIdentity {
     /// The node's id.
     pub node: u32,
-    /// The incarnation of the node's data directory. It is `None` if the node already belongs to a cluster; in that
-    /// case, read it from the node's [status](probe()).
+    /// The node's incarnation: an ID that distinguishes its data directory from any earlier one. It is `None` if the
+    /// node already belongs to a cluster; in that case, read it from the node's [status](probe()).
     pub incarnation: Option<[u8; 16]>,
     /// The number of engines in the node.
     pub engines: u32,

@@ -88,7 +88,8 @@ pub fn cluster_configure(addresses: &[String], changes: &[Change]) -> Result<(),
 /// Begins to split the cluster into `shards` shards. `shards` must be the current count times a power of two. Needs
 /// feature level 17. Follow the progress with [`cluster_state`].
 ///
-/// The cluster does not check for clients that cannot follow a split. The nodes' status lists them.
+/// The cluster begins the split even if clients of a release that does not support splits are connected. Check for such
+/// clients in the nodes' status first.
 ///
 /// # Errors
 /// See [`node_add`]. A refusal has the reason, and changes nothing.

@@ -10,9 +10,9 @@
 //!
 //! The value is written under the lock, so a filler that took too long and lost the lock writes nothing.
 //!
-//! A filler may also write a *note* under the same lock. This is a second cache entry with the key's hash tag, which is
-//! read only if the key is missing. An empty note records that no value exists (a negative result). Any other note is a
-//! stale copy: the version as a u64, followed by the value.
+//! A filler may also write a *note* under the same lock. A note is a separate cache entry that has the same `{tag}` as
+//! the key. Callers read it only if the key is missing. An empty note records that no value exists (a negative result).
+//! Any other note is a stale copy: the version as a u64, followed by the value.
 //!
 //! The names of the lock and the note start with `fill/`. A principal without permission for `fill/` uses names under
 //! its own prefix instead; see `permitted`.
@@ -198,10 +198,11 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
     })
 }
 
-/// Chooses the names of a key's fill lock and note, according to the caller's permissions.
+/// Chooses the names of a key's fill lock and of its note (the cache entry for a stale copy or a negative result),
+/// according to the caller's permissions.
 ///
-/// `shared` has the default names, which start with `fill/`. They are returned if the caller may use them. Otherwise
-/// they are moved under the shortest prefix of `key` on which the caller has all `FILL` permissions.
+/// `shared` has the two default names, which start with `fill/`. They are returned if the caller may use them.
+/// Otherwise they are moved under the shortest prefix of `key` on which the caller has all `FILL` permissions.
 fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
     if grants.allow(&[Verb::LockUse], &shared[0])
         && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &shared[1])
@@ -253,8 +254,11 @@ fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
 }
 
-/// Returns the name of a key's note: the second cache entry, which stores a negative result or a stale copy. The keys
-/// `a` and `{a}` share a fill lock, but must not share a note.
+/// Returns the name of a key's note: a separate cache entry that stores a negative result or a stale copy of the key's
+/// value.
+///
+/// The fill lock's name cannot always serve, because the keys `a` and `{a}` both have the lock `fill/{a}`, and would
+/// read each other's stale copy. So the note of a key with a tag has a second slash: `fill//{a}`.
 fn note_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };

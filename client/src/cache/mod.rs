@@ -196,12 +196,14 @@ impl Cache {
         fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::TakesStale)
     }
 
-    /// Adapts a generated key, such as that of a memoized function, to this client's permissions.
-    /// Returns `key` if the client may read and write it. Otherwise it returns `PREFIX.tercet/KEY`,
-    /// for the one prefix on which the client has `lock:use`, `cache:read` and `cache:write`.
+    /// Adapts a generated key, such as that of a memoized function, to this client's permissions. The first case that
+    /// applies gives the result:
     ///
-    /// With no such prefix or several, it returns `key` if the client may read it, and otherwise
-    /// fails with the code `NotAllowed`.
+    /// 1. If the client may read and write `key`, the result is `key`.
+    /// 2. If there is exactly one prefix on which the client has `lock:use`, `cache:read` and `cache:write`, the result
+    ///    is `PREFIX.tercet/KEY`.
+    /// 3. If the client may read `key`, the result is `key`.
+    /// 4. Otherwise the call fails with the code `NotAllowed`.
     pub fn own_key(&self, key: impl AsRef<[u8]>) -> Operation<Vec<u8>> {
         fill::own_key(Arc::clone(&self.handle), key.as_ref().to_vec())
     }

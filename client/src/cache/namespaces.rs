@@ -57,13 +57,12 @@ impl Namespaces {
         Namespaces { handle }
     }
 
-    /// Sets a namespace's policy. [`Policy::DEFAULT`] removes it. Its TTL is a default for later
-    /// writes. From feature level 14 on, its budget also covers existing keys, and the namespace's
-    /// [`OnFull`] setting is unchanged.
+    /// Sets a namespace's policy. Passing [`Policy::DEFAULT`] removes the policy. The policy's TTL is a default for
+    /// later writes. From feature level 14 on, existing keys also count towards the policy's memory budget
+    /// (`bytes_max`). This call does not change the namespace's [`OnFull`] setting.
     ///
-    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
-    /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
-    /// namespaces have a policy.
+    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code `BudgetUnfit` if the
+    /// shards cannot provide the budget, and with `StateFull` if 128 other namespaces have a policy.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Operation<()> {
         self.configure(namespace.as_ref(), policy, None)
     }
@@ -131,8 +130,8 @@ impl Namespaces {
         Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
             let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
-                // Treat an unknown request as an empty list. A node too old to know it keeps the cluster below feature
-                // level 14, which `OnFull::Refuse` requires.
+                // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature level 14. No
+                // namespace can have `OnFull::Refuse` below that level, so the list is empty.
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
                 never => never?,
             };

@@ -19,9 +19,9 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns the range of names that each cursor covers. `initial_shards` is the shard count at bootstrap, and `hash`
-    /// is the hash of the prefix if it has a `{tag}`. Returns `None` if the position is inconsistent with these
-    /// arguments.
+    /// Returns the hash range of the shard that each cursor belongs to. `initial_shards` is the cluster's shard count
+    /// at bootstrap. `hash` is the hash of the watched prefix if that has a `{tag}`, in which case only one shard is
+    /// watched. Returns `None` if the position is inconsistent with these arguments.
     pub(crate) fn ranges(&self, initial_shards: u32, hash: Option<u64>) -> Option<Vec<Range>> {
         let count = u32::try_from(self.cursors.len()).ok()?;
         let Some(hash) = hash else {

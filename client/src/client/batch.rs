@@ -128,9 +128,11 @@ impl Batch {
         self.and(Ok(message.ack_op()))
     }
 
-    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the code is
-    /// `GuardStale`. The batch must contain a put, a deletion or a queue write that is not already
-    /// guarded by a lock.
+    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the batch fails with the code
+    /// `GuardStale`.
+    ///
+    /// The condition is attached to one of the batch's writes. So the batch must contain at least one put, deletion or
+    /// queue write that has no `under` condition of its own.
     pub fn under(mut self, guard: &LockGuard) -> Batch {
         self.guard = Some(guard.guard());
         self
@@ -144,8 +146,8 @@ impl Batch {
         self
     }
 
-    /// Sends the batch without waiting for the result. A batch that sends to a topic may need other
-    /// calls first, which advance only while you wait for the result or await it.
+    /// Sends the batch without waiting for the result. A batch with a message for a topic may first need other calls to
+    /// route that message. Such a batch makes progress only while you wait for the result or await it.
     pub fn send(self) -> Pending<()> {
         match self.invalid {
             Some(invalid) => Pending::failed(invalid),

@@ -1,7 +1,8 @@
-//! Calls on behalf of callers that run no client, for a front end such as the HTTP API. Needs feature level 15.
+//! The gateway API, with which a front end such as the HTTP server makes calls for users who do not run this library.
+//! Needs feature level 15.
 //!
-//! This module sends the requests that the logic in [`core::gateway`](crate::core::gateway) chooses. It replaces
-//! [`proxy`](crate::proxy), which older clusters need.
+//! [`core::gateway`](crate::core::gateway) decides which requests to send, and this module sends them. On a cluster
+//! below level 15, use [`proxy`](crate::proxy) instead.
 
 use super::Batch;
 pub use super::ops::{Fetched, Snapshot};
@@ -191,8 +192,9 @@ impl Delegate {
         Topic::new(self.handle.on_behalf(Behalf::Owner(owner)), name)
     }
 
-    /// Returns a topic handle whose deliveries belong to a lease. The lease exists as long as it has deliveries, and
-    /// they remain valid after this client stops.
+    /// Returns a topic handle for a caller that has no session. The messages that it receives are held by `lease`, an
+    /// owner that the shard creates on demand and keeps while it holds messages. The deliveries therefore remain valid
+    /// after this client stops.
     pub fn leased_topic(&self, lease: SessionId, name: &[u8]) -> Topic {
         Topic::new(self.handle.on_behalf(Behalf::Lease(lease)), name)
     }

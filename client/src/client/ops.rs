@@ -64,8 +64,8 @@ impl Delegate {
         })
     }
 
-    /// Returns whether a key may have changed between two watermarks of its shard ([`Snapshot::mark`]). Returns true if
-    /// the history does not reach back that far.
+    /// Returns whether a key may have changed between `from` and `to`, two positions in its shard's change history
+    /// ([`Snapshot::mark`]). Returns true if the retained history does not reach back to `from`.
     ///
     /// # Errors
     /// The error of a read.
@@ -81,8 +81,8 @@ impl Delegate {
                     read => read?,
                 };
             let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
-            // Also return true if the cursor did not advance. The shard has then not reached `to`, so the watermarks
-            // come from another shard and a change cannot be ruled out.
+            // Also return true if the returned cursor (`changes.0`) did not advance. This shard's history then ends
+            // before `to`, so `to` must be a position in another shard, and a change cannot be ruled out.
             if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
                 return Ok(true);
             }

@@ -1,5 +1,5 @@
-//! Proxied sessions, for gateways. A proxied session's owner does not run this library, and may use a different gateway
-//! for each call.
+//! Proxied sessions: sessions that a gateway, such as the HTTP server, uses on behalf of an application that does not
+//! run this library. That application is the session's *owner*, and may use a different gateway for each call.
 //!
 //! The owner asks any gateway to open the session and to renew it within its TTL, so the session survives the failure
 //! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's sequence numbers.

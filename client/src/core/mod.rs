@@ -12,9 +12,10 @@
 //! calls, and [`Core::next_to_send`] for a connection with bytes in [`Core::bytes_of`]. `on_frame`
 //! itself returns the call that a frame completes, so that the reply is not copied.
 //!
-//! A request is a [`ShardRequest`]. The core keeps it and encodes it again for each attempt,
-//! without knowing where its bytes are stored. Several sessions can share a core and its
-//! connections, each with its own windows. Several gateways can share a session.
+//! A request is a [`ShardRequest`]. The core keeps it and encodes it again for each attempt, without knowing where its
+//! bytes are stored. Several sessions can share a core and its connections. A session's *window* in a shard assigns
+//! sequence numbers to its calls, and limits how many are open. A connection's *credit* limits its unanswered requests.
+//! Several gateways (clients that make calls for others, such as HTTP callers) can share a session.
 //!
 //! | module | contents |
 //! |---|---|
@@ -318,8 +319,8 @@ impl<A: ShardRequest> Core<A> {
         self.sessions[session.0 as usize].id
     }
 
-    /// Returns the time until which a session is guaranteed to be alive in a shard, and in the child shards that
-    /// inherited the session in splits. Returns `None` if the session never used the shard.
+    /// Returns the time until which a session is guaranteed to be alive both in `shard` and in every shard that has
+    /// since split off from it. Returns `None` if the session never used `shard`.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
         let in_shard = of.in_shard(shard)?;

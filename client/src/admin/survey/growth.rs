@@ -4,8 +4,8 @@ use super::{MemberKind, View, as_number, epoch, groups, number, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas and state checks. It is empty for nodes of
-/// older releases.
+/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, and the results of the checks for diverged
+/// replicas. It is empty if the nodes run an older release that does not report these.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Growth {

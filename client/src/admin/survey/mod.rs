@@ -71,9 +71,9 @@ pub struct Group {
     pub leader: Option<u32>,
     /// The group's replicas, excluding the permanently non-voting ones in [`Growth::observers`].
     pub members: Vec<Member>,
-    /// The unavailable voters. With a leader, these are the voters that it cannot reach or that lag
-    /// behind it. Without one, they are the voters whose node does not report the replica. The
-    /// leader itself is listed while it cannot read a page of messages.
+    /// The node ids of the unavailable voters. If the group has a leader, these are the voters that the leader cannot
+    /// reach or that lag behind it. The leader itself is listed while it cannot read a stored page of queue messages.
+    /// If the group has no leader, these are the voters whose node does not report a replica of the group.
     pub missing: Vec<u32>,
     /// True if a follower knows a leader, even if that leader did not answer the probe.
     pub hears_of_leader: bool,
@@ -364,8 +364,8 @@ pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
     reported.map(|status| serde_json::from_str(status?).ok()).collect()
 }
 
-/// Returns the number of messages that each group has removed because no replica could read their
-/// page. Groups without losses are omitted.
+/// Returns the number of queue messages that each group has removed because no replica could read the disk page that
+/// stored them. Groups without losses are omitted.
 pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
     let mut lost = BTreeMap::new();
     for row in statuses.iter().flatten().flat_map(groups) {

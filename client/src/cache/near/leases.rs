@@ -33,14 +33,15 @@ impl Near {
             let layout = self.shared.layout();
             (entries.on_layout(layout), change(entries, layout))
         });
-        // Start polling each shard that a split has created. The new shard waits to hear from the near caches that had
-        // a lease from its parent. It also uses the poll to recall owned keys that have moved to it.
+        // Start polling each shard that a split has created. The new shard delays writes until it hears from the near
+        // caches that had a lease from its parent. It also needs the poll's reply to ask this near cache to give up
+        // ownership of a key that moved in the split.
         children.into_iter().for_each(|child| self.follow(child));
         result
     }
 
-    /// Starts polling a shard for invalidations, unless it is already polled. Call this after the core has recorded
-    /// that the shard is in use.
+    /// Starts polling a shard for invalidations, unless it is already polled. Call this after `CachedEntries` has
+    /// recorded that the shard is in use. Otherwise `next_poll` finds the shard unused, and the polling stops at once.
     pub(super) fn follow(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
         if !is_polled.load(Ordering::Relaxed) && !is_polled.swap(true, Ordering::Relaxed) {

@@ -1,9 +1,9 @@
 //! The near cache: cached entries in this process, read without contacting the cluster.
 //!
-//! The coherence protocol is in the core, and this module drives it. Hits come from the `table`,
-//! and misses go through `reads`. `leases` polls the shards for invalidations. `writes` sends or
-//! buffers writes, and `ownership` writes buffered ones back. All work that no caller waits for
-//! runs in [background futures](crate::runtime::background).
+//! The coherence protocol is in `core::cache`, and this module does its I/O. The submodule `table` serves hits, and
+//! `reads` serves misses. `leases` polls the shards for invalidations. `writes` sends a write to the cluster or buffers
+//! it in memory, and `ownership` later sends the buffered writes to the cluster. All work that no caller waits for runs
+//! in [background futures](crate::runtime::background).
 
 mod leases;
 mod ownership;
@@ -34,8 +34,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::limits::OWNED_LEASE_MS;
 
-/// The time added to the deadline of a near cache's write requests. It equals the lease of an owned key, because the
-/// key would be lost if its ownership claim or write-back were abandoned before that lease ends.
+/// The time added to the deadline of a near cache's write requests. It equals the lease under which a near cache owns a
+/// key and buffers writes to it. The cluster deletes the key if that lease expires, so a request that claims the key or
+/// writes it back is retried for at least as long as the lease lasts.
 const WRITE_GRACE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// An in-process cache in front of the cluster's cache. Created by
@@ -88,8 +89,9 @@ struct Near {
     ownership: Mutex<Ownership>,
     /// One flag per possible shard, set while a background future is polling that shard.
     polled: Box<[AtomicBool]>,
-    /// True if the last `update` found that the cluster is below feature level 14, which updates need in order to
-    /// preserve a key's TTL. While this is set, `update` does not wait for the cluster to reach that level.
+    /// True if the cluster refused the last `CacheUpdate` because it is below feature level 14. `update` then falls
+    /// back to an ordinary write, which does not preserve the key's TTL. While this is set, `update` falls back at the
+    /// first refusal, instead of retrying for a while in case the level rises.
     is_cluster_older: AtomicBool,
 }
 

@@ -38,9 +38,9 @@ const LOST: &str = "this near cache owned the key and did not write it back in t
 /// The state that a near cache's write mutex protects. Lock order: the entry table's mutex first, then this one.
 pub(super) struct Ownership {
     owned: OwnedEntries<Bytes>,
-    /// Maps each key to its queue of local writers, as wakers ordered by ticket number. Only the first writer may
-    /// proceed. If a second one sent a request concurrently, the cluster would recall the key's ownership from this
-    /// same near cache.
+    /// Maps each key to the calls in this process that want to write it, as wakers in order of arrival (`ticket`). Only
+    /// the first call may proceed. Otherwise one call could claim ownership of the key while another's write is in
+    /// flight, and that write would make the cluster take the ownership away again.
     writers: BTreeMap<Arc<[u8]>, BTreeMap<u64, Option<Waker>>>,
     ticket: u64,
     /// The wakers of the calls that wait for the reply to a claim, a write-back or a lease release.
@@ -110,8 +110,9 @@ impl Near {
         self.admit(key, Intent { access: Access::Get, is_through: false }).await
     }
 
-    /// Waits until a call may access `key`. If the key is being released or its lease has expired, that means waiting
-    /// for the reply to its write-back. A write that cannot be buffered also waits until the key is released.
+    /// Waits until a call may access `key`. If this near cache is giving up its ownership of the key, or the ownership
+    /// lease has expired, the call waits for the reply to the key's write-back. A write that cannot be buffered in
+    /// memory also waits until the ownership is given up.
     ///
     /// Returns the entry if this near cache still owns the key and the call is not a put, and otherwise `None`. Fails
     /// with the code `NotOwner` if buffered writes to the key may have been lost.
@@ -244,8 +245,8 @@ impl Near {
             spawn(async move {
                 let answer = match sent.await {
                     Ok(token) => WriteBackOutcome::Done(token),
-                    // Treat the write-back as unanswered so that it is retried: a rotated credential may be accepted
-                    // before ownership expires.
+                    // Treat the write-back as unanswered, so that it is retried. If the client gets a new credential
+                    // before its ownership of the key expires, the retry saves the buffered writes.
                     Err(Error::Refused {
                         code: Code::CredentialExpired | Code::CredentialRevoked,
                         ..

@@ -26,8 +26,9 @@ use wire::text::Readable;
 
 /// The period for which fetches fall back to [`CacheFill`] after a node rejected [`CacheLookup`] as unknown.
 const FALLBACK_FOR: Duration = Duration::from_secs(10);
-/// The time by which a read may exceed its deadline. If a fetch begins within this time of the read's start, the read
-/// needs no timer, because the fetch's own deadline is close enough.
+/// The time by which a read may exceed its deadline, to save setting a timer. A read waits for a fetch (a request to
+/// the cluster), which has a deadline of its own. If the fetch begins within this time of the read's start, the read
+/// relies on the fetch's deadline.
 const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 
 /// The result of a fetch, or `None` if it has to be repeated.
@@ -76,8 +77,8 @@ impl NearCache {
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
 
-    /// Reads a key after a miss among the read-only cached entries. It tries the entries that this near cache owns,
-    /// then the cluster.
+    /// Reads a key that was not found in `table`, which has only the read-only entries. It first checks whether this
+    /// near cache owns the key for writing, and otherwise asks the cluster.
     pub(super) async fn read(&self, key: &[u8], caller: Caller) -> Result<Option<Entry>, Error> {
         let near = &self.near;
         if let Some(entry) = near.read_owned(key).await? {

@@ -3,10 +3,10 @@
 //! The type is public only so that `client/benches/near.rs` can measure it without a cluster.
 //!
 //! # How it works
-//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then
-//! published to a hash table. Each slot points to a short immutable list, and a change replaces the
-//! list. A reader that sees an outdated list is safe, because an invalidated entry is itself marked
-//! as invalid ([`CachedEntry::read`]).
+//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then published to a hash
+//! table. Each bucket of that table (a *slot*) points to a short immutable list of entries, and a change replaces the
+//! list. A reader that sees an outdated list is safe, because an invalidated entry is itself marked as invalid
+//! ([`CachedEntry::read`]).
 //!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
@@ -17,9 +17,9 @@
 //!   parent acknowledges.
 //!
 //! # Limitations
-//! - Each hit reads the precise clock, which costs more than the rest of the hit. The kernel's
-//!   coarse clock can lag by the length of a virtual machine's pause, which is the case that the
-//!   check must detect.
+//! - Each hit reads the precise clock to check that the entry's lease has not expired. That costs more than the rest of
+//!   the hit. The kernel's cheaper coarse clock is unsafe here: after a virtual machine's pause it can lag by the
+//!   length of the pause, so an expired lease would look valid.
 //! - A process created by a raw `clone` or `vfork` instead of `fork` is not detected.
 
 use super::stats::{Counter, Counters};
@@ -147,8 +147,9 @@ impl ListNode {
 }
 
 /// Returns the entry if it is valid now, and counts the hit.
-// Not inlined, because the compiler would then copy the result right after writing it. That stalls the CPU for a tenth
-// of the time of a hit.
+///
+/// If this function is inlined, the compiler writes the result to memory and immediately copies it. Reading the bytes
+/// that were just written stalls the CPU, which makes a hit about 10 % slower.
 #[inline(never)]
 fn read(cached: &CachedEntry<Bytes>, version_min: u64, counters: &Counters) -> Option<Entry> {
     let (version, value) =

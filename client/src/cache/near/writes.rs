@@ -1,7 +1,8 @@
 //! Writes through a near cache: either to the cluster, or to an entry that this near cache owns.
 //!
-//! A blocking method and its async counterpart run the same future. A write that has been sent keeps
-//! its place in the key's queue until it is answered, even if its future is dropped.
+//! A blocking method and its async counterpart run the same future. Writes to one key run one at a time, in order of
+//! arrival. Once a write has been sent, the next write to its key waits for the reply, even if the first write's future
+//! is dropped.
 
 use super::ownership::{Intent, WritePermit};
 use super::stats::Counter;
@@ -203,8 +204,10 @@ impl NearCache {
 
     /// Buffers a write in memory if this near cache owns the key and has room. Otherwise sends it to the cluster.
     ///
-    /// A buffered write skips the version check. Only the holder of the key's `WritePermit` can claim the key. So if
-    /// the key is owned now, it has been owned since this writer got the permit, and nobody else has written it.
+    /// A buffered write need not check the expected version (`write.expect`), because the key cannot have changed since
+    /// this writer read it. This writer has had the key's `WritePermit` throughout, and no other local call can write
+    /// the key or claim its ownership without the permit. So if the key is owned now, it was owned all that time, which
+    /// also excludes writes by other clients.
     async fn write(&self, write: Write, caller: Caller) -> Result<(), Error> {
         let value = write.value.as_ref().expect("a deletion is never buffered");
         let outcome = self.near.buffer(&write.permit.key, value, write.intent());

@@ -9,8 +9,8 @@
 //!
 //! The policy affects only speed. An ordinary read is always linearizable.
 
-/// The points added to the admission balance when a cache hit saves a request. Each uncached read adds 1 point, so that
-/// a negative balance eventually recovers.
+/// The value of one request, in points of the balance that decides whether misses are cached. Each cache hit saves a
+/// request, and adds this much. Each uncached read adds 1 point, so that a negative balance eventually recovers.
 const REQUEST: i64 = 128;
 /// The cost of one invalidation, in balance points.
 const INVALIDATION: i64 = 2 * REQUEST;
@@ -40,8 +40,8 @@ impl Admission {
         self.balance = self.balance.saturating_sub(cost).max(-DEBT_MAX);
     }
 
-    /// Decides whether a miss is cached. `hits` returns the number of all hits so far, and is
-    /// called only when the balance is used up.
+    /// Decides whether the result of a miss is cached. `hits` returns the near cache's total number of hits. It is
+    /// called only when `balance` is not positive, to credit the hits since it was last called.
     pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
         if self.balance > 0 {
             return true;

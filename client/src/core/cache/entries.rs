@@ -2,11 +2,10 @@
 //! matching directory of the near caches that have a lease.
 //!
 //! # How it works
-//! An entry arrives through a *fill* ([`CachedEntries::begin_fill`]). It stays valid while the
-//! client *follows* its shard ([`CachedEntries::follow`]): a long poll that the leader answers
-//! promptly with any invalidations. Each answer is a lease on all entries of that shard, counted
-//! from when the request was sent. The next request acknowledges the invalidations that were
-//! applied.
+//! An entry arrives through a *fill*, a read from the shard whose result may be cached ([`CachedEntries::begin_fill`]).
+//! It stays valid while the client *follows* its shard ([`CachedEntries::follow`]): a long poll that the leader answers
+//! promptly with any invalidations. Each answer is a lease on all entries of that shard, counted from when the request
+//! was sent. The next request acknowledges the invalidations that were applied.
 //!
 //! An entry with version 0 records that its key is missing. It follows the same rules as any other.
 //!
@@ -58,7 +57,7 @@ const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
 /// accumulate because the near cache does not report evictions.
 ///
 /// The limit is this constant plus 4 per cached entry. Above it, the near cache drops all of the shard's entries and
-/// starts a new epoch, which makes the shard forget them.
+/// increments the `epoch` in its requests. The higher epoch makes the shard forget all entries of this near cache.
 const DISCARDED_MAX: usize = 1024;
 /// The maximum number of entries that one eviction scans. The scan must be short, because no lease can be renewed while
 /// it runs.
@@ -118,8 +117,8 @@ struct Followed {
     used_at: Moment,
 }
 
-/// The expiry time of the lease on a shard's entries in one epoch. It is 0 before the first grant
-/// and after the epoch has ended.
+/// The expiry time of the lease that covers all entries cached from one shard. It is 0 until the shard first grants it.
+/// `drop_all` sets it to 0 for good, and creates a new `Lease` for later entries.
 #[derive(Default)]
 struct Lease(AtomicU64);
 
@@ -316,11 +315,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     }
 
     /// Applies all shard splits up to `layout`, and returns the child shards that must now be polled. Call it with the
-    /// core's current layout before any other change.
+    /// core's current layout before any other method that changes the entries.
     ///
     /// When a shard splits, all its cached entries are dropped, and the results of its in-flight reads are not cached.
-    /// This is needed because the child does not honour the parent's lease once this near cache has sent it a
-    /// `CacheAnnounce`. An entry that was kept could then be read here after the child had overwritten its key.
+    /// Otherwise a stale entry could be read: once this near cache has sent the child a `CacheAnnounce`, the child
+    /// overwrites keys without invalidating the entries that were cached from the parent.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
         let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
         while known < layout {
@@ -330,8 +329,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
                 continue;
             }
             self.drop_all(parent);
-            // Start the child at the parent's current epoch, not at 1. A fill that was begun for the parent may have
-            // been served by the child, so the child may already have seen the parent's earlier epochs.
+            // Start the child at the parent's current `epoch`, which `drop_all` has just raised, not at 1. A read
+            // that was begun for the parent carries one of the parent's earlier epochs, and may be redirected to the
+            // child. If the child's numbering reused that epoch, the child could take the old read for a current one.
             let Followed { epoch, used_at, .. } = *self.shard(parent);
             let child_state = self.shard(child);
             (child_state.epoch, child_state.used_at) = (epoch, used_at);
@@ -372,8 +372,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.is_closed = true;
         let all: Vec<u32> = self.shards.keys().copied().collect();
         all.into_iter().for_each(|shard| self.drop_all(shard));
-        // The requests below let each shard write without waiting for this near cache. Every reader thread must first
-        // see that the entries were dropped.
+        // The requests below let each shard write without waiting for this near cache. The fence makes the drops
+        // visible to all reader threads first, so that no thread reads an entry whose key has been overwritten.
         fence(Ordering::SeqCst);
         let last =
             CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
@@ -416,8 +416,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// the old lease to expire instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
-        // The announcement says that no entry from an earlier leader is in use. Every reader thread must first see that
-        // those entries were dropped.
+        // The announcement lets the new leader overwrite keys that were cached under earlier leaders. Those entries are
+        // already dropped, and the fence makes that visible to all reader threads first.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
         is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
@@ -461,8 +461,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // The result is not cached. But a shard that allowed caching (`keep_ms > 0`) assumes that it is and tracks
-            // it, so count it in `discarded`.
+            // The result is not cached. But if the shard allowed caching (`keep_ms > 0`), it now tracks the key as
+            // cached here, so count the entry in `discarded`.
             self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
@@ -514,8 +514,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             // Start a new epoch, so that the shard stops tracking the entries that this near cache has discarded.
             self.drop_all(shard);
         }
-        // This poll acknowledges invalidations, which lets the shard overwrite those keys. Every reader thread must
-        // first see that their entries were dropped.
+        // This poll acknowledges invalidations, which lets the shard overwrite those keys. Their entries are already
+        // dropped, and the fence makes that visible to all reader threads first.
         fence(Ordering::SeqCst);
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let (epoch, dropped) = (*epoch, *dropped);
@@ -562,8 +562,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Ok(())
     }
 
-    /// Starts a new epoch for a shard. This drops the shard's cached entries, and prevents its in-flight reads from
-    /// being cached.
+    /// Drops a shard's cached entries, and prevents its in-flight reads from being cached. It also increments `epoch`,
+    /// from which the shard learns of the drop with the next request.
     fn drop_all(&mut self, shard: u32) {
         let followed = self.shard(shard);
         // Ending the shared lease makes all of the entries unreadable at once.

@@ -1,10 +1,10 @@
-//! The states of an entry in a near cache that writes it. One table maps a state and an event to
-//! the next state and an action.
+//! The state machine by which a near cache takes ownership of a key, buffers writes to it and writes them back. It is
+//! modelled on the MESI protocol of CPU caches. One table maps a state and an event to the next state and an action. A
+//! test checks that `docs/guide/near-cache.md` shows the same table.
 //!
-//! A test checks that `docs/guide/near-cache.md` shows the same table. MESI's Invalid and Shared
-//! are one state here, [`State::Unowned`]: a write behaves the same in both, and the shard
-//! invalidates the writer's cached entry like any other.
-//! [`CachedEntries`](crate::core::CachedEntries) distinguishes the two.
+//! MESI's Invalid (not cached) and Shared (cached read-only) are one state here, [`State::Unowned`]. A write behaves
+//! the same in both, because the shard invalidates the writer's read-only entry like that of any other near cache. Only
+//! [`CachedEntries`](crate::core::CachedEntries) knows whether a read-only entry exists.
 
 use wire::message::WriteBackAction;
 

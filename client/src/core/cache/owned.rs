@@ -2,9 +2,9 @@
 //! shards later.
 //!
 //! # How it works
-//! Each entry follows the [transition table](super::mesi). The first write goes to the shard and
-//! obtains a lease. Later writes are written back within [`RENEW`], which also renews the lease. An
-//! entry that was not written in that time is released.
+//! Each entry follows the [transition table](super::mesi). The first write goes to the shard and obtains a lease,
+//! during which this near cache is the key's only owner. Later writes are written back within [`RENEW`], which also
+//! renews the lease. An entry that was not written in that time is *released*: the near cache gives up its ownership.
 //!
 //! # Invariants
 //! - An entry is used only while its lease lasts by the client's clock, counted from before the
@@ -27,8 +27,8 @@ use wire::text::Readable;
 
 /// An owned entry is written back or released this long after it was last written to the shard.
 const RENEW: Duration = Duration::from_millis(400);
-/// After the shard recalls a key, writes go directly to the shard for this long without claiming ownership, so that
-/// another client can use the key.
+/// The time for which a near cache does not claim a key again after the shard has asked it to give up ownership. Its
+/// writes go directly to the shard meanwhile, so that another client can use the key.
 const COOLDOWN: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 /// The maximum number of owned entries. `BYTES_MAX` limits the total size of their values. Both limits ensure that all
@@ -250,8 +250,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
     /// Handles an invalidation of `key`. For an owned entry, this is the shard's request to give up ownership.
     pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
-        // Only an owned key can be recalled. While ownership is still being claimed, an invalidation affects only this
-        // near cache's read-only copy of the key, so it is ignored here.
+        // Treat the invalidation as a request to give up ownership only if the key is owned and still in use. While the
+        // ownership claim is in flight, an invalidation concerns only this near cache's read-only copy of the key, so
+        // it is ignored here.
         if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.state.is_usable()) {
             (entry.is_wanted, entry.cooldown_until) = (true, now + COOLDOWN);
         }

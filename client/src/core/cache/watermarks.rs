@@ -19,8 +19,8 @@ pub enum Freshness {
     /// The result reflects the write that returned this version, whether to this key or to another
     /// with the same `{tag}`. Any replica may answer.
     AtLeast(u64),
-    /// The result reflects every write that was acknowledged at least this long ago. Any replica may answer, but one
-    /// read per period goes to the leader to refresh the client's watermark.
+    /// The result reflects every write that was acknowledged at least this long ago. Any replica may answer. Once per
+    /// such period, a read goes to the leader instead, to learn how far a replica must have caught up.
     AtMost(Duration),
 }
 
@@ -29,11 +29,12 @@ pub enum Freshness {
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
-    /// Returns the key under which the watermark of `name`'s shard is stored. Pass it as the `shard` argument of the
+    /// Returns the id under which the watermark of `name`'s shard is stored. Pass it as the `shard` argument of the
     /// other methods.
     ///
-    /// The key changes when the shard splits, because the watermarks of parent and child then advance independently.
-    /// Record a watermark only if the key was the same before and after the read.
+    /// Unlike the shard number, this id changes when the shard splits, because the watermarks of parent and child then
+    /// advance independently. Record a read's watermark only if the id was the same before and after the read.
+    /// Otherwise it is unknown which shard the watermark came from.
     pub fn key(layout: Layout, name: &[u8]) -> u32 {
         let range = layout.range(layout.shard(name));
         range.modulus + range.shard

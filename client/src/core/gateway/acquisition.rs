@@ -1,10 +1,12 @@
 //! The calls by which a gateway acquires or converts a lock for a caller.
 //!
-//! 1. It tries once without waiting. A free lock is thus acquired without opening one of the short-lived sessions that
-//!    the gateway uses for waits.
-//! 2. It waits, under the caller's idempotency key or else a random one.
-//! 3. If the owner is a lease and the grant took a long time, it renews the lease. The time of the grant is unknown, so
-//!    only a renewal tells the caller how long it may rely on the lock.
+//! 1. The gateway tries once without waiting. A free lock is thus acquired without opening one of the short-lived
+//!    sessions that the gateway uses for waits.
+//! 2. If the lock is held, the gateway sends a request that waits. The request carries the caller's idempotency key, or
+//!    else a random one.
+//! 3. A caller without a session holds the lock through a lease, which has a TTL. If the grant took a long time, the
+//!    gateway renews that lease. The reply does not say when the lock was granted, so only a renewal tells the caller
+//!    how long it may rely on the lock.
 
 use super::Fingerprint;
 use crate::core::SessionId;
@@ -88,8 +90,8 @@ enum Stage {
 }
 
 impl Acquisition {
-    /// Begins a lock acquisition. If `acquire.transaction` is 0, the request gets its own transaction. `random` must be
-    /// unpredictable.
+    /// Begins a lock acquisition. If `acquire.transaction` is 0, the request gets its own transaction. `random` serves
+    /// as the idempotency key if `order` has none, and must be unpredictable.
     pub fn acquire(
         now: Moment,
         order: LockOrder,
@@ -188,13 +190,13 @@ impl Acquisition {
         // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL started no earlier than
         // `renewed`, when the last call was sent.
         //
-        // The time up to `renewed` is reduced by a drift margin, in case the local clock runs fast. The shard's own
-        // margin, a quarter of the TTL, would not cover the drift of a long wait.
+        // `minus_drift` shortens the time from `self.begun` to `renewed`, in case the local clock runs fast. The shard
+        // keeps a lease a quarter longer than its TTL, which covers the drift during `ttl` but not during a long wait.
         let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
-            // Wait again, which creates a new lease. `OwnerUnknown` here means that the lock was granted but the reply
-            // was lost, and that the lease expired just as the request was resent.
+            // Wait again, which creates a new lease. `OwnerUnknown` here means that an earlier attempt got the lock,
+            // its reply was lost, and the lease that held the lock expired before the resent request was answered.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
                 if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
             {

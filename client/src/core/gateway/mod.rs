@@ -7,9 +7,9 @@
 //!   wall clock.
 //! - Calls that wait use sessions with a short TTL ([`Core::use_wait_sessions`](super::Core::use_wait_sessions)), so
 //!   they end soon after the gateway dies.
-//! - Locks and deliveries belong to an *owner* in the shard, not to the gateway. The owner is the caller's session or a
-//!   lease.
-//! - The shard stores the caller's *idempotency key*.
+//! - Locks and deliveries belong to an *owner* in the shard, not to the gateway. The owner is the caller's session. For
+//!   a caller without a session it is a *lease*, which the shard creates on demand and which expires like a session.
+//! - The shard stores the caller's *idempotency key*, so it recognizes a retry that arrives through another gateway.
 //!
 //! [`Acquisition`] takes or converts a lock, [`Behalf`] rewrites queue and cache requests, and [`undo`] decides what to
 //! release when a caller has disconnected.
@@ -98,8 +98,8 @@ pub fn undo<'a>(
     match (*request, *reply) {
         (Request::Lock(LockRequest::LockAcquireAs(it)), Reply::Done { token: fence, .. }) => {
             let LockAcquireAs { owner, is_callers_key, name, .. } = it;
-            // Keep the grant if the caller gave an idempotency key: a retry through another gateway may already have
-            // received its fencing token.
+            // Keep the grant if the caller gave an idempotency key. The caller may have retried through another
+            // gateway, received this same grant, and be using the lock now.
             let is_released = is_callers_key == 0;
             let scope = ReleaseScope::Acquire;
             is_released.then(|| {

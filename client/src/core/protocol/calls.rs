@@ -1,8 +1,13 @@
 //! The lifecycle of a call: submission, dispatch, retries, cancellation and completion.
 //!
-//! `dispatch` advances a call as far as it can go: into its shard's window, to the leader's
-//! connection, and onto the wire once there is credit. A retry puts the call in `Place::Backoff`
-//! and later dispatches it again. Each call has one timer, for its deadline or its next attempt.
+//! `dispatch` takes a call through three steps, and the call may have to wait at each:
+//!
+//! 1. It gets a sequence number from its session's *window*, which limits the open calls to one shard.
+//! 2. It gets a connection to the shard's leader.
+//! 3. It is sent once that connection has *credit*, which is the node's allowance of unanswered requests.
+//!
+//! A retry puts the call in `Place::Backoff` and later dispatches it again. Each call has one timer, for its deadline
+//! or its next attempt.
 
 use super::links::{Sent, request_id};
 use super::session::{CallClass, Opening};
@@ -220,9 +225,9 @@ impl<A: ShardRequest> Core<A> {
     /// Returns a failure if accepting this call would exceed the limit on the number or total size of open calls.
     #[inline]
     fn excess(&self, order: &Submission<A>) -> Option<Failure> {
-        // Two kinds of call are never refused: one that no caller waits for, and the release of a lock or message that
-        // this client holds (at most one per grant). Other releases get a higher limit below, so that they are still
-        // accepted when ordinary calls are refused.
+        // Two kinds of call are exempt from the limits: a call that no caller waits for, and a release that is bound to
+        // the session that holds the lock or message. There is at most one such release per grant. Unbound releases get
+        // a higher `calls_max` below, so that they are still accepted when ordinary calls are refused.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
@@ -468,8 +473,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Records that the caller no longer waits for a call. The call continues if it releases
-    /// a resource on the server, such as a lock, or may already have been applied.
+    /// Records that the caller no longer waits for a call. The call still continues in two cases: it releases something
+    /// on the server, such as a lock, or it may already have been applied.
     pub fn abandon(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
@@ -486,11 +491,11 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Cancels a call that waits in a shard. The call stays open until its reply arrives, because the shard may already
-    /// have served it.
+    /// have served it. The method depends on the window from which the call has its sequence number:
     ///
-    /// - A call in the ordinary window has its slot freed. The `answered_below` of later calls then covers its sequence
-    ///   number, which makes the shard end the wait.
-    /// - A call in the wait window, the separate window for long waits, is cancelled by an explicit request.
+    /// - In the window for ordinary calls, the number is freed. Later calls then report it as answered
+    ///   (`answered_below`), which makes the shard end the wait.
+    /// - In the separate window for long waits, the call is cancelled by an explicit request.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(WindowSlot { sequence, .. }) = call.slot else { return };
@@ -536,8 +541,9 @@ impl<A: ShardRequest> Core<A> {
         }
         // Set the wait to 0 ms, so that the call does not wait again if it is resent.
         //
-        // A gateway uses 1 ms instead. Its call may be a retry whose earlier attempt, from a lost session, still waits
-        // in the shard. Only a request with a nonzero wait replaces that attempt, and so ends it.
+        // For a gateway's waiting call (`waits.contains`), set it to 1 ms instead. An earlier attempt of that call,
+        // from a session that was lost, may still be waiting in the shard. A resent request replaces and ends that
+        // attempt only if its own wait is nonzero.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {

@@ -34,8 +34,9 @@ impl Denial {
         Some(Denial { since, last_at: now, node_error })
     }
 
-    /// Returns the end of `CREDENTIAL_GRACE`, or `Moment::MAX` once that has passed. The reconnection backoff is capped
-    /// at this time, because blocked calls fail only at the first refusal after the grace period.
+    /// Returns the latest time at which to reconnect to the refusing address: the end of `CREDENTIAL_GRACE`, or
+    /// `Moment::MAX` once that has passed. The calls that wait for this address fail only when a connection is refused
+    /// after the grace period, so a longer backoff would delay their error.
     pub fn retry_by(&self, now: Moment) -> Moment {
         Some(self.since + CREDENTIAL_GRACE).filter(|end| now < *end).unwrap_or(Moment::MAX)
     }
@@ -119,8 +120,8 @@ impl<A: ShardRequest> Core<A> {
             Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
-            // The call has no route. A refusal by any address may be the cause, because the client needs a connection
-            // to learn the leader.
+            // The client does not know where the shard's leader is, and has no connection on which to ask. Any node
+            // could tell it, so report a recent denial from any address as the cause.
             Err(_) => self.backoffs.keys().find_map(denial_at),
         }
     }

@@ -148,8 +148,8 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// Returns the session only if its incarnation still matches, so that late replies to an earlier incarnation are
-    /// ignored.
+    /// Returns the session under `key`, or `None` if a new session has replaced the one numbered `incarnation`. Callers
+    /// use this to ignore late replies for a session that has ended.
     fn current_session(&mut self, key: SessionKey, incarnation: u32) -> Option<&mut Session> {
         Some(&mut self.sessions[key.0 as usize])
             .filter(|session| session.incarnation == incarnation)
@@ -177,8 +177,10 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Reports a session's lease in `shard` to the driver, and its leases in the shards from which `shard` was split. A
-    /// parent's reported lease is capped by its child's, so renewing the child may extend the parent's too.
+    /// Emits `Event::Renewed` for a session's lease in `shard`, and in each ancestor from which `shard` was split.
+    ///
+    /// A lock granted by a parent shard may have moved to its child, so the lease reported for the parent never
+    /// outlasts the child's. A renewal in the child can therefore extend the lease reported for the parent.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
         let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
         let mut next = Some(shard);

@@ -168,8 +168,9 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
-        // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames. That allowance has no
-        // byte limit, so a large batch of acks or nacks does not qualify for it.
+        // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames. The check below
+        // counts only frames, but the server also limits their total size. So a large batch of acks or nacks must fit
+        // in the ordinary credit instead.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
@@ -211,8 +212,9 @@ impl Link {
         }
     }
 
-    /// Appends a frame to the output buffer and charges it to the connection's credit. `prompt` and `long_wait` are
-    /// described at the fields of `Sent`.
+    /// Appends a frame to the output buffer and charges it to the connection's flow-control credit. `prompt` is true if
+    /// the reply is due at once. `long_wait` is true if the request counts towards the separate limit for requests that
+    /// may wait a long time.
     #[inline]
     fn send(
         &mut self,
@@ -242,8 +244,9 @@ impl Link {
         }
     }
 
-    /// Returns true if `Core::on_sent` must be called for the frame just written: either the driver does not know of
-    /// the output yet, or the timer that detects a silent connection may have to start.
+    /// Returns true if `Core::on_sent` must be called for the frame just written. That is the case if the driver has
+    /// not been told that this connection has output (`is_dirty`), or if exactly one request awaits an immediate reply,
+    /// so that the timer that detects a silent connection may have to start.
     #[inline]
     pub fn needs_on_sent(&self) -> bool {
         !self.is_dirty || self.prompts == 1
@@ -511,14 +514,14 @@ impl<A: ShardRequest> Core<A> {
             self.out.dirty.push(id);
         }
         if link.prompts == 1 {
-            // This is the only request that awaits an immediate reply, so schedule a check that the connection still
-            // responds. Further requests need not: `tick_links` repeats the check while any reply is due.
+            // Exactly one request awaits an immediate reply, so schedule a check that the connection still responds.
+            // With more such requests, a check is already scheduled: `tick_links` repeats it while any reply is due.
             self.due(now + self.half_silence);
         }
     }
 
-    /// Moves an attempt in flight to `Link::others` when it is superseded or its call ends. The
-    /// attempt uses credit until it is answered.
+    /// Moves a call's unanswered request to `Link::others` when the call is resent or ends. The request counts against
+    /// the connection's flow-control credit until it is answered, so it must still be tracked.
     pub(in crate::core) fn retire_attempt(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
         if let (Place::InFlight(link), Some(sent)) = (place, sent)
             && let Some(link) = self.links.get_mut(link.0)
@@ -608,8 +611,8 @@ impl<A: ShardRequest> Call<A> {
         epoch: u64,
         identity: wire::Call,
     ) {
-        // This function sets `self.place` without `Core::place`, which would also set the timer. That is correct only
-        // if the timer is already at the call's deadline.
+        // The timer of a call in flight must be at its deadline. `Core::place` would set it, but this function assigns
+        // `self.place` directly, so the timer must be correct already.
         debug_assert!(self.timer == self.deadline);
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,

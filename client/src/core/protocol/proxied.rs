@@ -1,13 +1,14 @@
 //! Sessions that several gateways share, on behalf of callers that run no client. From feature level 15 on,
 //! [`gateway`](crate::core::gateway) needs none of this.
 //!
-//! A *proxied session* is opened and renewed by its owner. The core only
-//! makes calls in it: it sends no heartbeats for it and never closes it. A gateway's own session is
-//! shared too, because any other gateway may ack or nack the messages that it received.
+//! A *proxied session* is opened and renewed by its owner, the gateways' caller. The core only makes calls in it: it
+//! sends no heartbeats for it and never closes it. A gateway's own session is shared too, because any other gateway may
+//! ack or nack the messages that it received.
 //!
 //! # How it works
-//! A shard deduplicates calls by sequence number, so two gateways must never use the same one. Each
-//! gateway numbers its calls in *runs*:
+//! A shard deduplicates calls by sequence number, so two gateways must never use the same one. Each gateway numbers its
+//! calls in *runs*: blocks of consecutive numbers, derived from its wall clock and its node id. The `wait` bit marks
+//! the numbers of long waits, which are counted separately. A sequence number has this layout:
 //!
 //! ```text
 //! bit 63    62 .. 22                    21 .. 15    14 .. 0
@@ -21,9 +22,9 @@
 //! # Invariants
 //! - Runs of different nodes share no sequence number, unless the node ids differ by a multiple of
 //!   [`NODES`].
-//! - Wall clocks need not agree: a gateway whose clock is behind waits until it has caught up. A
-//!   sequence number is reused only if a clock is set back to the exact millisecond of the
-//!   session's last run.
+//! - Wall clocks need not agree: a gateway whose clock is behind has its calls refused, and retries them until its
+//!   clock passes the start of the session's latest run. A sequence number is reused only if a clock is set back to the
+//!   exact millisecond of the session's last run.
 //! - A call that may have been applied is never renumbered.
 
 use super::session::Session;
@@ -113,9 +114,10 @@ impl ProxiedSessions {
         self.usages.contains_key(&key)
     }
 
-    /// Returns whether `key` is a proxied session with `Numbering::Runs`. Its calls affect only the locks and messages
-    /// that it holds, which are all released when it ends. So after it has ended, it does not matter whether a call was
-    /// applied.
+    /// Returns whether `key` is a proxied session with `Numbering::Runs`. Calls in such a session affect only the
+    /// session's own locks and messages, which are all released when the session ends. A call that is open at that
+    /// point can fail with `SessionLost` instead of an unknown outcome, because it no longer matters whether the call
+    /// was applied.
     pub fn only_holds(&self, key: SessionKey) -> bool {
         self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Runs)
     }

@@ -278,8 +278,9 @@ impl<A: ShardRequest> Core<A> {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {
-                // This attempt was not started, but an earlier one may have been applied. So back off, and let the
-                // call's own deadline report the outcome. A call without a deadline keeps retrying.
+                // The node did not start this attempt, but an earlier attempt may have been applied, so
+                // `Failure::Deadline` ("not applied") could be wrong. Retry instead. If the call has a deadline, its
+                // timer then reports an unknown outcome.
                 self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),

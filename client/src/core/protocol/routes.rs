@@ -68,8 +68,9 @@ impl<A: ShardRequest> Core<A> {
 
     /// Returns an `Obstacle` that describes the last failure to connect to `address`.
     ///
-    /// If `address` is not a configured seed, a node advertised it. An I/O error or a wrong cluster then suggests that
-    /// the node is misconfigured, so the message points to `tercetd --advertise`.
+    /// If `address` is not in the client's configuration, a node advertised it. An I/O error or an answer from another
+    /// cluster then suggests that the node advertises the wrong address, so the message points to `tercetd
+    /// --advertise`.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
         let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
@@ -120,8 +121,8 @@ impl<A: ShardRequest> Core<A> {
         Some((id, Arc::clone(&link.key.address)))
     }
 
-    /// Clears the `lone_node` address override if a different node answers at that address. Routing then uses the
-    /// advertised addresses again.
+    /// Clears `lone_node`, the address used instead of a one-node cluster's advertised address, if a different node has
+    /// answered there. Routing then uses the advertised addresses again.
     pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
         if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
             self.routes.fill(None);

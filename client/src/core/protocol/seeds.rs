@@ -21,8 +21,8 @@ use wire::Code;
 
 /// The maximum time to wait for the remaining seeds after the first seed has answered.
 pub(in crate::core) const WAIT: Duration = Duration::from_secs(1);
-/// The shorter wait that applies once a majority of the seeds has answered, so that one dead host does not slow every
-/// start.
+/// The limit that replaces `WAIT` once a majority of the seeds (the configured addresses) has answered. It is shorter,
+/// so that one dead host does not slow every start of a client.
 pub(in crate::core) const WAIT_AFTER_MAJORITY: Duration = Duration::from_millis(100);
 
 /// The state of the startup check that all seed addresses belong to one cluster.

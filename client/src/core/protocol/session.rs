@@ -1,11 +1,12 @@
-//! The state of a session, and of its window and lease in each shard.
+//! The client's state of a session. In each shard, a session has a *window*, which assigns sequence numbers to its
+//! calls, and a *lease*: the time until which the shard is certain to keep the session alive.
 //!
 //! # Invariants
-//! - A session id is never reopened in a shard that has confirmed it, and never reused after it has
-//!   ended in any shard.
-//! - Each sequence number belongs to one call, and `answered_below` never passes an open call.
-//! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts
-//!   from when that heartbeat was sent, and is never extended after it has expired.
+//! - A session id is never reopened in a shard that has confirmed it, and never reused after it has ended in any shard.
+//! - Each sequence number belongs to one call. `answered_below`, which tells the shard that all lower numbers are
+//!   answered, never passes an open call.
+//! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts from when that
+//!   heartbeat was sent, and is never extended after it has expired.
 
 use super::window::Window;
 use crate::core::base::time::Moment;
@@ -122,8 +123,9 @@ pub(in crate::core) struct ShardSession {
 impl ShardSession {
     fn new(origin: Origin, now: Moment) -> ShardSession {
         let (opening, until, beat_at, first) = match origin {
-            // `until` starts unlimited, so that a grant that arrives before `SessionOpen` is confirmed counts as valid.
-            // `holds_until` limits such a grant to one lease period.
+            // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted before the reply to
+            // `SessionOpen` arrives, and must not look expired then. `holds_until` limits such a grant to one lease
+            // period.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
@@ -146,8 +148,9 @@ impl ShardSession {
         }
     }
 
-    /// Moves both windows ahead to the block of sequence numbers that starts at `run`. A window with open calls keeps
-    /// its current block, unless another gateway has superseded that block.
+    /// In a session that gateways share, moves `window` and `wait_window` ahead to this gateway's block of sequence
+    /// numbers that starts at `run`. A window with open calls keeps its current block, unless the shard already refuses
+    /// that block because another gateway has used a later one.
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
@@ -202,8 +205,8 @@ impl ShardSession {
         if class == CallClass::LongWait {
             let first = wire::Call::WAIT_WINDOW_START | self.first;
             let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
-            // Fall back to the ordinary window if the wait window is full. A single very long wait can cause that,
-            // because a window cannot advance past its oldest open call.
+            // Fall back to the ordinary window if `wait_window` is full. A single very long wait can fill it, because a
+            // window assigns only numbers within a fixed distance of its oldest open call.
             return match wait_window.take(index, class.room()) {
                 None => self.window.take(index, CallClass::Call.room()),
                 sequence => sequence,
@@ -349,9 +352,9 @@ impl Session {
             ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
         if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
         {
-            // The session is not confirmed yet, so both shards need `SessionOpen`. It is normally resent with the next
-            // call, but a shard may get no further call. So make a heartbeat due in both: for an unconfirmed session,
-            // `beat_for` sends `SessionOpen` instead of the heartbeat.
+            // The session is not confirmed yet, so both parent and child need a `SessionOpen`. That request is normally
+            // resent with the next call, but one of the shards may get no further call. So make a heartbeat due in
+            // both: for an unconfirmed session, `beat_for` sends `SessionOpen` instead of the heartbeat.
             inherited.opening = Opening::Due { since: Some(since) };
             (in_shard.beat_at, inherited.beat_at) = (now, now);
         }
@@ -401,8 +404,8 @@ impl Session {
     pub fn expired_shard(&self, now: Moment, lease: Duration) -> Option<u32> {
         let out = |in_shard: &ShardSession| match in_shard.opening {
             Opening::Confirmed => now >= in_shard.until,
-            // An unconfirmed `SessionOpen` may have been applied, so count the lease from when it was first sent, or
-            // from when the session was resumed.
+            // The shard has not confirmed the session, but may have opened it, so its TTL may be running. Count the
+            // lease from `since`: when `SessionOpen` was first sent, or when the session was resumed.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
             | Opening::Resumed { since } => now >= since + lease,

@@ -1,4 +1,5 @@
-//! The client's handling of shard splits.
+//! The client's handling of shard splits. A split moves half of a *parent* shard's names to a new *child* shard. The
+//! *layout* says which shard has which names.
 //!
 //! Every connection begins with a `LayoutFollow` request. The node then sends each new layout before any reply that
 //! depends on it. So when the core learns of a split, every reply that it has had from the parent shard predates the
@@ -148,8 +149,9 @@ impl<A: ShardRequest> Core<A> {
         self.session_due(now);
     }
 
-    /// Assigns an open call of a shard that has split to the parent or the child, and frees its sequence number in the
-    /// other shard's window.
+    /// After `parent` has split, assigns one of its open calls to the half that now has the call's name. The split
+    /// copied the session's window of sequence numbers to both halves, so this also frees the call's number in the
+    /// other half.
     fn assign(&mut self, id: CallId, parent: u32, child: Range) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let name = Some(call.ask.name()).filter(|name| !name.is_empty());

@@ -1,10 +1,10 @@
 //! Subscriptions to notifications that a node sends when something changes.
 //!
 //! # How it works
-//! [`Core::subscribe`] requests a [`Feed`] from a node. Each notification becomes an [`Event::Pushed`] with a cursor.
-//! The reader acknowledges it with [`Core::ack_notifications`], which lets the node send another: the subscription's
-//! *credit* limits how many may be unacknowledged. A slow reader is therefore notified less often, and nothing is
-//! buffered for it.
+//! [`Core::subscribe`] requests a [`Feed`], a stream of notifications of one kind, from a node. Each notification
+//! becomes an [`Event::Pushed`] with a *cursor*, its position in the feed. The reader acknowledges it with
+//! [`Core::ack_notifications`], which lets the node send another: the subscription's *credit* limits how many may be
+//! unacknowledged. A slow reader is therefore notified less often, and nothing is buffered for it.
 //!
 //! If the connection breaks, falls silent or is refused, or the node ends the subscription, the
 //! core subscribes at the next node from the last cursor that it delivered. It first waits until

@@ -6,8 +6,9 @@
 //! A wait session owns no lock or message. If it is lost, its calls are resent in the session that replaces it. Each
 //! resent call takes over the wait or grant that the shard has recorded under its idempotency key.
 //!
-//! There are several wait sessions, because a session's window cannot advance past its oldest open call, so one long
-//! wait can block it. Each is opened on first use, and closed when idle.
+//! There are several wait sessions, because one long wait can block further calls in its session: a session's sequence
+//! numbers may run only a fixed distance ahead of its oldest open call. Each wait session is opened on first use, and
+//! closed when idle.
 
 use super::calls::Call;
 use crate::core::base::time::{Moment, millis, minus_drift};

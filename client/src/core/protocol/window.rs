@@ -1,5 +1,6 @@
-//! A session's call window in one shard: a ring that maps sequence numbers to open calls, and
-//! tracks the number below which all calls are answered.
+//! Assigns the sequence numbers by which a shard deduplicates a session's calls. A *window* is the span of numbers from
+//! the session's oldest unanswered call in that shard to its newest call. It is stored as a ring that maps each number
+//! to its open call.
 
 use super::proxied::{RUN_CALLS, RUN_STEP};
 use alloc::vec;
@@ -48,10 +49,11 @@ impl Window {
         self.is_superseded |= sequence >= self.first;
     }
 
-    /// Skips ahead to the block of sequence numbers that starts at `first`, if `first` is ahead of the window.
+    /// In a session that gateways share, skips ahead to the block of sequence numbers that starts at `first`, if
+    /// `first` is ahead of the window.
     ///
-    /// Skipping would make the numbers of open calls stale. So a window with open calls skips only if they are stale
-    /// already (`is_superseded`).
+    /// Once the shard sees a number from the new block, it refuses all earlier numbers, including those of open calls.
+    /// So a window with open calls skips only if the shard refuses their numbers already (`is_superseded`).
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
         if first > self.next && (self.is_superseded || self.answered_below == self.next) {
             self.begin_run(first);

@@ -477,8 +477,9 @@ fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
     let sent = world.sent();
     let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
     assert_eq!((sent.len(), unanswered(&world)), (6, 6));
-    // A shard answers only the latest attempt of a waiting call, so this one reply must settle all three of its frames.
-    // The put's three attempts each need their own reply.
+    // Each call was sent three times: `call` in the even frames, and the put in the odd ones. A shard answers only the
+    // latest attempt of a waiting call, so the reply to frame 4 must count for all three frames of `call`. The put's
+    // three frames each need their own reply.
     assert!(world.done(&sent[4], 7).is_some());
     assert_eq!(unanswered(&world), 3);
     for (put, left) in [(&sent[1], 2), (&sent[3], 1), (&sent[5], 0)] {

@@ -76,8 +76,8 @@ fn a_moved_call_keeps_its_sequence_and_each_half_goes_on_numbering() {
         places
     };
     assert_eq!(places(world.sent_of(CachePut::KIND)), [(0, (2, 2)), (CHILD, (3, 3))]);
-    // Submit both puts to shard 0, as a caller that is unaware of the split would. The core must redirect the moved
-    // name to the child.
+    // Submit both puts to shard 0, as a caller that is unaware of the split would. The second put's name has moved, so
+    // the core must send that put to `CHILD`.
     for shard in [0, CHILD] {
         world.ask(ONE, 0, put(&name_in(shard)));
     }

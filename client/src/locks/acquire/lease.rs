@@ -1,8 +1,8 @@
-//! A guard's estimate of when its lease ends.
+//! A lock guard's estimate of when its lease ends, after which the cluster releases the lock.
 //!
 //! The reply to an acquire does not say when the lock was granted, so a guard counts its lease from when the request
-//! was sent. This estimate is never too late. This module corrects the two cases in which it is much too early: the
-//! acquire waited, or the transaction acquired the lock again with a longer lease.
+//! was sent. The estimated end is thus never later than the real one. This module corrects the two cases in which it is
+//! much too early: the acquire waited, or the transaction acquired the lock again with a longer lease.
 
 use super::{Lock, LockGuard};
 use crate::core::minus_drift;
@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::message::LockShow;
 
-/// The guards of one transaction, by fencing token. Guards of the same grant share the longest of their leases, as in
-/// the cluster.
+/// The guards of one transaction, by fencing token. A transaction that acquires a lock again gets another guard with
+/// the same token. The cluster keeps the longest of the leases, so all those guards use that lease.
 #[derive(Default)]
 pub(super) struct Grants(Mutex<BTreeMap<u64, Vec<Arc<Held>>>>);
 

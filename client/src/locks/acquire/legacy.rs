@@ -1,8 +1,11 @@
 //! Plain locks on a cluster below feature level 6, which knows only [`LockAcquire`].
 //!
-//! Such a grant belongs to the session, so the cluster would give it to two threads of one client at once. The client
-//! therefore keeps a wait queue of its own for each name, and asks the cluster only when no earlier guard conflicts.
-//! The cluster counts a session's acquires, so a release that arrives late frees nothing that the next guard holds.
+//! That request grants a lock to the whole session, so two threads of one client could both acquire the same exclusive
+//! lock. The client therefore keeps a wait queue of its own for each name, and asks the cluster only when no earlier
+//! guard conflicts.
+//!
+//! One guard's release may reach the cluster after the next guard's acquire. That is safe, because the cluster counts a
+//! session's acquires, and frees the lock only after as many releases.
 
 use super::LockGuard;
 use crate::core::Mode;
@@ -49,8 +52,9 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Marks the place as exclusive, so that it blocks all later local acquires. Called before the guard's lock mode is
-    /// converted. Conversions need only feature level 5, so they can occur while this fallback is in use.
+    /// Marks this place in the client's own wait queue as exclusive, so that it blocks all later acquires of the lock
+    /// by this client. Called before a guard is upgraded or downgraded. That needs only feature level 5, so it can
+    /// happen on a cluster that needs this module.
     pub fn make_exclusive(&self) {
         self.is_exclusive.store(true, Ordering::SeqCst);
     }
