@@ -278,9 +278,8 @@ impl<A: ShardRequest> Core<A> {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {
-                // The node did not start this attempt, but an earlier attempt may have been applied, so
-                // `Failure::Deadline` ("not applied") could be wrong. Retry instead. If the call has a deadline, its
-                // timer then reports an unknown outcome.
+                // An earlier attempt may have been applied, so `Failure::Deadline`, which means "not applied", could be
+                // wrong. Retry instead. If the call has a deadline, its timer then reports an unknown outcome.
                 self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
