@@ -1,4 +1,5 @@
-//! The rule by which tenants share a table of limited capacity.
+//! The rule that stops one tenant from filling a shared table, such as the table of sessions or of connections. A
+//! tenant is an authenticated client identity (principal) that is not an administrator.
 //!
 //! A tenant may use three quarters of the capacity that other principals are not using. The last 1/64 of the table is
 //! reserved for administrators. Administrators and clients without a credential are limited only by the table's

@@ -14,8 +14,8 @@ pub struct EngineStatus {
     /// The status of each replica on this engine.
     pub groups: Vec<GroupStatus>,
     /// The number of Raft groups whose replica on this engine is missing, or does not yet have the role that the
-    /// placement assigns to it. On a new node, the meta shard's engine adds 1 until the meta shard has the node's
-    /// profile.
+    /// placement assigns to it. On a new node, the engine that runs the meta shard counts one more until the node has
+    /// registered its `Profile` with the meta shard.
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
@@ -136,8 +136,8 @@ pub struct GroupStatus {
     pub has_caught_up: bool,
     /// True from the decision to give up leadership until the next leader is known.
     pub awaits_new_leader: bool,
-    /// True if this replica is a split's child that is still copying from its parent. Its shard may not exist yet, so
-    /// having no leader is normal.
+    /// True if this replica belongs to the new shard of a split, and is still copying the state of the shard being
+    /// split. The new shard may not exist yet, so having no leader is normal.
     pub is_forming: bool,
     /// The phase of a split: "serving", "frozen", "clearing" or "sweeping".
     pub split_phase: &'static str,
@@ -247,8 +247,8 @@ pub struct NearCacheStatus {
     pub near_caches: u64,
     /// The number of entries that near caches hold.
     pub cached_entries: u64,
-    /// The number of times that a key's invalidation completed in all near caches, since the replica was created. Each
-    /// counts once, however many writes waited for it. Invalidations that no write caused count too.
+    /// The number of completed key invalidations since the replica was created. An invalidation is complete when no
+    /// near cache can serve the key any more. It counts once, whether many writes waited for it or none.
     pub drops: u64,
     /// The total duration of the invalidations counted in `drops`. Writes of a key wait while it is being invalidated.
     pub waited: Duration,
@@ -269,8 +269,8 @@ pub struct NearCacheStatus {
     pub late_near_cache: Option<u64>,
     /// The number of requests to near caches to give up an entry that they own.
     pub recalls: u64,
-    /// The total time for which cache writes waited, after this replica's elections, for near caches to drop the
-    /// entries that earlier leaders granted.
+    /// The total time for which cache writes were blocked after this replica won elections. A new leader blocks them
+    /// until near caches have dropped the entries that earlier leaders allowed them to keep.
     pub closed: Duration,
 }
 
@@ -348,8 +348,8 @@ pub struct MachineStatus {
     pub shadow: ShadowStatus,
 }
 
-/// Hit counts that compare the two eviction policies. They are estimated from a sample of the keys, and cover the reads
-/// since the cache became full under this leader.
+/// Hit counts that compare the cache's current eviction policy with the one that is not in use. They are estimated from
+/// a sample of the keys. They cover the reads since the current leader first found the cache full.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShadowStatus {
     /// The number of reads, counting hits and misses.

@@ -1,7 +1,7 @@
 //! The latency breakdown of a traced or slow request.
 //!
-//! A thread reads its clock once per event loop iteration. So a phase that begins and ends in one iteration has zero duration, and the work
-//! of the last iteration counts as [`TimePart::Reply`].
+//! A thread reads its clock once per event loop iteration. So a phase that begins and ends in one iteration has zero
+//! duration, and all work in the iteration that answers the request counts as [`TimePart::Reply`].
 
 use crate::ids::{GroupId, Index};
 use crate::time::{Duration, Time};

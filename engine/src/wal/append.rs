@@ -149,8 +149,8 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     wal.next = Position(wal.next.0 + 1);
 }
 
-/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If the batch ends up opening a
-/// segment, its checkpoint is written from that saved state.
+/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If this batch becomes the first
+/// of a segment, it must begin with a checkpoint of the state before its own records. `wal.base` supplies that.
 pub(super) fn begin(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);

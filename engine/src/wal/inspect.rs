@@ -5,8 +5,8 @@ use super::batch::{self, Batch, BatchError, PAGE_BYTES};
 /// A batch found in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found<'a> {
-    /// An intact batch. Segment files are reused, and the batch's seed shows whether it was written during the file's
-    /// current use or an earlier one.
+    /// An intact batch. It may be left over from an earlier use of the segment file. Each use has its own random `seed`
+    /// in the batch headers, which tells the uses apart.
     Batch(Batch<'a>),
     /// The start of an unreadable batch.
     Bad {

@@ -15,17 +15,17 @@
 //! needed only for its log entries, and [`Wal::reclaim`] reports those entries. Their group either makes a snapshot,
 //! which is durable before its record is appended, or has them *carried*: rewritten at the end of the WAL. Once nothing
 //! in the oldest segment is live, the next batch includes a record that frees it. When that batch is synced, the
-//! segment is reused without being zeroed. A new WAL starts with sparse segments, and requests zero-filled ones only
-//! once it is in use (`segments.rs`).
+//! segment is reused without being zeroed. A new WAL starts with sparse files, and requests zero-filled ones only after
+//! it has taken some writes (`segments.rs`).
 //!
 //! # Invariants
 //!
 //! - Only a truncate record shortens a log. A lower index or a higher term never implies truncation.
-//! - A group's replica may start a new incarnation. All earlier records of that group are then void.
+//! - A group's replica may be created anew, as a new *incarnation*. All earlier records of that group are then void.
 //! - New entries follow the last index of their group's log. Carried entries are already in it, and do not change.
 //! - A synced page is not written again before its segment is freed.
-//! - The high-water mark never exceeds what was synced. A batch that opens a segment is reported as synced only after both copies of the
-//!   mark include it.
+//! - The high-water mark (see below) never exceeds what was synced. A batch that opens a segment is reported as synced
+//!   only after both copies of the mark include it.
 //! - A segment is freed only after the batch with its `Free` record is synced. By then, the snapshot records and
 //!   carried entries that replace the segment's entries are synced too. The last segment is never freed.
 //! - A batch's number is higher than that of any earlier batch, including torn batches and those of earlier runs.
@@ -35,8 +35,10 @@
 //! Recovery treats what it reads as durable, so **the caller must sync the segments first**. After a process is killed, the files'
 //! contents may not be on the disk yet.
 //!
-//! Batches follow each other without a gap, and each is written only after the previous one is synced. So the log ends at the first place
-//! without a batch that has the segment's seed and a higher number. Whatever is there is *torn*, and the next run overwrites it.
+//! Batches follow each other without a gap, and each is written only after the previous one is synced. Each batch
+//! carries its segment's *seed*, a random number that changes whenever the file is reused. So recovery reads on while
+//! the next batch is intact, has the right seed, and has a higher number than the previous one. The log ends where that
+//! fails. Whatever is there is *torn*, and the next run overwrites it.
 //!
 //! Each batch also records the lowest number that was not known to be synced when it was written. Recovery looks for later batches in the
 //! rest of that segment, in the next segment, and in segments whose first batch is unreadable. If a later batch says
@@ -48,9 +50,9 @@
 //! 3. Batch 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot help to elect a leader that
 //!    lacks the acknowledged entry.
 //!
-//! Only one batch is in flight, so an intact batch with a higher number than the last one found was written after that one was synced.
-//! Recovery should have reached it, wherever it is. An unreachable batch is therefore damage too, even if every batch
-//! that it reports as synced was found:
+//! Only one batch is in flight, so the batches form one unbroken chain. If recovery stops at batch N, no intact batch
+//! with a higher number should exist anywhere. An unreachable batch is therefore damage too, even if every batch that
+//! it reports as synced was found:
 //!
 //! 1. Node 1 writes batch 41, which opens its third segment. The disk misdirects it to the start of a free slot.
 //! 2. Node 1 writes batch 42 after the place where 41 should be, and acknowledges an entry.
@@ -102,12 +104,14 @@
 //! - In 2: one copy may be torn. The other is intact, and says 41 or the previous number. Both are true.
 //! - After 2: batch 41 is on the disk.
 //!
-//! Each start rewrites the high-water mark with the last batch found, before anything else is written. That replaces a lost copy. It also
-//! means that a WAL counts as new only once: after its first batch, finding no batch is damage. A directory from an older build has no
-//! high-water mark and gets one. Downgrading stays possible, because that build only extends the WAL past the high-water mark.
+//! Each start rewrites the high-water mark with the last batch found, before anything else is written. That replaces a
+//! lost copy. It also means that an erased WAL is not mistaken for a new one: once a batch was synced, finding no batch
+//! is damage. A directory from an older build has no high-water mark and gets one. Downgrading stays possible, because
+//! that build only extends the WAL past the high-water mark.
 //!
-//! The high-water mark costs two small syncs per segment, and none per batch. It does not detect the newest segment reverting to a state
-//! *after* it was opened, or after the last start. That would need a second location that is synced with every batch.
+//! The high-water mark costs two small syncs per segment, and none per batch. So it does not detect that the newest
+//! segment has lost its last batches, if they were written after the mark's latest update. That would need a second
+//! location that is synced with every batch.
 //!
 //! # Not implemented
 //!
@@ -283,8 +287,8 @@ pub struct Write {
     pub length: usize,
     /// The position that is durable once the write is synced.
     pub position: Position,
-    /// A new high-water mark, if one must be stored. The mark is kept in two files. After syncing this write, the
-    /// caller writes and syncs the first file, then the second.
+    /// A new high-water mark, if one must be stored. It records that this batch was synced, and is kept in two files.
+    /// After syncing the batch, the caller writes and syncs the first file, then the second.
     pub high_water_mark: Option<HighWaterMark>,
 }
 
@@ -388,8 +392,8 @@ pub struct Wal {
     base_first_live: u64,
     /// True if the oldest segment may no longer be needed, and so may be ready to free.
     freeing: bool,
-    /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older entries. Only such a
-    /// batch may be sealed once the WAL is down to its last reserve of space.
+    /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older entries. Once the WAL is
+    /// almost full (`Segments::is_in_last_reserve`), the batch is written only if this is true.
     reclaims: bool,
     /// The pending batch: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
@@ -420,13 +424,13 @@ struct Flight {
 }
 
 impl Wal {
-    /// Recovers the WAL from its segments, given as (slot, bytes), and passes the live state to `visit`.
+    /// Recovers the WAL from its segments, given as (file number, contents), and passes the live state to `visit`.
     ///
     /// If the segments are absent or all zeros, the result is a new WAL. That is an error, however, if the high-water
     /// mark says that a batch was synced.
     ///
-    /// `seed` must differ at each start. Before the first write, the caller must zero the pages in [`Wal::torn`] and
-    /// store [`Wal::high_water_mark`].
+    /// `seed` initializes the WAL's random number generator, and must differ at each start. Before the first write, the
+    /// caller must zero the pages in [`Wal::torn`] and store [`Wal::high_water_mark`].
     ///
     /// # Errors
     /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then discard everything passed
@@ -458,8 +462,9 @@ impl Wal {
     /// ignored unless it is newer than the group's current snapshot.
     ///
     /// # Panics
-    /// If the record contradicts earlier ones, or does not fit. Check [`Wal::has_room`] before appending new entries, and
-    /// [`Wal::carry_room`] before carried ones. Other records need no check: each batch reserves space for up to several thousand.
+    /// If the record contradicts earlier ones, or does not fit. Check [`Wal::has_room`] before appending new entries,
+    /// and [`Wal::carry_room`] before a `Record::Carry`. Other records need no check: each batch reserves space for up
+    /// to several thousand of them.
     pub fn append(&mut self, record: Record<'_>) -> Position {
         append::append(self, record)
     }
@@ -490,7 +495,8 @@ impl Wal {
     }
 
     /// The maximum bytes of entries that a leader may send in one message, given this WAL's size. It is half of the
-    /// batch capacity that [`Wal::has_room`] enforces, so that the message still fits beside other groups' entries.
+    /// batch capacity that [`Wal::has_room`] enforces, so that the entries fit in a follower's batch together with
+    /// those of other groups.
     pub fn append_bytes_max(&self) -> usize {
         (self.room.entries - BATCH_HEADER_BYTES - record::RECORD_HEADER_BYTES) / 2
     }
@@ -566,8 +572,8 @@ impl Wal {
         self.segments.on_sparse(slot);
     }
 
-    /// Calls `each` with every slot for which the caller should now create a zero-filled segment file. The caller
-    /// reports completion with `on_segment_ready`.
+    /// Calls `each` with every slot (segment file number) for which the caller should now create a zero-filled segment
+    /// file. The caller reports completion with `on_segment_ready`.
     ///
     /// A slot is requested only if it has no file yet, or if it is free and its file is sparse or has the wrong size.
     /// Other free slots are reused as they are.

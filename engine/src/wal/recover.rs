@@ -13,8 +13,9 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use wire::random::Random;
 
-/// At each start, the WAL skips a random count of batch numbers, up to about this many. A torn batch may have left no
-/// readable header, so its number is unknown. The large gap makes it very unlikely that this number is used again.
+/// At each start, the WAL skips a random count of batch numbers, up to about this many. Batch numbers must never be
+/// reused, but a torn batch may have left no readable header, so recovery cannot know its number. The random gap makes
+/// a reuse very unlikely.
 pub(super) const GAP_MAX: u64 = 1 << 32;
 
 /// A segment whose first batch is intact.
@@ -180,7 +181,8 @@ fn newer(got: u32) -> WalError {
 /// write of the same data could supply its missing pages, and the discarded batch would become valid.
 ///
 /// Fails if it finds an intact batch that is newer than the last replayed one, because replay should have reached that
-/// batch. Either the first batch of its segment is unreadable, or the disk wrote it to the wrong place.
+/// batch. Replay can miss it only if the first batch of its segment is unreadable, or the disk wrote a batch to the
+/// wrong place.
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -195,9 +197,9 @@ fn find_torn(
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.wal == id;
-            // A batch also counts as later if it opened a segment after the newest live one, whatever its batch number.
-            // An older build did not zero torn batches. It may have left one in the next segment, and then written
-            // higher-numbered batches to the current segment.
+            // Only batches past the end of the replayed WAL can be torn. Compare the segment number as well as the
+            // batch number, because older builds did not zero torn batches. Such a build may have left a torn batch in
+            // the next segment, and then written higher-numbered batches to the current segment.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;

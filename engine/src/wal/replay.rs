@@ -14,8 +14,8 @@ use wire::layout::SHARDS_MAX;
 /// The location of a range of log entries in the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
-    /// The entries were in a freed segment. A later record must truncate them, replace them with a snapshot, or rewrite
-    /// them.
+    /// The entries were in a segment that has been freed, so they cannot be read. This is valid only if a later record
+    /// truncates them, replaces them with a snapshot, or rewrites them.
     Freed,
     /// The entries are in the record body at this location.
     At {

@@ -4,8 +4,8 @@
 //! still needed ("carried" entries). Space for these writes is reserved in two places:
 //!
 //! - **In the batch.** Client entries may fill half of a batch. Carried entries may fill all of it except two reserves.
-//!   One reserve is for leaders' internal entries, so that they fit even if other entries use their full share in every
-//!   iteration. The other is for votes, truncations and snapshots.
+//!   One reserve is for leaders' internal entries, such as ticks and session renewals, so that other entries cannot
+//!   crowd them out. The other is for votes, truncations and snapshots.
 //! - **In segments.** Entries are accepted only if [`SEGMENTS_RESERVED`] segments stay unused afterwards. Freeing a
 //!   segment carries at most that segment's contents, so it uses part of the reserve and gains a whole segment.
 //!
@@ -13,11 +13,13 @@
 //! could use up the reserved segments. To prevent that, once an eighth of the last allowed segment is used, the pending
 //! batch is written only if it helps to free a segment.
 //!
-//! A WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
+//! A full WAL always regains space, provided that the engine calls `Wal::reclaim` in every loop iteration. This is true
+//! even for the smallest WAL, and when nothing more commits:
 //!
 //! 1. Uncommitted entries take at most a quarter of the space for entries ([`Wal::tail_bytes_max`](super::Wal::tail_bytes_max)).
 //!    In the smallest WAL that is half a segment.
-//! 2. Each record of entries includes the commit index, so even a restarted node knows that all other entries are committed.
+//! 2. Each record of entries includes the commit index, so even a restarted node knows that all entries outside that
+//!    quarter are committed.
 //! 3. A snapshot replaces the committed entries. The uncommitted ones are carried to the newest segment, or fill half of the next one.
 //! 4. No older segment is needed now, and nothing more is carried until the newest one is full.
 

@@ -1,12 +1,13 @@
-//! The assignment of segments to slots: each slot is in use, ready, or being prepared.
+//! Assigns the WAL's segments to *slots*, which are reusable files. A slot is in use, ready, or being prepared.
 //!
 //! A new WAL starts with two *sparse* segments. A sparse file has the full length, but the disk allocates its blocks only when they
 //! are written. It accepts any batch, so no write waits for the WAL to grow, but its syncs are slower than those of a zero-filled file.
 //!
 //! 1. The caller zero-fills only the start of the first segment ([`start_bytes`]). No other segment is requested.
-//! 2. Once half of that part is used, the WAL requests zero-filled segments as usual.
+//! 2. Once half of the zero-filled start is used, the WAL requests zero-filled segments as usual.
 //! 3. As soon as one is ready, the WAL continues there, and leaves the rest of the sparse segment unused.
-//! 4. If the sparse segment ends before that, the WAL continues in the other sparse one.
+//! 4. If the first sparse segment fills up before a zero-filled one is ready, the WAL continues in the other sparse
+//!    one.
 //! 5. A free sparse segment is zero-filled when a segment is needed, unless it is the only free one.
 //!
 //! Sparseness affects only speed and disk usage. It is not stored, and recovery does not depend on it.
@@ -124,7 +125,8 @@ impl Segments {
         true
     }
 
-    /// Frees the segments below `first_live`. Their files need no zeroing before reuse, because the stale batches have a different seed.
+    /// Frees the segments below `first_live`. Their files need no zeroing before reuse: each use of a file has a new
+    /// random `seed` in its batch headers, so recovery can recognize the batches of earlier uses.
     pub fn release(&mut self, first_live: u64) {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
@@ -170,7 +172,7 @@ impl Segments {
     }
 
     /// True while a new WAL has written so little that it requests no zero-filled segments yet. Always false if no
-    /// sparse segment is free, because the next batch may need a whole new segment.
+    /// sparse segment is free: the next batch may need a new segment, so one must be requested now.
     fn is_starting(&self) -> bool {
         let is_short = |last: &Live| {
             last.number == 1 && last.is_sparse && self.end < start_bytes(self.bytes) / 2

@@ -18,8 +18,8 @@ pub const WARM_UP_MAX: Duration = Duration::from_secs(1);
 pub const JVM_WARM_UP_FACTOR: u32 = 8;
 /// The interval over which the CPU usage of the systems not under test is measured before a sample.
 pub const QUIET_INTERVAL: Duration = Duration::from_millis(80);
-/// The idle systems count as quiet if they use less than this CPU time in one `QUIET_INTERVAL`. The kernel reports CPU
-/// time in steps of 10 ms.
+/// Before each sample, the run waits for the systems to finish their background work. They count as quiet once they use
+/// less than this CPU time in one `QUIET_INTERVAL`. The kernel reports CPU time in steps of 10 ms.
 pub const QUIET_CPU_MAX: Duration = Duration::from_millis(25);
 /// The maximum wait for the systems not under test to stop using CPU time.
 pub const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);

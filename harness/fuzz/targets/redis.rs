@@ -1,5 +1,5 @@
-//! Fuzzes the Redis protocol. The input must give the same frames wherever it is split, and parsing and running each
-//! command must not panic.
+//! Fuzzes the Redis protocol. The input must parse into the same frames however it is divided into reads. Parsing and
+//! running each command must not panic.
 #![no_main]
 
 use bytes::BytesMut;
@@ -66,8 +66,8 @@ fn command(frame: Frame) -> Result<Command, Reply> {
     Spec::of(&args)?.parse(&args, CONTEXT)
 }
 
-/// Checks the encoding of a reply. An error reply can quote a client's bytes, and they must not end the reply's line
-/// early.
+/// Checks that an encoded reply ends in CRLF, and that an error reply has no other CR or LF. An error can quote a
+/// client's bytes, and a line break among them would end the reply early.
 fn check(reply: &Reply) {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut out = Vec::new();

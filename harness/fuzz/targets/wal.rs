@@ -1,5 +1,6 @@
-//! A WAL with overwritten bytes. Recovery must return records or an error, and never panic. The input is a list of
-//! patches. A patch can ask for its WAL batch's checksum to be corrected, to reach the code behind that check.
+//! Fuzzes WAL recovery, which must return records or an error, and never panic. The input is a list of patches, each of
+//! which overwrites bytes of a valid WAL. A patch can ask for its WAL batch's checksum to be corrected, so that the
+//! damage gets past the checksum test.
 #![no_main]
 
 use engine::entry::{self, EntryHeader, kind};

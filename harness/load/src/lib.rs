@@ -11,8 +11,9 @@
 //!
 //! # Invariants
 //!
-//! Release builds optimize this crate, but not `harness`, which calls it. A generic function is compiled in its caller's
-//! crate, so every loop over requests must be behind a function of this crate that is not generic.
+//! Release builds optimize this crate, but not `harness`, which calls it. A generic function is compiled in its
+//! caller's crate, so one that `harness` calls would not be optimized. Every loop over requests must therefore be
+//! entered through a non-generic function of this crate.
 
 pub mod checks;
 pub mod cluster;

@@ -1,7 +1,7 @@
-//! Scenarios: the sequences of requests that a connection's slots send.
+//! The load generator's scenarios, each of which defines a cycle of requests (*steps*).
 //!
-//! A slot has one request in flight, and repeats a cycle of steps. If a step takes a lock or a message, the next step
-//! releases or acks it.
+//! A connection runs several concurrent request loops, called *slots*. Each slot repeats the cycle, with one request in
+//! flight. If a step takes a lock or a message, the next step releases or acks it.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,8 @@
 //! A Zipf distribution of keys.
 //!
-//! The alias method draws in constant time for any number of ranks. Each rank has a bucket. Part of the bucket belongs
-//! to that rank, and the rest to one other rank.
+//! Keys are ranked by popularity, and the alias method draws a rank in constant time. Each rank has a bucket. Part of
+//! the bucket belongs to that rank, and the rest to one other rank, its alias. A draw picks a random point in a random
+//! bucket.
 //!
 //! # Sources
 //!

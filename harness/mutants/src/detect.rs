@@ -70,8 +70,8 @@ pub struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Runs the detector, and returns the failure that the bug caused. If the bug does not count as caught, returns an
-    /// error that says why.
+    /// Runs the detector (the test or simulation that should catch the bug) with the bug enabled, and returns its
+    /// failure message. Returns an error if the detector passes, or if the failing seed also fails without the bug.
     pub fn run(&self) -> Result<String> {
         let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());

@@ -1,7 +1,8 @@
 //! `make mutants`: tests the checkers by planting known bugs.
 //!
 //! Each bug is a replacement of source text (`catalog`). All are injected into one copy of the tree (`inject`), which
-//! is built once. Each detector then runs with one bug enabled, and must fail (`detect`).
+//! is built once. Each bug names a *detector*, the test or simulation that should catch it. The detector runs with only
+//! that bug enabled, and must fail (`detect`).
 
 mod catalog;
 mod detect;

@@ -1,4 +1,5 @@
-//! A replica's part in membership changes, its resignation when the node stops, and its removal.
+//! A replica's part in membership changes. Also covers handing over its leadership when the node stops, and removing
+//! the replica from the node.
 //!
 //! [`moves`](super::moves) chooses the membership changes, and [`balance`](super::balance) chooses the next leader.
 
@@ -15,8 +16,8 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{Join, Stray};
 
-/// The silence after which a learner no longer counts as catching up. An engine lets only one learner catch up at a
-/// time, so a failed learner would otherwise block the addition of others.
+/// A learner that has not answered for this long no longer counts as catching up. An engine lets only one learner catch
+/// up at a time, so without this timeout a failed learner would prevent it from adding any other learner.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
 /// The maximum number of leadership transfers that a replica attempts while its node is stopping. Without a limit,
 /// replicas would keep passing leadership to each other when all nodes stop together.
@@ -114,8 +115,9 @@ impl Replica {
         (self.should_resign() && has_others) || self.raft.is_transferring() || is_between
     }
 
-    /// Records the replica's removal, and ends its backup. If the replica was leading, it must already have stepped
-    /// down. Returns the snapshot and the pages whose files the caller must delete.
+    /// Records the replica's removal in the WAL, and ends any backup in progress. If the replica was leading, it must
+    /// already have stepped down. Returns the files that the caller must delete: the snapshot by its index, and the
+    /// pages of message bodies by their numbers.
     pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         assert!(self.is_disk_idle(), "what is on its way to the disk is waited for");
         self.end_backup(step);

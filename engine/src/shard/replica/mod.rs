@@ -1,6 +1,6 @@
 //! The part of a shard that every replica has, whatever its role: Raft, the state machine, and what it keeps on disk.
 //!
-//! Nothing here knows of callers that wait for a proposal or a read. That is the [`leader`](super::leader)'s state.
+//! Clients that wait for a proposal or a read are not tracked here, but in the [`leader`](super::leader)'s state.
 //!
 //! # Invariants
 //!
@@ -140,8 +140,8 @@ impl Replica {
         if !self.has_caught_up
             && let Message::Append(append) = message
         {
-            // The replica has caught up once it reaches the leader's commit index. That index must point to an entry of
-            // the current term, because a new leader's commit index may be out of date until then.
+            // The replica has caught up once it reaches the leader's commit index, provided that the entry there is of
+            // the current term. A new leader's commit index may be out of date until it commits such an entry.
             let commit = self.raft.commit();
             self.has_caught_up = commit.0 >= append.commit
                 && append.term == self.raft.term().0

@@ -1,8 +1,9 @@
 //! Replica moves: the leader changes its shard's members towards the placement, one replica at a time.
 //!
-//! The [`placement`](crate::placement) assigns nodes to each shard, and every node knows it from the
-//! meta shard's state. A leader whose members differ from the placement takes the next step. So there is no separate
-//! coordinator that could fail, and each decision is made by the replica that knows the followers' progress.
+//! The [`placement`](crate::placement) assigns nodes to each shard, and every node knows it from the meta shard's
+//! state. A leader whose members differ from the placement proposes the next change itself, by the rules below. So
+//! there is no separate coordinator that could fail, and each decision is made by the replica that knows the followers'
+//! progress.
 //!
 //! # How it works
 //!
@@ -13,15 +14,16 @@
 //!    learner.
 //! 4. Once all of the placement's voters have been promoted, any other voter is removed, the leader itself last. If a
 //!    removed voter should be an observer, it joins again as a learner. A group that already has [`VOTERS_MAX`] voters
-//!    removes one earlier, so that its learner can be promoted.
+//!    has no room for a promotion, so it removes one unwanted voter first.
 //!
 //! So a shard never has fewer voters than it should, except for those that are lost.
 //!
 //! - **Rate**: at most one step every [`STEP_EVERY`], and one learner at a time among all shards that an engine leads,
 //!   because catching up is the expensive part.
-//! - **Incarnations**: a replica's incarnation is derived from the shard and from the term and index of the entry that
-//!   adds it, and that entry is proposed once. A node that has lost its disk returns as a new replica, so its earlier
-//!   votes and acknowledgements do not count for it.
+//! - **Incarnations**: an incarnation is an id that distinguishes successive replicas of a shard on one node. It is
+//!   derived from the shard and from the term and index of the entry that adds the replica, so it is never reused. A
+//!   node that has lost its disk returns as a new replica, so its earlier votes and acknowledgements do not count for
+//!   it.
 //! - **Removed replicas**: a removed replica no longer hears from a leader. After [`ORPHAN_AFTER`] it asks all nodes
 //!   whether it is still a member ([`wire::peer::Stray`]). If a leader knows that the replica was removed, it replies
 //!   with [`wire::peer::Leave`].
@@ -29,7 +31,8 @@
 //! # Invariants
 //!
 //! - A replica is deleted only on the order of a leader whose term is at least the replica's own, that has committed an
-//!   entry of its term, and that has no membership change in flight. So the removal is committed.
+//!   entry of its term, and that has no membership change in flight. Such a leader's member list is committed, so the
+//!   removal cannot be undone.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::limits::VOTERS_MAX;
@@ -123,8 +126,8 @@ impl Moves {
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 
-    /// Returns the time of the next timer. The leader then attempts a membership change. A replica that has no leader
-    /// then asks whether it is still a member.
+    /// Returns the time of the next membership task, or `Time::MAX` if there is none. For a leader, the task is to
+    /// attempt a membership change. For a replica without a leader, it is to ask whether it is still a member.
     pub fn wake_at(&self, raft: &Raft) -> Time {
         if raft.is_leader() {
             let waits = self.is_done(raft) || raft.change_in_flight().is_some();

@@ -9,8 +9,8 @@ use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
 
 impl Replica {
-    /// Carries out the output of Raft's last step. Does not create or drop leader state, so a step that can change the
-    /// role must go through `Shard`.
+    /// Carries out the WAL records, messages and events that Raft has put in `step.shared.out`. This does not create or
+    /// drop the `Leader` state. After a Raft call that can change the role, use `Shard::process_output` instead.
     #[inline]
     pub(in crate::shard) fn process_output(&mut self, step: &mut Step<'_>) {
         if !step.shared.out.is_empty() {
@@ -35,9 +35,9 @@ impl Replica {
         out.messages.clear();
         for event in out.events.drain(..) {
             let note = Note::of_raft(self.group, event);
-            // Do not report "no leader" for a split's child that is still copying its parent. The child shard may
-            // already have a leader on another node, which this engine learns of from its peers. The report would make
-            // this node's other engines forget that leader.
+            // During a split, do not report "no leader" for a replica of the new (child) shard that is still copying
+            // its parent. The child may already have a leader on another node, which this engine learns of from its
+            // peers. Reporting "no leader" would make this node's other engines forget that leader.
             if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
                 step.effects.notes.push(note);
             }

@@ -7,8 +7,9 @@ use wire::message::{CachePut, QueueSettle};
 use wire::queues::{Receipt, Row};
 
 impl Replica {
-    /// Prefetches into the CPU cache the keys that these log entries will write, and the first message that each entry
-    /// will ack or nack. A single entry gains nothing, because there is no other memory access to overlap with.
+    /// Prefetches into the CPU cache the data needed to apply log entries `first..=last`: the key of each `CachePut`,
+    /// and the first message of each `QueueSettle`. Does nothing for a single entry, because the gain comes from
+    /// overlapping the cache misses of several entries.
     pub(in crate::shard) fn warm_entries(&mut self, first: Index, last: Index) {
         assert!(last.0 - first.0 < PREFETCH_MAX as u64, "a batch fits the scratch space");
         if first == last {

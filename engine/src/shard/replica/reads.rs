@@ -41,8 +41,9 @@ impl Replica {
         }
     }
 
-    /// The shard's clock and term for a read that is answered now. The term identifies the state machine instance that
-    /// answers, because a leader never replaces its state machine within a term.
+    /// Returns the shard's clock and term for a read that is answered now. The term is used as `tenure`, which ties a
+    /// list cursor to the state machine instance that issued it. That works because a leader never replaces its state
+    /// machine within a term.
     pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }
@@ -52,9 +53,9 @@ impl Replica {
     /// Returns false, so that the read takes the linearizable path, in these cases:
     ///
     /// - The client asked for a linearizable read (`at_least` is 0).
-    /// - The state is older than `at_least`, or is still being copied from a split's parent.
-    /// - Keys may have expired during an outage that the state has not counted yet.
-    /// - The entries cannot be read or sent now.
+    /// - The state has not reached version `at_least`, or is still being copied from the parent shard in a split.
+    /// - Keys may have expired while the shard was down, and the state's expiry clock does not include that time yet.
+    /// - The cache entries cannot be read or sent now.
     #[inline(never)]
     pub(in crate::shard) fn read_as_applied(
         &self,

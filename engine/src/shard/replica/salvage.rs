@@ -28,8 +28,8 @@ pub struct Salvaged {
     pub members: Vec<Member>,
     /// A snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
-    /// Maps page number to file contents, for the pages that were sealed by applying the log. The snapshot's other
-    /// pages are on disk.
+    /// The pages of message bodies that filled up while the log was applied, as a map from page number to file
+    /// contents. The other pages that `snapshot` refers to are already on disk.
     pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 

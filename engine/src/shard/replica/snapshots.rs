@@ -2,22 +2,24 @@
 //!
 //! A snapshot replaces a prefix of the log in three steps, each of which waits for the one before:
 //!
-//! 1. Its file is on disk (`Input::SnapshotSaved`), and so are its [pages](super::pages).
+//! 1. Its file is on disk (`Input::SnapshotSaved`), and so are the [pages](super::pages) of message bodies that it
+//!    refers to.
 //! 2. Its WAL record is durable.
 //! 3. The log prefix and the older snapshot file are freed.
 //!
 //! After a crash at any point, recovery finds either the old snapshot with its log, or the new one with its log.
 //!
-//! Long work is done in slices, one per loop iteration, after the iteration's replies ([`Replica::work`]):
+//! Long work is divided into bounded *slices*. One runs in each event loop iteration, after the iteration's replies
+//! ([`Replica::work`]):
 //!
-//! - A snapshot captures the state that is applied when it begins, and is passed to the disk piece by piece while it is
-//!   made. A snapshot for followers stays in memory until none of them needs it.
-//! - The leader's snapshot is restored beside the current state and written to disk piece by piece. It then replaces
-//!   the current state, which is also freed in slices.
+//! - A snapshot captures the applied state as of the snapshot's start. It is passed to the disk piece by piece while it
+//!   is made. A snapshot for followers stays in memory until none of them needs it.
+//! - A snapshot received from the leader is decoded into a second state machine, and written to disk piece by piece.
+//!   The new state machine then replaces the old one, which is also freed in slices.
 //!
-//! One snapshot is made at a time. If one is already being made, a request for a snapshot for followers is queued. A
-//! [backup](super::backup) or a split's child also waits, with lower priority than followers. A request for a snapshot
-//! for the disk is not queued, and must be repeated later. At most one snapshot is being written to disk.
+//! One snapshot is made at a time. Followers that need another one meanwhile are served next, before a
+//! [backup](super::backup) or the new shard of a split. A request to compact the log (`make_snapshot`) is not queued,
+//! and must be repeated later. At most one snapshot is being written to disk.
 
 use super::Replica;
 use super::state::{Restoring, State, Unreadable};
@@ -173,8 +175,8 @@ impl Snapshots {
         making || self.wanted || installing || unsent || discarded
     }
 
-    /// Frees the snapshots that Raft no longer uses. The outgoing snapshot is kept while Raft offers it, and the
-    /// incoming one while Raft is receiving it.
+    /// Frees the in-memory snapshots that Raft no longer uses. `offered` is the snapshot that Raft is offering to
+    /// followers, and `receiving` is the one that it is receiving from the leader. Those two are kept.
     pub fn retain_only(&mut self, offered: Option<Index>, receiving: Option<Point>) {
         if offered.is_none()
             && let Some(outgoing) = self.outgoing.take()
@@ -432,8 +434,9 @@ impl Replica {
     /// snapshot was started.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
-            // Abandon any snapshot installation that is still fetching pages, because it blocks a new snapshot.
-            // Fetching can take minutes, and all shards need the WAL's space.
+            // If a snapshot from the leader is still waiting for its pages, abandon it, because it blocks
+            // `make_snapshot`. Fetching the pages can take minutes, and meanwhile the WAL, which all shards share,
+            // could fill up.
             self.give_up_install(step);
             return self.make_snapshot();
         }
@@ -464,7 +467,7 @@ impl Replica {
     }
 
     /// Records a saved snapshot in the WAL once the snapshot's pages are also on disk. A snapshot received from the
-    /// leader is abandoned if no replica supplies its pages. Otherwise the shard could deadlock:
+    /// leader is abandoned if no replica supplies its pages. Waiting for them forever could deadlock the shard:
     ///
     /// 1. Node 1 sends a snapshot to node 2, and fails. Node 2 accepts no entries until it has the snapshot's pages.
     /// 2. Node 3 has the entries that fill those pages, but does not know that they are committed. So it has not
@@ -482,8 +485,8 @@ impl Replica {
         }
     }
 
-    /// Abandons the installation of the leader's snapshot if its pages are still being fetched. The leader will send it
-    /// again, and the pages fetched so far are kept.
+    /// Abandons the installation of the leader's snapshot if the pages of message bodies that it refers to are still
+    /// being fetched. The leader will send the snapshot again. The pages fetched so far are kept.
     pub fn give_up_install(&mut self, step: &mut Step<'_>) {
         if !self.awaits_pages() {
             return;

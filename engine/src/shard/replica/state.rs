@@ -414,8 +414,8 @@ impl State {
         matches!(self, State::Data(machine) if machine.has_waits())
     }
 
-    /// Returns the lock waits whose ticket (arrival number) is above `ticket`. Only transactions that may hold locks in
-    /// other shards are included.
+    /// Returns the waiting lock requests whose ticket (arrival number) is above `ticket`, for deadlock detection across
+    /// shards. Only requests of transactions that may hold locks in other shards are included.
     #[inline]
     pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let machine = match self {
@@ -445,8 +445,8 @@ impl State {
         }
     }
 
-    /// Returns up to `most` transactions that block `wait`, each with its grant's fencing token. The scan resumes at
-    /// `cursor`.
+    /// Returns up to `most` transactions that hold a lock and thereby block the waiting request `wait`. Each comes with
+    /// the fencing token of its grant. The scan of the lock's holders resumes at `cursor`.
     pub(in crate::shard) fn holders_against(
         &self,
         wait: &WaitId,

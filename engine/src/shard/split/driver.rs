@@ -13,8 +13,8 @@ use wire::Kind;
 use wire::bytes::Put;
 use wire::peer::SplitAsk;
 
-/// The retry interval for a refused proposal. Also the interval at which a frozen parent asks whether its child has
-/// applied `SPLIT_TAKE`.
+/// The retry interval for a refused proposal. After `SPLIT`, the parent shard's leader also asks at this interval
+/// whether the child shard has applied `SPLIT_TAKE`.
 const RETRY: Duration = Duration::from_millis(5);
 
 /// The state with which a shard's leader drives a split. It lasts for one Raft term.
@@ -37,8 +37,8 @@ impl Driver {
         self.proposed > replica.applied && replica.state.machine().phase() == Phase::Serving
     }
 
-    /// Proposes the split's next log entry, if it is due. `may_propose` is false while the length of an outage is being
-    /// measured.
+    /// Proposes the split's next log entry, if it is due. Proposes nothing if `may_propose` is false, which is the case
+    /// while a new leader is still measuring how long the shard was down (see `outage.rs`).
     pub fn drive(&mut self, replica: &mut Replica, step: &mut Step<'_>, may_propose: bool) {
         self.wake_at = Time::MAX;
         if let Some(report) = replica.feeder.as_ref().and_then(|it| it.report) {
@@ -77,8 +77,8 @@ impl Driver {
         Some(kind::SPLIT)
     }
 
-    /// Builds the `SPLIT_TAKE` entry, which narrows the shard to its half of the range. The child shard builds it at
-    /// once. The parent returns `None` until the child has applied its own `SPLIT_TAKE`.
+    /// Writes to `payload` the `SPLIT_TAKE` entry, which narrows the shard to its half of the hash range. In the child
+    /// shard, this succeeds at once. In the parent, it returns `None` until the child has applied its own `SPLIT_TAKE`.
     fn take(
         &mut self,
         replica: &Replica,

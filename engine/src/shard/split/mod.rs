@@ -1,9 +1,13 @@
 //! A shard's part in an online split: the shard pauses and resumes when its state machine does, and its leader proposes
 //! the split's log entries.
 //!
+//! A split moves half of the hash range of a shard, the *parent*, to a new shard, the *child*. The *cut* is the `SPLIT`
+//! entry, at which their logs part.
+//!
 //! # How it works
 //!
-//! 1. **Prepare.** Each replica of the parent feeds a replica of the child on its own node (`replica/feed`). The parent serves.
+//! 1. **Prepare.** Each replica of the parent copies its state and log to a replica of the child on its own node
+//!    (`replica/feed`). The parent keeps serving.
 //! 2. **Cut.** Once the child of every voter is durable and has nearly caught up, the leader proposes `SPLIT`, which names those
 //!    replicas. Applying it freezes the state, in the parent and in each child. Each child then appends its configuration
 //!    (`raft/fork.rs`), and the children elect a leader.
@@ -17,12 +21,12 @@
 //!
 //! - **There is one child.** A range is cut once, and the cut names the child's replicas by incarnation. A replica that is created
 //!   again has a new random incarnation, so it can neither vote in place of the old replica nor start a second group.
-//! - **No name has two owners.** The child serves only after the cut is committed. The parent serves nothing from the cut until it has
-//!   given the child's names up. A leader that inherits an unapplied cut serves nothing either, not even heartbeats: its clock may be
-//!   behind the child's.
-//! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can seed a child from it. The parent stays
-//!   frozen, with the same members, until the child has committed an entry of its own. By then a majority of the
-//!   child's replicas has everything up to the cut.
+//! - **No name has two owners.** The child serves only after the cut is committed. The parent serves nothing from the
+//!   cut until it has given the child's names up. A leader that inherits an unapplied cut serves nothing either, not
+//!   even heartbeats: the child may already be serving, and this leader's clock may be behind the child's.
+//! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can still initialize a
+//!   child replica from it. The parent stays frozen, with the same members, until the child has committed an entry of
+//!   its own. By then a majority of the child's replicas has everything up to the cut.
 //! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the leader that proposed the cut starts
 //!   a new term. So near caches, list cursors and waiting callers see an ordinary change of leader, in both halves.
 //!

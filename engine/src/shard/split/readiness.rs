@@ -1,10 +1,11 @@
-//! Decides when the parent's leader may propose `SPLIT`. Each parent replica reports whether the child replica on its
-//! node has caught up. The leader collects these reports, and throttles client writes while a child lags.
+//! Decides when the leader of a splitting shard (the parent) may propose `SPLIT`. Each parent replica copies its state
+//! and log to a replica of the new shard (the child) on its node, and reports whether that child has caught up. The
+//! leader collects these reports, and throttles client writes while a child lags.
 //!
 //! Without the throttle, a child that applies entries more slowly than its parent accepts them would never be ready.
-//! The log that the parent retains for it would also outgrow its limit. So each report carries a *pressure*, a number
-//! that rises with the child's lag, and the leader uses the highest one. Each increase by one halves the allowed write
-//! rate. The pressure is capped, so writes never stop.
+//! The log that the parent retains for the child would also grow past its size limit. So each report carries a
+//! *pressure*, a number that rises with the child's lag, and the leader uses the highest one. Each increase by one
+//! halves the allowed write rate. The pressure is capped, so writes never stop.
 
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
@@ -27,8 +28,9 @@ const BURST: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(in crate::shard) struct Readiness {
     reports: BTreeMap<NodeId, (SplitReady, Time)>,
-    /// The time up to which the allowed write rate is used up. Each admitted write advances it by the time that the
-    /// write's bytes take at that rate. Writes are refused while it is more than `BURST` in the future.
+    /// The state of the write rate limiter: the time at which the writes admitted so far would finish at the allowed
+    /// rate. Each admitted write advances it by `bytes / rate`. Writes are refused while it is more than `BURST` in the
+    /// future.
     spent_until: Time,
 }
 

@@ -83,8 +83,9 @@ fn run(world: &mut World, op: &Op) {
             let g = &world.now[group as usize];
             let first = g.snapshot.0 + 1 + skip;
             let last = (first + count - 1).min(g.last());
-            // This random carry is not needed to free a segment, so it must not use the reserved space. Skip it unless
-            // ordinary entries of the same size would fit.
+            // `Op::Carry` rewrites random entries at the end of the WAL, whether or not that helps to free a segment.
+            // So it must not use the space reserved for freeing segments. Skip it unless ordinary entries of the same
+            // size would fit.
             if first <= last && world.wal.has_room(g.entries(first, last).len()) {
                 world.carry(group, first, last);
             }

@@ -186,7 +186,8 @@ fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_forei
     let write = world.write.expect("a record is pending");
     world.sync();
     // Corrupt one field of the batch header at a time, and repair the checksum. The offsets are those of the WAL id,
-    // seed, segment number, batch number and page.
+    // seed, segment number, batch number and page. Recovery must report damage if `is_damage`, and otherwise ignore the
+    // batch.
     for (field, is_damage) in [(16, false), (24, true), (32, true), (40, false), (56, true)] {
         let mut disk = world.disk.clone();
         let at = write.offset as usize;

@@ -69,8 +69,9 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
             let same_use = opened(bytes) == opened(&world.disk[slot]);
             match open_with(&disk, copies(&world.high_water_marks), 9) {
                 Err(_) => noticed += 1,
-                // Reverting the newest segment removed only its last batches. Recovery cannot detect that, because only
-                // a later batch would prove that they were synced.
+                // This success is acceptable. The file was not reused since the old copy, so restoring that copy only
+                // cut off the WAL's last batches. Recovery cannot detect that, because only a later batch would prove
+                // that they were synced.
                 Ok(_) if *slot == newest && same_use => {}
                 Ok((_, found)) => {
                     let whole = without_commit(found) == without_commit(world.now.clone());

@@ -1,7 +1,7 @@
-//! The record of what one system has acknowledged.
+//! Records the writes that one system under test has acknowledged, so that reads and deliveries can be verified.
 //!
-//! Within a sample, each key belongs to one client, and samples do not overlap. A read therefore has exactly one correct
-//! result: the key's last acknowledged write.
+//! Within a sample (one timed run of one operation), each key belongs to one client, and samples do not overlap. A read
+//! therefore has exactly one correct result: the key's last acknowledged write.
 
 use super::value::Value;
 use crate::limits::KEYS;

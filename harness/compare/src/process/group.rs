@@ -1,8 +1,8 @@
 //! The servers of one system, in a process group and a directory of their own.
 //!
-//! Dropping a [`Group`] kills the process group and removes the directory. If this program is killed or aborts, nothing
-//! is dropped. The group's leader is therefore a watchdog, which reads a pipe from this program and kills the group when
-//! the pipe closes.
+//! Dropping a [`Group`] kills the process group and removes the directory. If this program is killed or aborts, `Drop`
+//! does not run. The process group's leader is therefore a watchdog process, which reads a pipe from this program and
+//! kills the group when the pipe closes.
 
 use super::{listeners, usage};
 use crate::limits::{ATTEMPT_MAX, RETRY_PAUSE, WAIT_MAX};
@@ -54,8 +54,8 @@ impl Group {
         &self.dir
     }
 
-    /// Returns a command that runs in the group's directory. It inherits only `PATH`, because most servers also take
-    /// settings from the environment.
+    /// Returns a command that runs in the group's directory. It inherits only `PATH`. Most servers also take settings
+    /// from the environment, so the user's variables could otherwise change what is measured.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.dir).env_clear().env("HOME", &self.dir).env("LANG", "C.UTF-8");

@@ -1,7 +1,7 @@
 //! Server processes: finding their programs, starting and stopping them, and measuring their resource usage.
 //!
 //! **Invariants:** no server outlives this program, however this program ends. A server that listens on any address
-//! other than loopback is stopped before it is measured.
+//! other than loopback is stopped, and is not measured.
 
 mod group;
 mod listeners;

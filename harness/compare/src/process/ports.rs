@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The lowest port that `free_ports` returns. Its whole range is below Linux's ephemeral ports, so no outgoing
-/// connection can take a chosen port before the server binds it.
+/// The lowest port that `free_ports` returns. All `COUNT` ports from here are below Linux's ephemeral range, so no
+/// outgoing connection can take a chosen port before the server binds it.
 const FIRST: u32 = 20_000;
 const COUNT: u32 = 12_000;
 

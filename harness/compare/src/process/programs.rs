@@ -18,8 +18,8 @@ impl fmt::Display for NotInstalled {
 
 impl std::error::Error for NotInstalled {}
 
-/// Returns the first of `names` in the first directory of `PATH` that has any. A name may be a relative path, such as
-/// `../share/java/zookeeper.jar`.
+/// Searches the directories of `PATH` in order, tries each of `names` in each directory, and returns the first file
+/// found. A name may be a relative path, such as `../share/java/zookeeper.jar`.
 pub fn find(names: &[&str]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let mut files =

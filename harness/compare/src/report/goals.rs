@@ -23,8 +23,8 @@ const GOALS: [(Operation, &[System], f64); 7] = [
 pub enum Verdict {
     Met,
     Missed,
-    /// The result is incomplete: at least one of the goal's peers has no measured throughput ratio, and no measured
-    /// ratio is below the goal.
+    /// The result is incomplete. Tercet meets the goal against every product that was measured, but at least one
+    /// product that the goal names has no measured throughput ratio.
     NotJudged,
 }
 
@@ -32,8 +32,8 @@ pub enum Verdict {
 #[derive(Serialize)]
 pub struct Judgement {
     pub operation: Operation,
-    /// The peer that Tercet is compared with: the fastest one with a measured ratio, or the goal's first peer if none
-    /// has a ratio.
+    /// The product that Tercet is compared with. Among the products that the goal names, it is the fastest one with a
+    /// measured throughput ratio, or the first one if none was measured.
     pub peer: System,
     pub ratio_min: f64,
     pub ratio: Option<Spread>,

@@ -47,8 +47,8 @@ pub struct Row {
     #[serde(flatten)]
     pub case: Case,
     pub per_second: Spread,
-    /// Tercet's throughput divided by a peer's, computed for each round. `System::pair` chooses the two systems. A
-    /// round is skipped if either sample had errors.
+    /// Tercet's throughput divided by the other product's, computed for each round. `System::pair` chooses the two
+    /// systems. A round is skipped if either system's sample had errors.
     pub ratio: Option<Spread>,
     pub p50_ms: f64,
     pub p99_ms: f64,

@@ -4,7 +4,7 @@
 //! on one machine.
 //!
 //! Clients connect to the leader, so that their requests need no forwarding. The exception is Tercet's Redis port. Its
-//! clients connect to the first node, which forwards commands for the shards that it does not lead.
+//! clients connect to the first node, which forwards commands for the shards that other nodes lead.
 
 mod etcd;
 mod nats;

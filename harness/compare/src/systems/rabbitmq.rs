@@ -1,7 +1,8 @@
 //! RabbitMQ with three nodes and one quorum queue.
 //!
-//! Each client has a channel. A publisher waits for each confirm. A consumer has a prefetch of 1, so its next delivery
-//! follows its acknowledgement, for which AMQP has no reply.
+//! Each client has a channel. A publisher waits for each confirm. AMQP has no reply to a consumer's acknowledgement.
+//! But a consumer has a prefetch of 1, so it gets its next message only after the broker has processed that
+//! acknowledgement.
 //!
 //! The nodes use a private Erlang port mapper (epmd) in the same process group. The default one would listen on every
 //! interface and outlive the run.
@@ -28,8 +29,8 @@ const INSTALL: NotInstalled = NotInstalled(
     "Install rabbitmq-server from conda-forge or Debian, and put it and `epmd` in PATH.",
 );
 
-/// The candidate paths of the start script, as Debian and conda-forge install it. The wrapper in `PATH` comes last,
-/// because it uses the system-wide account or directory.
+/// The candidate paths of RabbitMQ's start script, relative to a directory in `PATH`, as Debian and conda-forge install
+/// it. The plain `rabbitmq-server` comes last, because it is a wrapper that uses the system-wide account or directory.
 const SCRIPTS: [&str; 3] = [
     "../lib/rabbitmq/bin/rabbitmq-server",
     "../lib/rabbitmq/sbin/rabbitmq-server",

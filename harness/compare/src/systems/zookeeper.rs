@@ -1,7 +1,8 @@
 //! ZooKeeper with three servers.
 //!
-//! A read is `sync` and `getData`, sent together. That is the strongest read that ZooKeeper offers. A lock pair follows
-//! its lock recipe: create an ephemeral sequential node, list the siblings to see that it is first, and delete it.
+//! A read is `sync` and `getData`, sent together. That is the strongest read that ZooKeeper offers. Locks follow
+//! ZooKeeper's recipe. To acquire, a client creates an ephemeral sequential node, and lists the siblings to check that
+//! its node is first. To release, it deletes the node.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::load::{Session, Value};

@@ -9,10 +9,11 @@ struct KeyState {
     stamp: u64,
 }
 
-/// Checks reads and writes of cache keys, by key index. Every value carries a stamp that is unique within the run.
+/// Checks reads and writes of cache keys, which are identified by index. Every written value contains a *stamp*, a
+/// number that is unique within the run and so identifies the write.
 ///
-/// Operations may be concurrent. The `floor` of an operation is the highest version that was acknowledged before it
-/// began.
+/// Operations may be concurrent. The `floor` of an operation is the key's highest version that any reply had shown when
+/// the operation began.
 pub struct CacheCheck {
     states: Vec<KeyState>,
 }
@@ -37,7 +38,7 @@ impl CacheCheck {
     /// Checks the acknowledgement of a put. `floor` is the key's highest known version when the put began.
     ///
     /// # Errors
-    /// `version-not-rising` when its version is not above what was acknowledged before it began.
+    /// `version-not-rising` if `version` is not above `floor`.
     pub fn put(&mut self, key: u32, floor: u64, version: u64, stamp: u64) -> Result<(), Violation> {
         self.learn(key, version, stamp)?;
         if version <= floor {
@@ -50,8 +51,8 @@ impl CacheCheck {
     /// Checks the reply to a get. `floor` is the key's highest known version when the get began.
     ///
     /// # Errors
-    /// `stale-read` if the version is below `floor`. It also fails if the version and stamp contradict an earlier
-    /// reply.
+    /// `stale-read` if the version is below `floor`. It also fails if an earlier reply paired versions and values
+    /// differently. `stamp` is the unique number in the value.
     pub fn got(&mut self, key: u32, floor: u64, version: u64, stamp: u64) -> Result<(), Violation> {
         if version < floor {
             let text = format!("key {key}: a get gave version {version} after version {floor}");

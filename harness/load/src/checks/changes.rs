@@ -20,7 +20,8 @@ impl<'a> ChangeCheck<'a> {
         ChangeCheck { written, next: 0, unsure, last: 0 }
     }
 
-    /// Checks a received change. Returns the index of its write, or `None` for a write with an unknown outcome.
+    /// Checks a change that the watcher received, whose version is `number`. Returns the index in `written` of the
+    /// write that caused it, or `None` if the change is attributed to a write with an unknown outcome.
     ///
     /// # Errors
     /// `change-twice` if this or a later change was already received, `change-missed` if an earlier one was skipped,

@@ -38,7 +38,8 @@ impl CycleCheck {
         self.closed += 1;
     }
 
-    /// Checks the refusal of transaction `who` as a deadlock victim.
+    /// Checks that the server was right to choose transaction `who` as a deadlock victim. `pair` identifies the two
+    /// transactions that the workload makes wait for each other.
     ///
     /// # Errors
     /// `deadlock-without-circle` if the pair was not deadlocked, `deadlock-wrong-victim` if the other transaction is
@@ -73,7 +74,8 @@ impl CycleCheck {
         self.pairs[pair as usize] = Cycle::Left;
     }
 
-    /// Checks the timeout of an acquire that one of the pair's transactions made.
+    /// Checks an acquire that timed out in one of the two transactions of `pair`. The server must break a deadlock
+    /// between them before any timeout.
     ///
     /// # Errors
     /// `deadlock-stayed` if the two transactions were still deadlocked at the timeout.

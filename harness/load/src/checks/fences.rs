@@ -44,7 +44,8 @@ impl FenceCheck {
         FenceCheck { highest: vec![Default::default(); names], grants: 0, writes: 0, late: 0 }
     }
 
-    /// Checks a write's fencing token, and returns whether the write is accepted or refused as late.
+    /// Checks a write to the resource that lock `name` protects. Returns `Written::Late` if an earlier write had a
+    /// higher fencing token than `fence`, and otherwise accepts the write.
     ///
     /// # Errors
     /// `fence-twice` if another grant has written with the same fencing token.
@@ -64,7 +65,8 @@ impl FenceCheck {
         Ok(Written::Taken)
     }
 
-    /// Checks what the author of a refused write reports about its lock.
+    /// Checks that a client knows that it has lost its lock, after `write` refused its fencing token as outdated.
+    /// `belief` is the client's own view.
     ///
     /// # Errors
     /// `late-holder` if the writer claims to hold the lock, although another holder has since written with a higher

@@ -1,8 +1,8 @@
-//! Checks that the messages of a group are delivered in order, to one consumer at a time, and never redelivered without
-//! cause.
+//! Checks that the messages of a queue's message group are delivered in order, and to one consumer at a time. A message
+//! may be redelivered only after its previous delivery could have ended, for example by a nack or a timeout.
 //!
-//! A consumer may report a delivery long after it ended, so deliveries are ordered by delivery number, not by the time
-//! of the report.
+//! A consumer may report a delivery to this checker long after it ended. So the deliveries of a message are ordered by
+//! the server's delivery number, not by the time of the report.
 
 use super::Violation;
 
@@ -70,7 +70,8 @@ impl GroupCheck {
     /// # Errors
     /// `group-out-of-order` or `group-in-two-hands` if the group's previous message has not been acked.
     /// `message-doubled` if the message was queued twice. `message-twice`, `message-after-ack` or `message-again-early`
-    /// for a redelivery without cause.
+    /// for a redelivery that repeats a delivery number, follows a successful ack, or comes before the previous delivery
+    /// could have ended.
     pub fn delivered(&mut self, now_ms: u64, it: Handed) -> Result<(), Violation> {
         let Message { last, is_gone, .. } = self.messages[it.place];
         if last.is_none_or(|last| last.delivery < it.delivery) {

@@ -1,7 +1,8 @@
-//! Mutual exclusion for a lock that has a TTL and no fencing token, as Redis clients use it.
+//! Checks mutual exclusion for a lock that has a TTL and no fencing token, as Redis clients use it.
 //!
-//! A holder can rely on the lock from the arrival of its grant. It stops relying on it when it sends the release, or one TTL after
-//! it sent its last successful acquire or extension. Those periods must not overlap. All holders must read the same clock.
+//! A *lease* is the period in which a holder can rely on the lock. It starts when the grant arrives. It ends when the
+//! holder sends the release, or at the latest one TTL after the holder sent its last successful acquire or extension.
+//! Leases must not overlap. All holders must read the same clock.
 
 use super::Violation;
 use std::collections::BTreeMap;

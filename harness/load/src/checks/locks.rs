@@ -67,8 +67,8 @@ impl LockCheck {
     /// Checks a grant.
     ///
     /// # Errors
-    /// `lock-overlap` if it conflicts with a current claim, and `fence-not-rising` if its fencing token is not above
-    /// the lock's previous one. The tokens of concurrent shared grants may arrive in any order.
+    /// `lock-overlap` if it conflicts with a grant that is still held, and `fence-not-rising` if its fencing token is
+    /// not above the lock's previous one. The tokens of concurrent shared grants may arrive in any order.
     pub fn granted(&mut self, grant: Grant) -> Result<(), Violation> {
         assert!(grant.holder != 0, "holder 0 means nobody");
         let claim = &mut self.claims[grant.name as usize];

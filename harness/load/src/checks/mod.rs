@@ -12,13 +12,15 @@
 //! - [`CycleCheck`]: the youngest transaction of a deadlock cycle is its only victim.
 //! - [`QueueCheck`]: each acknowledged push is delivered, never twice under one delivery number, and never after its
 //!   ack.
-//! - [`GroupCheck`]: the same for many threads, and a message group is delivered in order, to one consumer at a time.
+//! - [`GroupCheck`]: like `QueueCheck`, for many threads. It also checks that a message group is delivered in order, to
+//!   one consumer at a time.
 //! - [`CacheCheck`]: no read is stale, a version has one value, and a write is applied once.
 //! - [`SeenCheck`]: no read is stale, across many threads.
-//! - [`RisingCheck`]: no read is stale, across processes that read too often to report each read.
+//! - [`RisingCheck`]: no read is stale, across processes. Each process checks its own reads, because they are too
+//!   frequent to send to one checker.
 //! - [`ChangeCheck`]: a watcher receives every change once, in order.
 //! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied once.
-//! - [`lists_its_grant`]: a session can find the token of each lock that it holds.
+//! - [`lists_its_grant`]: a session's list of grants includes each lock that it holds.
 //! - [`LeaseCheck`]: a lock with a TTL and no fencing token never has two holders.
 //! - [`RegisterCheck`]: an acknowledged write is never lost, and a refused one is never applied.
 //!

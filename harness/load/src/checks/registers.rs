@@ -3,7 +3,8 @@
 use super::Violation;
 use std::collections::BTreeSet;
 
-/// A register to which every value is written at most once. The value 0 means that it is absent.
+/// Checks the reads of a register (one stored number). No two writes have the same value, so a value identifies its
+/// write. The value 0 means that the register does not exist.
 ///
 /// A write with an unknown outcome may be applied once, at any later time, even after newer writes.
 #[derive(Default)]

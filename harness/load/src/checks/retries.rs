@@ -54,8 +54,8 @@ impl CounterCheck {
     }
 }
 
-/// A [`QueueCheck`] for pushes with idempotency keys and one consumer. It also checks that a message keeps one id, and
-/// is redelivered until the consumer acks it.
+/// Extends [`QueueCheck`] for a queue with one consumer, whose pushes are retried with idempotency keys. It also checks
+/// that a message always has the same id despite the retries, and is redelivered until the consumer acks it.
 pub struct PushCheck {
     queue: QueueCheck,
     ids: BTreeMap<u64, String>,

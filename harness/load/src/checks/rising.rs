@@ -27,8 +27,8 @@ pub struct RisingCheck<'a> {
 }
 
 impl<'a> RisingCheck<'a> {
-    /// Creates a checker that stores its state in `numbers`, two elements per key. Both are 0 for a key that was never
-    /// written.
+    /// Creates a checker that stores its state in `numbers`. The first half has each key's highest number known to be
+    /// written, and the second half its highest attempted number. Both are 0 for a key that was never written.
     pub fn new(numbers: &'a [AtomicU64]) -> RisingCheck<'a> {
         let (known, attempted) = numbers.split_at(numbers.len() / 2);
         assert_eq!(known.len(), attempted.len(), "each key has two numbers");

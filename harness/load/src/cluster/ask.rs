@@ -89,7 +89,8 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// Connects to a node and sends `Hello` to its engine with index `engine`. Every wait lasts at most `wait_max`.
+    /// Connects to a node and sends `Hello` to its engine with index `engine`. `wait_max` is the timeout of each socket
+    /// operation.
     ///
     /// # Errors
     /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
@@ -353,7 +354,7 @@ impl Ask {
     }
 }
 
-/// Returns the status code of `GET path`. Each wait lasts at most `wait_max`.
+/// Returns the status code of `GET path`. `wait_max` is the timeout of each socket operation.
 ///
 /// # Errors
 /// If the connection fails or times out, or the response is not HTTP.

@@ -1,10 +1,12 @@
-//! Nodes in containers, from the released image and with the hardening of the compose files.
+//! Runs a benchmark's nodes in Docker containers, from the release image and with the same security options as the
+//! compose files.
 //!
 //! # How it works
 //!
-//! The command prefix of each node's [`Home`] is `docker run`, which stays in the foreground and forwards signals. So a
-//! [`Cluster`] starts and stops these nodes like local ones. They share an internal network, which the host can reach.
-//! Their data is in the same directory as that of local nodes, so both are measured on the same disk.
+//! A node's [`Home`] can put a command in front of `tercetd`. Here that command is `docker run`, which stays in the
+//! foreground and forwards signals. So a [`Cluster`] starts and stops these nodes like local ones. They share an
+//! internal network, which the host can reach. Their data is in the same directory as that of local nodes, so both are
+//! measured on the same disk.
 //!
 //! # Left out
 //!

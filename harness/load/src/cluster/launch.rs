@@ -1,7 +1,8 @@
 //! Starts a `tercetd` that exits when this process does.
 //!
-//! Only the child can request a parent-death signal, and code between fork and exec is unsafe in Rust. So the child is
-//! `tercet-bench` itself, with a hidden command that requests the signal, sets its CPU affinity, and execs `tercetd`.
+//! Linux can signal a child when its parent dies, but the child must request that itself. Doing so between fork and
+//! exec would need `unsafe`. So the child starts as `tercet-bench`, with a hidden command that requests the signal,
+//! sets the CPU affinity, and then execs `tercetd`.
 
 use rustix::process::Signal;
 use std::fs::File;
@@ -28,7 +29,7 @@ pub struct Launch {
 
 impl Launch {
     /// Starts the program. `launcher` is the path of `tercet-bench`. If it is given, the program is started through the
-    /// hidden `__launch` command, which pins it to its CPUs and makes it exit with this process.
+    /// hidden `__launch` command, which pins the program to `self.cpus` and makes it exit with this process.
     ///
     /// # Errors
     /// When the program or the log can't be opened.

@@ -156,8 +156,8 @@ impl Cluster {
         }
         let since = Instant::now();
         for node in 1..=cluster.config.nodes {
-            // This node may fail to become ready because another node has exited. So check for exits before returning
-            // this node's error: the exited node's log has the cause.
+            // `node` may fail to become ready because another node has exited. So check all nodes for exits before
+            // returning the error in `ready`: the exited node's log has the cause.
             let ready = cluster.wait_ready(node);
             (1..=cluster.config.nodes).try_for_each(|other| cluster.check(other))?;
             ready?;
@@ -251,8 +251,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node with SIGTERM and returns its exit status. After [`STOP_MAX`], kills it with SIGKILL and returns
-    /// `None`.
+    /// Stops a node with SIGTERM and returns its exit status. If it still runs after [`STOP_MAX`], kills it with
+    /// SIGKILL and returns `None`.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if signalling the node or waiting for its exit fails.
@@ -482,8 +482,8 @@ impl Cluster {
         &self.config.data_dir
     }
 
-    /// Returns, for each node, the longest CPU time that any core spent on one slice of a snapshot, in milliseconds. A
-    /// core encodes a snapshot in slices, and serves no requests during one.
+    /// Returns each node's longest stall due to a snapshot, in milliseconds of CPU time. A core encodes a snapshot in
+    /// small steps, and serves no requests during a step. The stall is the longest step on any core.
     pub fn snapshot_stalls_ms(&self) -> Vec<f64> {
         let of_node = |node: &Process| {
             let status = self.status(node.node)?;

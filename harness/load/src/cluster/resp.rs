@@ -45,7 +45,8 @@ impl Resp {
         Ok(self.pipeline(&[command])?.remove(0))
     }
 
-    /// Sends all commands, and then reads their replies, which must fit into the socket's buffers.
+    /// Sends all commands, and then reads their replies. Nothing is read while sending, so the replies must fit into
+    /// the socket's buffers.
     ///
     /// # Errors
     /// As for [`Resp::call`].

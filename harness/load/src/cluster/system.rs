@@ -20,8 +20,8 @@ pub const CLIENTS_PORT: u16 = 7400;
 
 /// Sends a signal to a process. It is no error if the process has exited.
 ///
-/// After SIGSTOP, this waits until the process has stopped. The kernel delivers the signal to one thread, and the other
-/// threads keep running until that thread is scheduled.
+/// After SIGSTOP, this waits until the process has stopped. Sending is not enough: the kernel delivers the signal to
+/// one thread, and the other threads keep running until that thread is scheduled.
 pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     let pid = Pid::from_child(child);
     let mut sent = kill_process(pid, signal);

@@ -1,8 +1,9 @@
-//! Measures a backlog far larger than memory: its fill and drain rates, its memory and disk use, and the restart time.
+//! Measures a queue backlog far larger than memory: its fill and drain rates, its memory and disk use, and the restart
+//! time.
 //!
 //! Every shard has the same number of queues, each driven by one thread. A queue's first message is delayed until the
-//! end, to check that an old message does not prevent disk space from being reclaimed. All others must arrive in order,
-//! and every byte is compared.
+//! end, to check that an old message does not prevent disk space from being reclaimed. All other messages must arrive
+//! in order, with exactly the bytes that were sent.
 
 use super::{CrowdError, Figure, name_in};
 use crate::cluster::usage::disk_bytes;

@@ -1,4 +1,5 @@
-//! Measures the time from the acquire that completes a deadlock cycle to the refusal of its victim.
+//! Measures the time from the acquire that completes a deadlock cycle until the server breaks the cycle by refusing one
+//! transaction's acquire.
 //!
 //! As a baseline, the same thread times a plain write before each single-shard deadlock. Both measurements follow a
 //! pause of the same length, so sleeping cores and stalls of the host affect them alike.

@@ -1,4 +1,5 @@
-//! Measures the write of a key that a thousand near caches hold.
+//! Measures the latency of writing a key that a thousand near caches hold. The write waits until all of them have
+//! dropped the key.
 //!
 //! Each near cache is the client's real [`CachedEntries`], with its own lease and requests. One thread drives them all
 //! over one connection, so the result excludes the time to wake a thousand threads. The load scenario `invalidation`

@@ -1,6 +1,7 @@
-//! Measures a rolling restart from a client that writes in an open loop and holds a lock in each shard.
+//! Measures how a rolling restart affects a client that writes at a fixed rate and holds a lock in each shard.
 //!
-//! Each node is stopped with SIGTERM and started again. The next one follows as soon as `/readyz` allows it.
+//! Each node is stopped with SIGTERM and started again. The next node is stopped as soon as the restarted node's
+//! `/readyz` returns 200.
 
 use super::{CrowdError, Figure, ms_since, name_in};
 use crate::cluster::Cluster;
@@ -41,8 +42,8 @@ pub fn restarts(cluster: &mut Cluster, limits: RestartLimits) -> Result<Vec<Figu
     let (patient, client) =
         (config.clone().connect()?, config.deadline(limits.deadline).connect()?);
     let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
-    // Warm up each shard with `patient`, which has the default deadline. A new cluster takes a moment to raise its
-    // feature level, and that wait must not count against `limits.deadline`.
+    // Warm up each shard through the client `patient`, which has the default deadline. The first lock calls wait until
+    // the new cluster has raised its feature level, and that wait must not count against `limits.deadline`.
     names.iter().try_for_each(|it| patient.lock(it).acquire().wait()?.release().wait())?;
     let guards: Vec<_> =
         names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;

@@ -1,7 +1,8 @@
 //! Compares the pause in writes during a shard split with the pause during a failover of the same cluster.
 //!
-//! All data is in shard 0, which is split first. The measurement ends when the cluster's layout shows that split.
-//! Shards 2 and 3 are the unaffected baseline. Shard 1 is excluded because it splits next.
+//! The benchmark doubles the shard count from 4 to 8, and the shards split in order. All data is in shard 0, and the
+//! measurement ends when the cluster's layout shows that shard 0 has split. Shards 2 and 3 show the effect on shards
+//! that are not splitting. Shard 1 is excluded because it splits next.
 
 use super::restarts::write;
 use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ms_since, name_in, percentile};
@@ -21,9 +22,9 @@ const WRITE_EVERY: Duration = Duration::from_millis(2);
 const QUIET: Duration = Duration::from_secs(1);
 /// The time allowed after a restart for leadership to return to the preferred node.
 const REBALANCE_TIME: Duration = Duration::from_secs(7);
-/// The lowest value of the limit on write pauses in the shards that are not being split, in milliseconds. To allow for
-/// a noisy host, the actual limit is the larger of this value and twice the longest pause in a run without a split. The
-/// rolling restart benchmark uses the same value.
+/// A write pause of up to this many milliseconds is always accepted in the shards that are not being split. To allow
+/// for a noisy host, so is a pause of up to twice the longest one in a run without a split. The rolling restart
+/// benchmark uses the same value.
 const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
 const SPLIT_MAX: Duration = Duration::from_secs(600);

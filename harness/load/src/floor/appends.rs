@@ -17,10 +17,11 @@ pub struct Appends {
     pub p99_us: f64,
 }
 
-/// Runs `count` concurrent appenders for `length`. Each append writes `bytes` bytes after a `pause`.
+/// Measures durable appends for the duration `length`, with `count` threads that each write their own WAL under `dir`.
+/// Each append writes `bytes` bytes after a `pause`.
 ///
 /// # Errors
-/// When a ring or the disk fails.
+/// When an I/O ring or the disk fails.
 pub fn measure(
     dir: &Path,
     count: u32,

@@ -1,11 +1,11 @@
-//! The floor: the best latency and rate that the hardware allows, from a loopback echo and a durable append in the same
-//! run.
+//! Measures the *floor*: the best latency and rate that the hardware allows, against which a benchmark's results are
+//! compared. It is derived from a loopback echo and a durable append, both measured in the benchmark's own run.
 //!
 //! # How it works
 //!
-//! - **Echo** ([`echo`]): frames of the scenario's sizes go to a thread that only replies, through the ring code of the
-//!   server and the generator. The rate is measured with the scenario's connections and depth, and the p50 with one
-//!   request at a time.
+//! - **Echo** ([`echo`]): frames of the scenario's sizes go to a thread that only replies, through the same I/O code
+//!   that the server and the load generator use. The rate is measured with the scenario's connections and depth, and
+//!   the p50 with one request at a time.
 //! - **Append** ([`appends`]): one appender per node writes to the nodes' disk concurrently, with the real WAL writer.
 //!   The p50 is that of one record. The rate is that of the largest possible sync: one record for every request in
 //!   flight.
@@ -14,8 +14,8 @@
 //! floor rate is the smaller of the two rates. A read's floor is the echo.
 //!
 //! If a scenario pauses between requests, the CPUs and the disk enter sleep states, so its floor p50 is also measured
-//! with such pauses. That figure and the host's [`stalls`] only help to explain results. Ratios use the floor without
-//! pauses.
+//! with such pauses. That figure and the host's [`stalls`] only help to explain results. The reported ratios of result
+//! to floor use the floor without pauses.
 //!
 //! # Left out
 //!
@@ -104,7 +104,7 @@ impl FloorMeter {
     /// Returns the best rate and latency that the hardware allows for a scenario.
     ///
     /// # Errors
-    /// When the ring or the disk fails.
+    /// When the I/O ring or the disk fails.
     pub fn of(
         &mut self,
         scenario: Scenario,
@@ -139,11 +139,11 @@ impl FloorMeter {
         Ok(floor)
     }
 
-    /// Detects periods in which the whole host stops running, while `processors` CPUs are kept busy and all appenders
-    /// write.
+    /// Detects periods in which the whole host stops running, under a load like a benchmark's: `processors` CPUs are
+    /// kept busy, and one thread per node appends to the disk.
     ///
     /// # Errors
-    /// When the ring or the disk fails.
+    /// When the I/O ring or the disk fails.
     pub fn stalls(&self, processors: usize) -> io::Result<Stalls> {
         let (FloorMeter { dir, nodes, writer, length, .. }, begun) = (self, Instant::now());
         let append =
@@ -168,7 +168,7 @@ impl FloorMeter {
     /// Measures a loopback echo server with the given connection count, pipeline depth and frame sizes.
     ///
     /// # Errors
-    /// When the ring fails.
+    /// When the I/O ring fails.
     pub fn echo(
         &mut self,
         connections: usize,

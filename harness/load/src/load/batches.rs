@@ -1,12 +1,14 @@
-//! Slots that send, receive and ack messages in batches. A slot is one pipeline position of a connection.
+//! The load generator's queue scenarios that send, receive and ack messages in batches. Each connection has one *slot*
+//! for each request that it can have in flight.
 //!
 //! A slot sends a batch, then receives and acks the same number of messages, so the queue neither grows nor runs dry.
-//! Paced scenarios differ: even-numbered connections only send, with random pauses, and odd-numbered ones only consume.
+//! Paced scenarios (`Scenario::is_paced`) differ: even-numbered connections only send, with random pauses, and
+//! odd-numbered ones only consume.
 //!
 //! Each payload carries its send time, from which the receiver computes the dwell time: the time from send to delivery.
 //!
-//! The scenarios use plain queues, not topics. A message group therefore has one message in flight, as it would in a
-//! topic with the default policy.
+//! The scenarios use plain queues, not topics. A plain queue delivers one message of a message group at a time, as does
+//! a topic with the default policy.
 
 use super::LoadConfig;
 use super::core::Core;

@@ -31,8 +31,8 @@ impl Ciphers {
         bytes: &mut Vec<u8>,
     ) -> io::Result<()> {
         let Some(session) = &mut self.sessions[conn] else { return streams.send(conn, bytes) };
-        // Encrypt only when the ring can accept the ciphertext at once. That leaves the shared buffer empty for the
-        // next connection, and makes TLS records as large as possible.
+        // Encrypt only when `streams` can take the ciphertext at once. All connections share `self.ciphertext`, so it
+        // must be left empty. Letting the plaintext accumulate meanwhile also makes TLS records as large as possible.
         if bytes.is_empty() || !streams.can_send(conn) {
             return Ok(());
         }

@@ -22,8 +22,8 @@ const MESSAGES_EXPECTED: usize = 4 << 20;
 const FILL_SLOTS: usize = 512;
 /// The maximum number of requests in flight per connection while keys are preloaded.
 const FILL_DEPTH_MAX: usize = 64;
-/// The capacities of a session's two call windows, which limit its unanswered calls. The first is for ordinary calls,
-/// and the second for calls that may wait for a lock.
+/// The sizes of a session's two *windows*. A window limits how far a new sequence number may be ahead of the oldest
+/// unanswered call. The first is for ordinary calls, and the second for calls that may wait for a lock.
 const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
 /// The phase of a load generator run.
@@ -295,8 +295,8 @@ impl Core {
         self.take_sequence(index);
     }
 
-    /// Sends a slot's request. A write first takes a sequence number from its session's window; if the window is full,
-    /// the slot is parked until there is room.
+    /// Sends the request of slot `index`. A write first takes a sequence number from its session. If that number would
+    /// be too far ahead of the oldest unanswered call (`WINDOW_SIZES`), the slot waits in `waiting` instead.
     pub fn take_sequence(&mut self, index: u32) {
         let at = usize::from(self.uses_wait_window(self.slots[index as usize].step));
         let slot = &mut self.slots[index as usize];
@@ -396,8 +396,8 @@ impl Core {
         }
     }
 
-    /// Resumes each slot in `waiting` that can now continue, because its session's window has room or its retry delay
-    /// or pause has ended.
+    /// Resumes each slot in `waiting` that can now continue. Either its session can issue a sequence number again, or
+    /// its retry delay or pause has ended.
     pub fn retry_waiting(&mut self) {
         let mut at = 0;
         while at < self.waiting.len() {

@@ -1,4 +1,5 @@
-//! The keys of a load, and self-describing values.
+//! The keys of a load, and the format of its cache values and message payloads. Each value says which key or message it
+//! belongs to, so that a reader can verify it.
 //!
 //! ```text
 //!  at        size  field
@@ -19,8 +20,8 @@ const TWICE_BYTES: usize = MARKS_BYTES + 8;
 pub struct Dataset {
     /// The cache keys that the load reads and writes.
     pub keys: Keys,
-    /// The run's random id. It is included in every message, and is the starting value of the counter that identifies
-    /// writes.
+    /// The run's random id. It is included in the payload of every queue message. It is also the initial value of
+    /// `stamps`, the counter that gives each cache write a unique id.
     pub run: u64,
     payload: Vec<u8>,
     stamps: u64,

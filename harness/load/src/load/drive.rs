@@ -145,8 +145,9 @@ impl Drive<'_> {
         self.router.ask(Job { conn, lane: it.lane, sessions: ids.collect() });
     }
 
-    /// Handles the router's result for a reconnect. If a session has ended or may have expired, replaces the session
-    /// and requests another connection. Otherwise resumes the load on the new socket.
+    /// Handles the result of a reconnect by the router thread. If one of the connection's sessions has ended or may
+    /// have expired, replaces that session and reconnects again, because new sessions are opened only while connecting.
+    /// Otherwise resumes the load on the new socket.
     fn attach(&mut self, found: Found) -> Result<(), LoadError> {
         self.core.now_ns = self.clock();
         let ended = match found.stream {

@@ -1,5 +1,5 @@
-//! A noisy tenant. It sends cache reads at a fixed rate on one connection, and ignores the retry delay in `busy`
-//! errors.
+//! Simulates a tenant that floods the cluster. It sends cache reads at a fixed rate on one connection, and ignores the
+//! retry delay in `busy` errors.
 
 use super::names::Names;
 use super::router::{leader, topology};

@@ -1,4 +1,5 @@
-//! The choice of locks for each slot, and transactions that take several locks.
+//! Chooses the locks that the load generator acquires, and runs its transactions that take several locks. A *slot* is
+//! one of a connection's concurrent callers, with at most one request in flight.
 //!
 //! | scenario | names | a slot takes |
 //! |---|---|---|
@@ -20,8 +21,8 @@ use super::{LoadConfig, Owners};
 use crate::scenario::{Scenario, Span, Step};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The number of lock names per slot in [`Scenario::Multilock`]. The names grow with the slot count, so that contention
-/// is the same at every pipeline depth.
+/// The number of lock names that each request slot adds to the shared pool in [`Scenario::Multilock`]. The pool grows
+/// with the slot count, so that contention is the same at every pipeline depth.
 ///
 /// With fewer names, most slots would hold one lock while waiting for another, and a deeper pipeline would lower the
 /// throughput.
@@ -87,9 +88,9 @@ pub(super) fn note() -> Vec<u8> {
 }
 
 impl Core {
-    /// Returns true if `step` takes its sequence number from the session's separate window for waiting calls. That
-    /// applies to acquires on behalf of a transaction, as in the client library. The separate window keeps a long wait
-    /// from blocking the session's other calls.
+    /// Returns true if `step` takes its sequence number from the session's second window, which is for calls that may
+    /// wait. That applies to acquires on behalf of a transaction, as in the client library. A window advances only when
+    /// its oldest call is answered, so a long wait in the ordinary window would block the session's other calls.
     #[inline]
     pub(super) fn uses_wait_window(&self, step: Step) -> bool {
         match step {

@@ -1,15 +1,15 @@
-//! The load generator: one thread drives all connections on one ring.
+//! The load generator: one thread drives all connections on one I/O ring.
 //!
 //! # How it works
 //!
-//! Connection i goes to the leader of shard i modulo the shard count, and uses only names in that shard. It has `depth`
-//! slots ([`slot`]), each with one request in flight, and one session. If slots contend for locks, each slot has its
-//! own session, because locks are reentrant within a session. `locks.rs` chooses the locks, and `batches.rs` the
-//! messages.
+//! Connection i goes to the leader of shard i modulo the shard count, and uses only names in that shard. The connection
+//! has one session and `depth` *slots* ([`slot`]). A slot repeats the scenario's *steps*, such as acquire and release,
+//! with one request in flight. If slots contend for locks, each slot has its own session, because locks are reentrant
+//! within a session. `locks.rs` chooses the locks, and `batches.rs` the messages.
 //!
-//! To follow splits, names are divided by the planned number of shards ([`Access::shards_planned`]) into *lanes*. A
-//! connection has one lane, so a split moves all of its names or none, and its sessions and sequence numbers move with
-//! them.
+//! Shards may split during a load. So names are grouped into *lanes*, one for each shard that will exist after the
+//! splits ([`Access::shards_planned`]). A connection uses one lane, so a split moves all of its names or none, and its
+//! sessions and sequence numbers move with them.
 //!
 //! - **Closed loop**: a reply starts the slot's next step. Latency counts from the send.
 //! - **Open loop**: steps start at a fixed rate in the next free slot, or late if none is free. Latency counts from the
@@ -18,12 +18,13 @@
 //! The phases are: preloading the keys, warm-up, measurement, and winding down until no slot holds anything. Then
 //! sessions are closed and queues drained ([`finish`]). The checkers run in every phase.
 //!
-//! With TLS, the router does the handshake, and the generator encrypts and decrypts the records (`ciphers.rs`).
+//! With TLS, the router (a helper thread that makes connections) does the handshake, and the generator encrypts and
+//! decrypts the records (`ciphers.rs`).
 //!
 //! The [`router`] reconnects a connection that breaks or whose node stops leading. All requests in flight are then
 //! resent with the same sequence numbers. Only a failure that no retry fixes counts as an error. A session whose TTL
-//! may have expired meanwhile is replaced by a new one, because the shard may have forgotten its replies
-//! ([`Timeouts`]).
+//! may have expired meanwhile is replaced by a new one, because the shard may have forgotten the stored replies that
+//! make resending safe ([`Timeouts`]).
 //!
 //! A slot draws its next key one operation ahead, and prefetches that key's state. All data for a step is in dense
 //! tables: [`keys`], the slots, and the checkers' rows.
@@ -130,7 +131,7 @@ pub struct Access<'a> {
     /// True if [`clients::library::write_keys`] has written the keys, so that the load need not write them first.
     pub has_keys: bool,
     /// The highest shard count that splits may reach during the load, or 0 if no split is planned. [`Via::Wire`] needs
-    /// this count in advance.
+    /// this count in advance, to give each connection names that no split will separate.
     pub shards_planned: u32,
 }
 

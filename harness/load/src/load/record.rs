@@ -57,8 +57,9 @@ fn histogram() -> Histogram<u64> {
 impl Record {
     /// Merges the records of concurrent threads.
     ///
-    /// The merged `silence_ns_max` is the minimum over the threads. That is an upper bound for the true value, because
-    /// a period in which no thread succeeds is a gap in every thread's record.
+    /// `silence_ns_max`, the longest gap between successful operations, becomes the minimum over the threads. That is
+    /// an upper bound for the true value, because a period in which no thread succeeds is a gap in every thread's
+    /// record.
     pub fn merge(records: Vec<Record>) -> Record {
         let silence = records.iter().map(|record| record.silence_ns_max).min();
         let mut all = Record { silence_ns_max: silence.unwrap_or(0), ..Record::default() };

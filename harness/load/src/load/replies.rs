@@ -365,8 +365,8 @@ impl Core {
             self.ended_early(sessions.start);
         }
         let now_ns = self.now_ns;
-        // `end_sessions` tests a session once for each slot that uses it. The condition skips a session that was just
-        // replaced, which has `alive_ns == now_ns`.
+        // The condition on `alive_ns` keeps a session from being replaced twice. `end_sessions` visits a session once
+        // for each slot that uses it, and a session that it has just replaced has `alive_ns == now_ns`.
         self.end_sessions(conn, Code::SessionUnknown.slug(), |it| it.alive_ns < now_ns)
     }
 

@@ -38,8 +38,8 @@ pub struct Found {
     pub stream: Option<(Socket, u32)>,
 }
 
-/// The handle of the router thread, with its job and result queues. Both queues are bounded by the number of
-/// connections.
+/// The handle of the router thread, which finds shard leaders and connects to them for the load generator. Its job and
+/// result queues are both bounded by the number of connections.
 pub struct Router {
     jobs: Option<SyncSender<Job>>,
     found: Receiver<Found>,
@@ -120,8 +120,8 @@ fn work(
             });
         }
         if pending.len() == before {
-            // No job finished in this round. The topology may have come from a partitioned node with stale leaders, so
-            // ask a different node first in the next round.
+            // No connection could be made in this round. The topology may have come from a partitioned node that lists
+            // stale leaders, so ask a different node first in the next round.
             servers.addresses.rotate_left(1);
             sleep(ROUND_EVERY);
         }

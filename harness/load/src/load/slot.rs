@@ -1,5 +1,5 @@
-//! Slots. A slot is one pipeline position of a connection. It has at most one request in flight, and keeps the state
-//! needed to resend that request.
+//! The load generator's request slots. A connection with pipeline depth N has N slots. Each slot has at most one
+//! request in flight, and keeps the state needed to resend that request.
 
 use super::Dataset;
 use super::batches::Batch;

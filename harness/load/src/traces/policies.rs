@@ -13,8 +13,8 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
         if there.contains_key(key) {
             hits += 1;
         } else if there.len() == room {
-            // Pop until an entry is current, and evict its key. Each read pushes its key again, so the heap also
-            // contains outdated entries.
+            // Evict the key whose next read is furthest in the future. Each read pushes its key onto the heap again, so
+            // skip outdated heap entries, which no longer match `there`.
             while let Some((next, key)) = order.pop() {
                 if there.get(key) == Some(&next) {
                     there.remove(key);

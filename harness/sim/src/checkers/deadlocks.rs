@@ -1,7 +1,8 @@
-//! Checks cross-shard deadlock detection. Together, the models of all shards know every current deadlock cycle.
+//! Checks cross-shard deadlock detection. The checker finds every current deadlock cycle by combining the lock waits in
+//! the reference models of all shards. It checks that:
 //!
 //! - A wait is aborted as a deadlock only if its transaction was recently the youngest member of a cycle.
-//! - Once the faults have stopped, every cycle is broken in time.
+//! - Once the faults have stopped, every cycle is broken within `BROKEN_WITHIN`.
 //!
 //! The search for a cycle starts at its youngest member and follows only older ones. It therefore finds each cycle once, together
 //! with the only wait that may be aborted.
@@ -24,8 +25,9 @@ type Call = (u32, (Id, u64));
 /// A lock wait by the youngest transaction in a deadlock cycle.
 #[derive(Clone, Copy)]
 struct CycleWait {
-    /// The time at which the wait's cycle ended, and the total time for which the shard had been unavailable by then.
-    /// `None` while the cycle exists. `check_abort` uses both to limit how late the wait may still be aborted.
+    /// `None` while the wait's deadlock cycle exists. Afterwards, the time at which the cycle ended, and the shard's
+    /// total unavailable time up to then. `check_abort` tolerates an abort shortly after the cycle has ended, and does
+    /// not count the time for which the shard was unavailable in between.
     until: Option<(Time, Duration)>,
     /// The time that the wait has spent in a cycle while there were no faults.
     calm: Duration,

@@ -1,8 +1,8 @@
 //! Checks that a leader renews every session whose heartbeat it received, whatever the client load.
 //!
 //! The leader may delay the renewal, for example during a leadership transfer or while its WAL is full. But client
-//! requests must not starve it: once the leader has applied a request that arrived `RENEWAL_DELAY_MAX` after the
-//! heartbeat, the renewal must be in its log.
+//! requests must not starve it: once the leader has applied a request that arrived at least `RENEWAL_DELAY_MAX` after
+//! the heartbeat, the renewal must be in its log.
 //!
 //! Also checks that a leader confirms no session before it has committed an entry in its own term.
 
@@ -91,8 +91,9 @@ impl Heartbeats {
             let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
             // Stop tracking the heartbeat if the session has ended, this leader no longer serves, or the session was
-            // renewed. A renewal grants 5/4 of the TTL, and the leader then skips renewals for up to 1/8 of the TTL. So
-            // a renewed session lasts at least 9/8 of its TTL beyond the heartbeat.
+            // renewed. A renewal sets the deadline 5/4 of a TTL ahead, and also covers heartbeats that arrive in the
+            // next 1/8 of a TTL. So the session counts as renewed if its deadline is at least 5/4 - 1/8 = 9/8 of a TTL
+            // after the heartbeat.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
                 self.0.remove(&key);
             } else if overtaken(shard, heard + RENEWAL_DELAY_MAX) && !is_under_way(shard, session) {

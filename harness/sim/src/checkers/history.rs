@@ -126,8 +126,8 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
 }
 
 /// Checks FIFO order within each queue and priority, for first deliveries only. Suppose that message A has a lower id
-/// than B, and that A's push was confirmed before the pop of B began. Then the pop of B must not finish before the pop
-/// of A begins.
+/// than B, and that A's push was confirmed before the pop of B began. Then A must be delivered first, so it is a
+/// violation if the pop of B finishes before the pop of A begins.
 pub fn queue_order(records: &[Record]) -> Result<(), String> {
     let pushed: BTreeMap<(u8, u64), &Record> = records
         .iter()

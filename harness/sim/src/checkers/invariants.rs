@@ -3,7 +3,7 @@
 //! - A term has at most one leader, and a node votes once in it.
 //! - All nodes agree on a committed entry: the same index has the same bytes.
 //! - An entry that a leader commits by counting replicas is from its own term, and is durable on a majority at that moment.
-//! - No leader is elected while the lease of an earlier term lasts.
+//! - No leader is elected while the leader of an earlier term still has a read lease.
 //! - An election never sets the shard's clock back.
 //! - Heartbeats are not starved by client requests ([`super::heartbeats`]).
 //! - No replica is removed while the committed membership has it as a voter.
@@ -88,8 +88,8 @@ pub(crate) struct Invariants {
     committed: [Vec<Option<u32>>; GROUPS_MAX],
     /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
-    /// The hash of the state machine's snapshot and the membership, by group and applied index. All replicas must agree
-    /// on it.
+    /// A hash that covers both the state machine's snapshot and the membership, by group and applied index. All
+    /// replicas of a group must have the same hash at the same index.
     states: BTreeMap<(GroupId, Index), u32>,
     /// Each group's committed configuration, with the highest commit index at which it was seen.
     members: [Option<(Index, Configuration)>; GROUPS_MAX],
@@ -152,8 +152,8 @@ impl Invariants {
         }
     }
 
-    /// Records a frame that a client sends: the session that it keeps alive and, for a call, its shard and sequence
-    /// number.
+    /// Records a frame that a client sends. `renews` is the session that the frame keeps alive. If the frame is a call,
+    /// `call` has its shard and sequence number.
     pub(crate) fn on_send(
         &mut self,
         now: Time,
@@ -375,8 +375,8 @@ impl Invariants {
         node: u32,
         engine: &mut Engine,
     ) -> Result<(), String> {
-        // Skip a child shard's replica until it has applied the `SPLIT` entry. Before that, its outbox and the messages
-        // that it receives belong to its parent.
+        // In a split, skip a replica of the new (child) shard until it has applied the `SPLIT` entry. Before that, it
+        // only replays the parent shard's log, so the cross-shard messages that it sends and receives are the parent's.
         let is_own = |it: &&Shard| self.splits.source(it.group(), it.applied()) == it.group();
         for shard in engine.shards().iter().filter(is_own) {
             self.outbox.on_outbox(shard)?;
@@ -564,8 +564,8 @@ impl Invariants {
         crate::model::topics::control::check_topics(&self.models)
     }
 
-    /// Applies a shard's next committed entry to its model or shadow state machine. A `SPLIT` entry also creates a copy
-    /// for the child.
+    /// Applies a shard's next committed entry to the checker's own version of that shard: the reference model, or a
+    /// copy of the real state machine (a shadow). A `SPLIT` entry also copies that version for the new shard.
     fn on_entry(
         &mut self,
         time: Time,
@@ -671,7 +671,7 @@ fn is_compared(shard: &Shard, has_shadows: bool) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;
     let every = STATES_EVERY * (1 + rows / ROWS_HALVE).next_power_of_two();
-    // Compare half as often in runs with shadow state machines, whose idempotency records and reply windows make states
-    // large.
+    // Compare half as often if `has_shadows`. In those runs, the states have many idempotency keys and stored replies,
+    // and so take longer to hash.
     shard.applied().0.is_multiple_of(if has_shadows { 2 * every } else { every })
 }

@@ -1,7 +1,7 @@
-//! Transfers queue pages between replicas.
+//! Transfers pages of queue message bodies between replicas.
 //!
-//! A replica requests the pages that it lacks, a few at a time. Another replica answers if it has the page, or knows
-//! that the page is no longer in use.
+//! A replica requests the pages that it lacks, a few at a time. The replica that it asks answers only if it has the
+//! page, or knows that the page is no longer in use.
 
 use super::{FileWork, PageStore};
 use crate::ids::{GroupId, NodeId};
@@ -103,7 +103,7 @@ impl PageStore {
     }
 
     /// True if fetching has stalled: no page has arrived for `PAGE_WAIT_MS_MAX`. Always false while pages are being
-    /// written to disk, because those writes delay further requests.
+    /// written to disk: `fetch_pages` holds requests back for those writes, so the delay may be this replica's own.
     pub(in crate::shard) fn is_starved(&self, now: Time) -> bool {
         self.saving() == 0
             && self.fetches.moved_at.is_none_or(|at| now.since(at) > millis(PAGE_WAIT_MS_MAX))

@@ -1,4 +1,5 @@
-//! A replica's store of sealed pages of message bodies: in memory within a budget, and in files.
+//! A replica's store for the bodies of queue messages. The state machine packs bodies into numbered *pages*, and hands
+//! each full (*sealed*) page to this store. The store keeps pages in memory, up to a budget, and in one file each.
 //!
 //! # How it works
 //!
@@ -14,7 +15,8 @@
 //! - If a page is [`unreadable`] on every replica, the leader removes its messages (`leader/queues/lost_pages.rs`).
 //!
 //! A restart returns to a snapshot that may refer to deleted files. That is harmless: applying an entry never reads a
-//! body, and a replica answers only once it has applied all committed entries.
+//! body, and a replica answers only once it has applied all committed entries. Those include the entries that removed
+//! the deleted files' messages.
 //!
 //! # Invariants
 //!
@@ -105,8 +107,8 @@ pub(in crate::shard) enum FileWork {
 }
 
 impl PageStore {
-    /// Drains the state machine's page events. Stores each newly sealed page, and queues each page whose usage has
-    /// fallen to be checked for deletion or rewriting.
+    /// Drains the state machine's page events. Keeps each newly sealed (full) page in memory. A page that now has fewer
+    /// bodies in use is added to `shrunk`, to be checked later for deletion or rewriting.
     #[inline]
     fn take_updates(&mut self, updates: &mut Vec<PageEvent>) {
         while let Some(it) = updates.pop() {
@@ -218,8 +220,9 @@ impl PageStore {
         }
     }
 
-    /// Reconciles the store with a new state, whose message bodies are listed in `bodies`. Queues every stored page to
-    /// be checked for deletion or rewriting. Starts to fetch the pages that the state needs and the store lacks.
+    /// Adapts the store to a different state machine state, such as one restored from a snapshot. `bodies` lists the
+    /// pages that this state uses. Starts to fetch those that the store lacks, and queues every stored page to be
+    /// checked for deletion or rewriting.
     pub(in crate::shard) fn reconcile(&mut self, bodies: &Bodies, now: Time) {
         self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
         let lacking = bodies.pages_from(0).filter(|page| !self.has(*page) || self.lacks(*page));

@@ -1,4 +1,4 @@
-//! The generator's basic scenarios, run through the [`library`] or over [`http`].
+//! The load generator's basic scenarios, run through the [`library`] or over [`http`].
 //!
 //! # How it works
 //!
@@ -6,8 +6,9 @@
 //! thread with `depth` workers. At depth 1 the thread blocks on each call; at a greater depth its workers are tasks of a
 //! single-threaded executor. All library workers share one `Client`. Each HTTP worker has its own connection and session.
 //!
-//! Worker i uses only names in shard i modulo the shard count, as the generator's connection i does, so both put the same
-//! load on the nodes. They also use the same keys and value format, so each can read what the other wrote.
+//! Worker i uses only names in shard i modulo the shard count, like connection i of the raw-frame generator
+//! (`Via::Wire`), so both kinds of load put the same work on the nodes. They also use the same keys and value format,
+//! so each can read what the other wrote.
 //!
 //! # Invariants
 //!

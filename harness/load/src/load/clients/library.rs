@@ -41,7 +41,8 @@ pub(super) enum Received {
     Entry(client::Entry),
 }
 
-/// Writes the `keys` keys of the cache scenarios, so that later loads can set [`Access::has_keys`].
+/// Writes the keys that the cache scenarios use; `keys` is their number. Later loads can then set [`Access::has_keys`]
+/// to skip writing them.
 ///
 /// # Errors
 /// The error of the first write that failed.

@@ -1,4 +1,5 @@
-//! Loads that go through the client library, which implements near caches and watches and has its own threads.
+//! Loads that go through the client library, instead of sending raw frames. Near caches and watches can be measured
+//! only this way, because the library implements them.
 //!
 //! | scenario | what it does |
 //! |---|---|

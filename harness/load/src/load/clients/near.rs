@@ -1,4 +1,4 @@
-//! Clients read and write the same keys, with a Zipf distribution.
+//! The near-cache benchmark: clients read and write the same keys, with a Zipf distribution.
 //!
 //! Each client has one near cache, which its threads share. The same load also runs without near caches, for
 //! comparison.

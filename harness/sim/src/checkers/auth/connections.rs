@@ -172,8 +172,8 @@ impl Scope<'_> {
                 ));
             }
         }
-        // A connection must be closed when its principal loses a permission. Exempt connections from this iteration,
-        // because they may have been accepted after the policy changed.
+        // Check that the engine has closed every connection whose principal lost a permission. Exempt connections that
+        // were opened in this iteration, because they may have been accepted after the policy changed.
         let older = self.engine.connections.values().filter(|it| it.opened < self.now);
         for principal in older.filter(|_| first < last).filter_map(|it| it.principal) {
             let (has_shrunk, id) = (self.has_shrunk(principal, false), principal.0);

@@ -1,7 +1,9 @@
-//! Checks a run with principals, at the boundary of each engine and in the committed logs.
+//! Checks access control in runs whose clients authenticate. It inspects the frames that each engine receives and
+//! sends, and the committed logs.
 //!
-//! An engine decides with the last policy that it has learned, so a decision is checked against every version that the engine had
-//! during that loop iteration: the [`Window`]. The versions come from [`policies`], and their meaning from [`rules`].
+//! An engine allows or refuses a request by the latest access policy that it has learned, which can change within a
+//! loop iteration. So a decision is accepted if it agrees with any version that the engine had during that iteration:
+//! the [`Window`]. The versions come from [`policies`], and their meaning from [`rules`].
 //!
 //! | file | checks |
 //! |---|---|
@@ -72,8 +74,9 @@ struct Observed {
     renewals: BTreeMap<(u32, Id), Time>,
     /// For each shard, the term and index of the last log entry that was searched for renewals.
     searched: BTreeMap<GroupId, (Term, Index)>,
-    /// A committed policy version that the engine lacks, and the time since which that version has been available to
-    /// the engine.
+    /// A committed policy version that the engine has not learned yet, and the time since which it could have learned
+    /// it. The engine must learn it within `SPREADS_WITHIN`. Cleared while the engine cannot reach the meta shard's
+    /// leader.
     lacks: Option<(u64, Time)>,
     /// True once the engine has accepted or rejected a credential. Until then it may be waiting for the current policy.
     has_judged: bool,
@@ -153,8 +156,9 @@ impl AuthChecker {
         }
     }
 
-    /// Checks an engine at the end of a loop iteration. This runs after the check of its committed entries, and before
-    /// the check of its replies.
+    /// Checks an engine's policy and session renewals at the end of a loop iteration, and records the policy versions
+    /// that it had in that iteration. This runs after the check of its committed entries, and before the check of its
+    /// replies.
     pub(crate) fn on_turn(
         &mut self,
         now: Time,

@@ -106,8 +106,8 @@ impl Rates {
 
     /// Subtracts traffic from the lower bounds, because the engine may have charged it to the quota.
     pub(super) fn on_traffic(&mut self, requests: u32, bytes: usize) {
-        // Limit how far the bound goes negative. The engine refuses requests once its bucket is empty, so it overdraws
-        // by at most the cost of one request.
+        // Limit how far `requests.least` goes negative. The engine refuses requests once its token bucket is empty, so
+        // the real level is never more than one request's cost below zero.
         let (least, cost) = (self.requests.least, f64::from(requests));
         self.requests.least = (least - cost).max(least.min(-cost));
         self.bytes.least -= bytes as f64;

@@ -46,14 +46,14 @@ struct ShardRegistry {
     /// The arrivals of each write, keyed by (request kind, session id, sequence number).
     arrivals: BTreeMap<(Kind, Id, u64), Vec<Arrival>>,
     live: BTreeMap<Id, Session>,
-    /// Maps a session or lease id to every principal that has owned it. There can be several, because a lease's id can
-    /// be reused after the lease ends.
+    /// Maps a session id to every principal that has owned it. There can be several for a lease (a session that ends
+    /// once it owns nothing), because its id can be reused after it ends.
     owners: BTreeMap<Id, BTreeSet<PrincipalId>>,
-    /// Maps (message id, delivery number) to the session that received the delivery. Only sessions of the simulated
-    /// `Holder` clients are tracked.
+    /// Maps (message id, delivery number) to the session that received the delivery. Only sessions of `Holder` clients,
+    /// the simulated well-behaved tenants, are tracked.
     deliveries: BTreeMap<(u64, u32), Id>,
-    /// Maps a fencing token to the session that has the grant. Only sessions of the simulated `Holder` clients are
-    /// tracked.
+    /// Maps a fencing token to the session that has the grant. Only sessions of `Holder` clients, the simulated
+    /// well-behaved tenants, are tracked.
     held: BTreeMap<u64, Id>,
     /// The grants that are counted against each principal's lock quota, as a map from fencing token to lock name. Only
     /// grants that did not have to wait are included.
@@ -173,9 +173,9 @@ impl Registry {
 }
 
 impl ShardRegistry {
-    /// Matches a committed request with a recorded arrival from a client. Returns `None` if it never arrived, which
-    /// means that the leader created the entry itself. Fails if no sender was allowed to make the request and to use
-    /// its sessions.
+    /// Finds the client that sent a committed request, among the recorded `arrivals`. Returns `None` if no client sent
+    /// it, which means that the leader created the entry itself. Several clients may have sent the same request. Fails
+    /// unless one of them was allowed both to make it and to use the sessions that it refers to.
     fn sender(
         &self,
         request: &Request<'_>,

@@ -72,8 +72,8 @@ impl Received {
 }
 
 impl AuthChecker {
-    /// Records a tenant's request before the engine receives it. Returns true if it certainly comes from the owner of
-    /// its session.
+    /// Records a tenant's request before the engine receives it. Returns true if the sender certainly owns the session
+    /// that the request uses.
     pub(crate) fn on_request(
         &mut self,
         now: Time,

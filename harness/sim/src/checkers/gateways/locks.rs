@@ -1,14 +1,14 @@
 //! Checks the locks that callers take through gateways.
 //!
 //! A *claim* is one acquire with all its retries. An *attempt* is one request for a claim at one gateway. Each request
-//! carries its claim's number in the `note` field, so the checker can find the claim's wait and grant in the shadow
-//! state machine.
+//! carries its claim's number in the `note` field, so the checker can find the claim's wait and grant in the *shadow*,
+//! its own copy of the shard's state machine.
 //!
 //! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as
 //!   promised.
 //! - Retries count as one acquire, and one release ends the grant.
 //! - A claim keeps its position in the wait queue while its caller polls. After the last attempt ends, the claim stays
-//!   queued only for that attempt's `keep` time.
+//!   queued only for the time that the attempt asked for (`keep`).
 //! - A grant that was never reported in a reply ends when the claim would have left the wait queue.
 //! - If a caller without an idempotency key disconnects, a live gateway releases that caller's grant.
 
@@ -32,8 +32,8 @@ pub(crate) type ClaimId = usize;
 pub(crate) struct LockChecker {
     locks: Vec<Lock>,
     claims: Vec<Claim>,
-    /// The claim of each attempt that a live gateway has yet to finish. The key is the gateway and the number of the
-    /// caller's request (its exchange number).
+    /// The lock requests that a live gateway has yet to finish. Maps (gateway, number of the caller's request) to the
+    /// request's claim, which is the acquire that it attempts or retries.
     unfinished: BTreeMap<(u32, u64), ClaimId>,
     holds: Vec<Hold>,
     /// For each shard, the total time for which it could commit nothing.
@@ -41,7 +41,7 @@ pub(crate) struct LockChecker {
     /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood was running.
     disturbed_at: Time,
     /// The last time at which a shard resumed after a split. Resuming renews all of the shard's sessions, even those of
-    /// a dead gateway, so the `AFTER_DEATH` limit restarts then.
+    /// a dead gateway. So a dead gateway's lock waits get another `AFTER_DEATH` from this time to end.
     resumed_at: Option<Time>,
     /// The extra time that deadlines allow for this run's slow disks and delayed messages.
     grace: Duration,
@@ -51,8 +51,9 @@ pub(crate) struct LockChecker {
 struct Lock {
     name: Vec<u8>,
     shard: u32,
-    /// True if `grants` and `waits` reflect the last applied entry. False if the shadow state machine could not answer
-    /// `LockShow`, because something had expired that no entry had removed yet. The checks skip the lock meanwhile.
+    /// True if `grants` and `waits` reflect the last applied entry. The checker reads them from its own state machine
+    /// with `LockShow`, which gives no answer while an expiry is due but not yet applied. This is then false, and the
+    /// checks skip the lock.
     is_current: bool,
     /// The claims that hold the lock, by fencing token.
     grants: BTreeMap<u64, ClaimId>,
@@ -87,9 +88,9 @@ enum State {
     Open,
     /// The gateway abandoned its call at this time, because the caller disconnected or the deadline passed.
     Dropped(Time),
-    /// The call has ended, or must end by `at`. Time in which the shard is unavailable does not count towards that
-    /// deadline. `unavailable` is the shard's total unavailable time when this state was set, and any later increase is
-    /// added to `at`.
+    /// The call has ended, or must end by `at`. The deadline is extended by any time for which the shard is
+    /// unavailable. To compute that, `unavailable` records the shard's total unavailable time at the moment when this
+    /// state was set.
     Over {
         at: Time,
         unavailable: Duration,
@@ -164,8 +165,8 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Stops requiring a claim to stay in the wait queue, because its caller has stopped polling and may close the
-    /// waiting session.
+    /// Stops checking that the acquire `id` keeps its position in the wait queue. Its caller has stopped polling, and
+    /// may close the session in which the acquire waits.
     pub(crate) fn give_up_place(&mut self, id: ClaimId) {
         self.claims[id].keeps_place_until = Time(0);
     }
@@ -246,8 +247,8 @@ impl LockChecker {
         self.resumed_at = Some(now);
     }
 
-    /// Adds the token in a shard's reply to `announced`, for every lock of that shard. The reply does not say which
-    /// lock, if any, the token belongs to.
+    /// Records in `announced` that a shard has returned a fencing token in a reply. The reply does not say which lock,
+    /// if any, the token belongs to, so it is recorded for every lock of that shard.
     pub(super) fn on_outcome(&mut self, shard: u32, outcome: &Outcome) {
         let Outcome::Done { token } = outcome else { return };
         for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
@@ -316,8 +317,8 @@ impl LockChecker {
             self.disturbed_at = now;
         }
         for lock in self.locks.iter().filter(|lock| lock.is_current) {
-            // After an attempt ends, its claim may stay queued for the attempt's `keep` time. Allow 20/19 of that time,
-            // because the shard's clock may run 5 % slow.
+            // After a lock request ends, the acquire may stay in the wait queue for the request's `keep` time, so that
+            // the caller can poll again. Allow 20/19 of that time, because the shard's clock may run 5 % slow.
             let is_overdue = |it: &Attempt| match it.state {
                 State::Open => false,
                 State::Dropped(at) => {
