@@ -1,6 +1,7 @@
-//! The budget of file descriptors: how the open-file limit is divided among files, HTTP and wire connections.
+//! The budget of file descriptors: how the open-file limit is divided among files, HTTP and wire-protocol connections.
 //!
-//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest equally.
+//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest equally, for the
+//! connections of clients.
 
 use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
@@ -120,8 +121,9 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-    // There is one set of gateways per port on each gateway thread, and one more for the console. A set has one gateway
-    // per principal, plus one for anonymous callers.
+    // Count the gateways, the internal clients that forward requests to the cluster. Each gateway thread has one set
+    // per port (HTTP, Redis), and the console has one more set. A set has a gateway for each principal, and one for
+    // anonymous callers.
     let gateways = (needs.fronts() * u64::from(gateway_threads(files, needs)) + 1)
         * (principals(files, needs) + 1);
     let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();

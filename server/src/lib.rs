@@ -10,7 +10,7 @@
 //! | `api` | the HTTP API and its OpenAPI document |
 //! | `console` | the web console |
 //! | `redis` | the Redis port |
-//! | `gateway` | each thread's clients of the node's own cluster, one per principal, used by those three |
+//! | `gateway` | the clients through which `api`, `console` and `redis` reach the cluster, per thread and principal |
 //! | `security` | authentication of HTTP callers, each path's access rule, and the audit log |
 //! | [`telemetry`] | logs, metrics, spans and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |

@@ -126,8 +126,9 @@ impl Drop for Hosts {
     }
 }
 
-/// Node 3 creates the cluster without `--peers`. After its disk is wiped, it must find out that the cluster still
-/// exists. No peer link can tell it: links are dialled by the higher ID, and node 3 no longer knows any peers.
+/// Node 3 creates the cluster without `--peers`, so after its disk is wiped, the same command would create a second
+/// cluster. Node 3 must find out that the first one still exists. It cannot learn that over a peer link: the node with
+/// the higher ID opens each link, and the wiped node 3 knows no peer to connect to.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     let mut hosts = Hosts::new("wiped");
@@ -152,8 +153,8 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     hosts.start(3, &[], 1);
     assert_eq!(hosts.await_exit(3, "E136"), error, "nobody calls it now");
 
-    // Nodes 1 and 2 are down, which looks like a partition, so the wiped node 3 bootstraps a second cluster. It must
-    // stop once they are back.
+    // Nodes 1 and 2 are down, as if cut off by a partition, so the wiped node 3 hears nothing of the old cluster and
+    // bootstraps a second one. Node 3 must stop with E136 once nodes 1 and 2 are back.
     hosts.wipe(3);
     hosts.start(3, &[], 1);
     hosts.await_serving(3);
@@ -181,8 +182,9 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     for node in [2, 3] {
-        // An old node must stop with E137 once it learns that a restore has replaced its cluster. It probes its peers
-        // only once at startup, and on a stalled host node 1 may miss that probe. So restart it until it stops.
+        // A node of the old cluster must stop with E137 once it learns from node 1 that a restore has replaced that
+        // cluster. The old node probes its peers only once, at startup, and on a stalled host node 1 may not answer in
+        // time. So restart the old node until it stops.
         let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
         let until = Instant::now() + TIMEOUT;
         hosts.start(node, &[1, 2, 3], 1);

@@ -200,8 +200,8 @@ fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
     let place = TestDir::new(name);
     let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
     fs::write(place.0.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
-    // Let a shell write the mock. If this process wrote it, a child forked by a concurrent test could inherit the open
-    // file, and executing the mock would fail with ETXTBSY.
+    // Let a shell write the mock `kubectl`. If this process wrote the file, a child forked by a concurrent test could
+    // inherit the descriptor. Executing a file that is still open for writing fails with ETXTBSY.
     let write = ["-c", "printf %s \"$0\" >kubectl && chmod +x kubectl", KUBECTL];
     printed(Command::new("sh").args(write).current_dir(&place.0));
     let ended = Command::new(format!("{ROOT}/deploy/kubernetes/rollout.sh"))

@@ -45,8 +45,9 @@ pub struct Connector {
     pub(crate) identify: Option<Identify>,
 }
 
-// The `dyn Fn` in `config` prevents the automatic impls. They are correct, because the TLS configuration that it
-// returns is immutable, so a panic cannot leave it half changed.
+// `UnwindSafe` and `RefUnwindSafe` are not implemented automatically, because `config` contains a `dyn Fn`.
+// Implementing them is correct: the function returns an immutable TLS configuration, which a panic cannot leave half
+// changed.
 impl UnwindSafe for Connector {}
 impl RefUnwindSafe for Connector {}
 
@@ -109,8 +110,8 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// The ALPN name with which a client announces the CA that it pins. A node certified by that CA then presents its node
-/// certificate instead of the operator's `--tls-cert`.
+/// The ALPN protocol name with which a client announces that it pins the CA `ca`. If that CA issued the node's
+/// own certificate, the node presents that certificate instead of the operator's `--tls-cert`.
 pub(crate) fn pinned_protocol(ca: &Fingerprint) -> Vec<u8> {
     format!("tercet-ca-{}", hex(&ca.0[..8])).into_bytes()
 }

@@ -18,8 +18,8 @@ pub const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
 /// The ALPN protocol name for connections between nodes.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"tercet-peer";
 
-/// True if a connection's first bytes contain the ALPN name for peers. Anybody can send that name, so use the result
-/// only to prioritize handshakes.
+/// True if a connection's first bytes contain the ALPN name that nodes use with each other. This proves nothing,
+/// because anybody can send that name. Use the result only to prioritize handshakes.
 pub fn claims_peer(hello: &[u8]) -> bool {
     hello.windows(PEER_PROTOCOL.len()).any(|window| window == PEER_PROTOCOL)
 }

@@ -133,7 +133,8 @@ pub fn version_of_level(level: u32) -> u32 {
 /// Returns the format version for a backup, from the feature level recorded in the meta shard's snapshot. `front` is
 /// the start of that snapshot.
 ///
-/// Only the snapshot layouts of feature levels up to 13 are parsed. Any other layout gets the newest version.
+/// Only feature levels up to 13 use the older backup version, so only their snapshot formats are parsed. For any other
+/// snapshot, this returns the newest version.
 pub fn version_of_snapshot(front: &[u8]) -> u32 {
     let level = || {
         // Skip the member list: a count, 24 bytes per member, and 8 more bytes if the count's highest bit is set.

@@ -34,8 +34,8 @@ const IN_BATCH: u8 = 6;
 /// The size of a cycle member's row, excluding the lock's name, in bytes.
 const MEMBER_BYTES: usize = 8 + 8 + 2;
 
-/// Returns a session's owner number. Unlike the session id, it is safe to show, because it does not let anyone act as the
-/// session.
+/// Returns a session's owner number, a hash of its id that identifies the session in replies. The id itself must not be
+/// shown, because it would let others act as the session.
 pub fn owner(session: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&session, 0)
 }

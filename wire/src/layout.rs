@@ -10,8 +10,9 @@ use crate::name;
 /// The highest number of shards of a cluster.
 pub const SHARDS_MAX: u32 = 4096;
 
-/// The amount by which the placement epoch rises each time the shard count doubles. From the epoch in a request's
-/// header, a node can therefore tell which shard count the client used to route the request.
+/// The amount by which the placement epoch (the version number of the cluster's topology) rises each time the shard
+/// count doubles. Other changes raise it by far less. Dividing the epoch in a request's header by this stride therefore
+/// gives the number of doublings that the client knew of when it routed the request.
 pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
 /// A cluster's shard layout at one moment. Layouts of one cluster are ordered from oldest to newest.

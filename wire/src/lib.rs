@@ -9,7 +9,7 @@
 //!
 //! [`message`] declares every message once. Each declaration generates a struct that borrows its
 //! byte strings, with `encode` and `decode` methods that do not need rkyv. The feature `archive` adds the
-//! rkyv type and `view`, the checked access that the server uses. A test verifies that both agree.
+//! rkyv type and `view`, the checked access that the server uses. A test verifies that `view` and `decode` agree.
 //!
 //! [`locks`], [`queues`], [`cache`], [`batch`] and [`topology`] define the rows that messages carry in their byte strings.
 //! [`catalog`] describes every message, for generators of documentation and of clients in other languages.

@@ -12,8 +12,8 @@ pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 pub const SESSION_TTL_MS_MIN: u32 = 1_000;
 /// The maximum session TTL, in milliseconds (10 min).
 pub const SESSION_TTL_MS_MAX: u32 = 600_000;
-/// The time for which a shard rejects the id of an ended session, in milliseconds (20 min). A client may retry opening a session
-/// for at most half this time.
+/// The time for which a shard rejects the id of an ended session, in milliseconds (20 min). A client may retry opening
+/// a session for at most half this time, so that a late retry cannot reopen a session that has ended.
 pub const SESSION_ENDED_MS: u32 = 1_200_000;
 /// The minimum time for which a shard remembers an idempotency key, in milliseconds (22 min).
 pub const IDEMPOTENCY_MS: u32 = 1_320_000;
@@ -22,8 +22,9 @@ pub const WINDOW_REPLIES_MAX: u64 = 256;
 /// The size of the wait window: a session's separate range of sequence numbers for calls that may wait for a long time.
 /// It is also the maximum number of such requests that may be unanswered on a connection.
 pub const WINDOW_WAITS_MAX: u64 = 16_384;
-/// The number of extra unanswered frames, beyond [`WINDOW_WAITS_MAX`], that a connection may have. Only the requests
-/// that renew a near cache's leases may use them: `CacheWriteBack` and `CacheFollow`.
+/// The number of frames by which `CacheWriteBack` and `CacheFollow` may exceed a connection's limit of
+/// [`WINDOW_WAITS_MAX`] unanswered long waits. These two requests renew a near cache's leases, so other waits must not
+/// crowd them out.
 pub const CREDIT_NEAR_FRAMES: u32 = 2_048;
 /// The extra bytes of unanswered frames that a connection may have for renewing a near cache's leases (2 MiB).
 pub const CREDIT_NEAR_BYTES: u32 = 2 << 20;
@@ -50,8 +51,8 @@ pub const NOTIFICATIONS_UNREAD_MAX: u32 = 256;
 pub const NOTIFICATION_READ_MS_MAX: u32 = 10_000;
 /// The maximum time that a near cache's poll waits for invalidations, in milliseconds.
 pub const INVALIDATION_WAIT_MS_MAX: u32 = 200;
-/// The duration of a near cache's ownership lease after it writes an entry to the shard, in milliseconds (2 s). The lease
-/// survives a leader change.
+/// The time for which a write-back near cache keeps its ownership of an entry after writing the entry to the shard, in
+/// milliseconds (2 s). This lease survives a leader change.
 pub const OWNED_LEASE_MS: u32 = 2_000;
 /// The maximum number of keys in a multi-key read.
 pub const READ_KEYS_MAX: usize = 64;

@@ -2,8 +2,9 @@
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// Returns the part of a name that selects its shard: the bytes between the first `{` and the next `}` if there are any,
-/// otherwise the whole name. For example, `a/{order-7}` and `b/{order-7}` share a shard.
+/// Returns the part of a name that selects its shard: the bytes between the first `{` and the next `}`. If there is no
+/// such pair of braces, or it is empty, this is the whole name. For example, `a/{order-7}` and `b/{order-7}` share a
+/// shard.
 #[inline]
 pub fn tag(name: &[u8]) -> &[u8] {
     let Some(open) = first_brace(name) else {

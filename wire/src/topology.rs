@@ -33,7 +33,8 @@ pub struct Placement {
 }
 
 /// The number of node ids that a call's sequence number can distinguish. HTTP gateways on several nodes can make calls
-/// in the same session. To keep their sequence numbers distinct, each includes its node id modulo this value.
+/// in the same session. To avoid using the same sequence number, each gateway embeds `node id % NODE_ID_SPAN` in its
+/// numbers.
 pub const NODE_ID_SPAN: u32 = 128;
 
 /// True if two different node ids are equal modulo [`NODE_ID_SPAN`]. Such nodes must not be in the same cluster,

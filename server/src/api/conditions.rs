@@ -1,6 +1,8 @@
-//! Conditional requests: the entity tags of RFC 9110, and the lock and fencing token that guard a write.
+//! Conditional HTTP requests. A condition is either an entity tag of RFC 9110 (`If-Match`, `If-None-Match`), or a lock
+//! that must be held with a given fencing token (`Tercet-Lock`, `Tercet-Fence`).
 //!
-//! A route that evaluates a condition declares its header as a parameter. [`Undeclared`] handles the other conditions.
+//! A route that evaluates a condition itself declares the header as a parameter. [`Undeclared`] handles the conditional
+//! headers that the route does not declare.
 //!
 //! # Invariants
 //! - No condition is ignored. A write that cannot check a condition atomically is refused before it has any effect.
@@ -133,7 +135,8 @@ impl Guard {
     }
 }
 
-/// The conditional headers of a read request that its route does not evaluate itself. Such a route has no entity tags.
+/// The conditional headers of a read request that the route does not declare as parameters. `apply` evaluates them
+/// after the read, treating the resource as one without an entity tag.
 pub struct Undeclared {
     tags: Preconditions,
     guard: Option<Guard>,
@@ -168,8 +171,8 @@ impl Undeclared {
     /// Evaluates the conditions after a successful read. Returns `answer`, a 304 response, or the error for a failed
     /// condition.
     ///
-    /// It is enough to check the lock afterwards, because a grant that is still held after the read was also held
-    /// during it.
+    /// It is enough to check the lock in `Tercet-Lock` after the read. The caller got its fencing token before the
+    /// read, so if that grant is still held, it was held throughout.
     pub async fn apply(self, gateway: &Gateway, answer: Answer) -> Result<Answer, Problem> {
         if let Some(guard) = self.guard {
             guard.check(gateway).await?;

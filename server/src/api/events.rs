@@ -1,8 +1,8 @@
 //! The reply type for server-sent events, and the route `GET /v1/cluster/events`, which streams this node's view of the
-//! cluster whenever it changes.
+//! cluster whenever the view changes.
 //!
-//! While any such stream is open, one task polls the node for all of them. A stream gets the newest state whenever it is ready
-//! for more, so a slow reader skips states and nothing accumulates for it.
+//! One task polls the node for all open streams of that route. A stream gets the newest view whenever its reader is
+//! ready for more. A slow reader therefore skips views, and builds no backlog.
 
 use super::route::{Reply, RequestContext};
 use super::values::Span;

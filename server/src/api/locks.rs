@@ -234,8 +234,8 @@ impl Acquire {
             name: &self.name.0,
             note: note.as_bytes(),
         };
-        // A native client identifies itself in the holder's note by host name and process ID. For an HTTP caller, use
-        // its IP address and `-` instead.
+        // Build the text that identifies the holder in the lock's note. A native client writes its host name and
+        // process ID there. For an HTTP caller, write the IP address (`?` if unknown), and `-` for the process ID.
         let holder =
             ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
         match ctx.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
@@ -263,8 +263,8 @@ async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, P
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
-/// Computes the fingerprint of the acquire request that this request cancels: the same request without the `/cancel`
-/// suffix.
+/// For a `/cancel` request, computes the fingerprint (see `route::fingerprint`) of the acquire to cancel. The two
+/// requests differ only in the path's `/cancel` suffix, so this hashes the request without the suffix.
 fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
     let (mut head, uri) = (ctx.head.clone(), &ctx.head.uri);
     let path = uri.path().strip_suffix("/cancel")?;
@@ -347,8 +347,8 @@ struct Held {
 
 impl Held {
     fn new(name: &Name, token: Token, guard: Option<Guard>) -> Result<Held, Problem> {
-        // Accept `Tercet-Lock` and `Tercet-Fence` only if they name the token's own grant. The operation checks that
-        // grant anyway, and cannot check any other.
+        // The headers `Tercet-Lock` and `Tercet-Fence` make a request conditional on a grant being held. This operation
+        // can check only the grant in `token`, so refuse headers that name a different one.
         if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
             return Err(Problem::invalid(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \

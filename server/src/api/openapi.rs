@@ -308,8 +308,9 @@ impl Operation {
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let (mut url, mut joint) = (route.path.to_string(), '?');
-        // The curl example shows required parameters, and optional ones marked `x-in-example`. An operation uses that
-        // mark if it needs one of several optional parameters.
+        // Choose the parameters for the curl example: the required ones, and optional ones marked `x-in-example`. If an
+        // operation needs at least one of its optional parameters, one is marked so that the example is a valid
+        // request.
         let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
         for param in params().filter(is_shown).filter(|it| it["in"] != "header") {
             let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));

@@ -33,8 +33,9 @@ pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// The path suffixes that select an operation on a cache key. Do not add one: a key may contain `/`, so the URL of an
-/// existing key that ends in the new suffix would change its meaning.
+/// The path suffixes that select an operation on a cache key. Adding one would break existing URLs, because a key may
+/// contain `/`. For example, with a new suffix `/copy`, the URL of the key `a/copy` would become an operation on the
+/// key `a`.
 const KEY_OPERATIONS: [&str; 3] = ["/increment", "/append", "/touch"];
 
 /// The parts of a route's path before and after `{key}`, the only placeholder that can span several segments.
@@ -47,8 +48,11 @@ impl AroundKey {
     }
 
     /// Extracts the cache key from a request's path, still percent-encoded. Returns `None` if the path belongs to
-    /// another route: it does not match this route, the key would start with `-/`, or the path ends in one of
-    /// `KEY_OPERATIONS` that this route lacks.
+    /// another route:
+    ///
+    /// - The text before or after the key differs from this route's.
+    /// - The key would start with `-/`, which is reserved for routes such as `/v1/cache/-/watch`.
+    /// - This route ends with the key, but the path ends in one of `KEY_OPERATIONS`.
     pub fn key(self, path: &str) -> Option<&str> {
         let key = path.strip_prefix(self.0)?.strip_suffix(self.1)?;
         let is_operation = self.1.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));

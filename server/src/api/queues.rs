@@ -1,8 +1,8 @@
-//! The queue routes: push, pop, ack and nack. A name may be a plain queue or an existing topic, and using it creates no
-//! topic.
+//! The queue routes: push, pop, ack and nack. The name in a request refers to a plain queue or an existing topic. These
+//! routes never create a topic.
 //!
-//! A delivery belongs to the caller's session, or else to a lease. Its receipt names that owner, so any node can ack or
-//! nack it.
+//! A popped message is owned by the caller's session, or by a lease if the request names no session. The receipt that
+//! the pop returns names the owner, so the caller can ack or nack the message at any node.
 
 mod batch_ack;
 mod messages;
@@ -472,9 +472,9 @@ struct Extend {
 }
 
 impl Receipt {
-    /// Applies `verdict` to this delivery. The gateway sends an ack, or a nack with an explicit delay, in its own
-    /// session, because the shard accepts those from any session. It sends every other verdict on behalf of the session
-    /// or lease that received the message.
+    /// Sends `verdict`, such as an ack or a nack, for the delivery that this receipt names. A shard accepts
+    /// `AckKind::Ack` and `AckKind::Nack` from any session, so the gateway sends those two in its own session. It sends
+    /// every other kind on behalf of the session or lease that received the message.
     async fn complete(
         self,
         ctx: &RequestContext,

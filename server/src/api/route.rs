@@ -1,5 +1,5 @@
-//! Routes. A handler's arguments are parsed from the request and its result becomes the response. Both types describe
-//! themselves for OpenAPI.
+//! `Route`, which connects an HTTP method and path to a handler. The handler's arguments are parsed from the request,
+//! and its result becomes the response. The argument and result types also generate the route's OpenAPI description.
 
 use super::conditions::{self, Undeclared};
 use super::params::{AroundKey, Params, placeholder};
@@ -271,8 +271,8 @@ impl Share<'_> {
     }
 
     /// Checks the size limits before `to_come` more bytes of the body are read. Fails with `TooLarge` if this body
-    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if all bodies together exceed `BODIES_BYTES_MAX`. It never returns
-    /// false.
+    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if the node's request bodies together exceed `BODIES_BYTES_MAX`.
+    /// Otherwise it returns true, so that the call can be part of a loop condition.
     fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
         if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
             return Err(Problem::of(

@@ -89,8 +89,8 @@ impl SessionId {
         Ok(SessionId(id))
     }
 
-    /// True if an HTTP caller opened this session. A caller sees the ID of any other session only in a receipt, after a
-    /// pop without a `session` parameter.
+    /// True if this ID was created for an HTTP caller by `for_request`. It is false for the ID in the receipt of a pop
+    /// without a `session` parameter, which names a lease or session of the gateway. Callers see no other kind of ID.
     pub fn is_callers(self) -> bool {
         self.0.starts_with(ID_PREFIX)
     }
@@ -213,8 +213,8 @@ impl Document for Session {
 
 async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Problem> {
     let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ctx).await?);
-    // Use the delegate without checking the cluster's feature level. Opening and closing a session need no call
-    // sequence numbers, so they work the same way at every level.
+    // Most requests through `delegate` need feature level 15, but no level check is needed here. Opening and closing a
+    // session use no call sequence numbers, so they work the same way at every level.
     let delegate = ctx.gateway.delegate().await?;
     begin(&ctx, || delegate.open(session.0, ttl)).await?;
     Ok(Session { session, ttl: Span(ttl) })

@@ -8,8 +8,8 @@ use tracing_subscriber::filter::LevelFilter;
 
 /// The log targets: the crates that log, and `audit` for the audit log.
 const CRATES: [&str; 3] = ["node", "server", "audit"];
-/// Log target prefixes that are accepted in addition to `CRATES`. A directive may abbreviate them. `engine` is an alias
-/// for `node` and `server`.
+/// The log targets that a filter may name in addition to `CRATES`. A prefix of one, such as `tercet`, is accepted too.
+/// `engine` is an alias for `node` and `server`.
 const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
 /// Parses `text` into a log filter. A directive that can match nothing is left out, with a warning.

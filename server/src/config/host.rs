@@ -1,6 +1,7 @@
 //! The host's resources, and the defaults for `--cores` and `--pin auto` that follow from them.
 //!
-//! [`Host::of_process`] reads the resources. The choices are pure functions of them.
+//! Only [`Host::of_process`] queries the operating system. The defaults are pure functions of the `Host` that it
+//! returns.
 
 use super::ENGINES_MAX;
 use node::host::environment;
@@ -55,13 +56,13 @@ impl Host {
         engines.unwrap_or(fitting).min(self.parallelism)
     }
 
-    /// The CPU of each thread under `--pin auto`.
+    /// Returns the CPU of each thread under `--pin auto`.
     ///
-    /// A node cannot see where other processes are pinned. If it chose among its CPUs, every node on the machine would
-    /// choose the same ones. It therefore pins only if it uses all of them.
+    /// Threads are pinned only if the node uses every CPU in its affinity mask. A node cannot see where other processes
+    /// are pinned, so if it picked a subset, all nodes on the machine would pick the same CPUs and compete for them.
     ///
     /// # Errors
-    /// The reason for leaving the threads to the scheduler.
+    /// The reason why the threads are not pinned.
     pub fn pinned(&self, threads: u32) -> Result<&[usize], &'static str> {
         if (self.parallelism as usize) < self.cpus.len() {
             Err("a CPU quota applies")

@@ -499,8 +499,8 @@ pub struct Config {
     pub security: SecurityConfig,
     /// The number of data-plane threads in a new cluster.
     pub cores: u32,
-    /// The maximum number of data-plane threads. On a large host the default exceeds `cores`, so that an existing
-    /// cluster with more engines still gets one thread per engine.
+    /// The maximum number of data-plane threads. It equals `--cores` if that is set. Otherwise it can exceed `cores` on
+    /// a large host, so that a node with more engines than a new cluster would get still has one thread per engine.
     pub threads_max: u32,
     /// The CPU pinning of the data-plane threads.
     pub pin: Pin,

@@ -71,9 +71,9 @@ fn with_variable(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The `advertise` value in the container image's defaults file. The container's host reaches the published port at
-/// this address. It suits only a node with no network settings of its own, so it is ignored if `peers` or `listen` is
-/// set.
+/// The `advertise` value in the container image's defaults file. It lets clients on the container's host reach a
+/// standalone node through the published port. This default is ignored if `peers` or `listen` is set, because it suits
+/// only a node with no network settings of its own.
 const IMAGE_ADVERTISE: &str = "127.0.0.1:7400";
 
 impl Config {

@@ -1,6 +1,7 @@
-//! A value that a background task recomputes for as long as it has subscribers.
+//! A value that a background task recomputes for as long as the value has subscribers. It lets all viewers of a console
+//! page share one computation.
 //!
-//! Only the newest value is kept, so a slow reader skips values and nothing accumulates.
+//! Only the newest value is kept, so a slow subscriber skips values and builds no backlog.
 
 use crate::http::spawn;
 use event_listener::Event;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The pause between two polls of all nodes.
 pub const OVERVIEW_EVERY: Duration = Duration::from_millis(400);
-/// The time for which polling continues after the last page closes, so that chart history survives a move to another
-/// page.
+/// The time for which the console keeps polling the nodes after its last page closes. This preserves the charts'
+/// history while the user moves from one page to another.
 pub const OVERVIEW_LINGER: Duration = Duration::from_secs(15);
 /// The length of the history that charts show.
 pub const HISTORY_MAX: Duration = Duration::from_secs(60);

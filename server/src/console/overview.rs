@@ -59,8 +59,8 @@ pub struct NodeDetails {
     pub memory_bytes: Option<u64>,
     /// Follower lag in log entries, keyed by Raft group and follower node. It covers the shards that this node leads.
     pub lags: BTreeMap<(u32, u32), u64>,
-    /// The counters in the `machine` and `copies` objects of `/status`, by name. Each is summed over the shards that
-    /// this node leads.
+    /// The counters of the state machines and of near-cache tracking (`machine` and `copies` in `/status`), by name.
+    /// Each is summed over the shards that this node leads.
     led: BTreeMap<String, u64>,
     counts: Counts,
 }

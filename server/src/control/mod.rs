@@ -111,8 +111,8 @@ pub struct Setup {
 
     /// The node's fixed properties.
     pub facts: Facts,
-    /// The data plane. The reference is weak, so that the data plane's owner can join the data threads after the
-    /// control plane has ended.
+    /// The data plane. The reference is weak because `daemon::serve` needs sole ownership of the `DataPlane` to join
+    /// the data threads, after the control plane has ended.
     pub plane: Weak<DataPlane>,
     /// The data directory.
     pub dir: Arc<DataDir>,
@@ -291,8 +291,8 @@ fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
 
 /// Waits for the mailbox's next wake-up. Returns at once if a data thread has failed or the shutdown is complete.
 async fn wait_for_message(state: &State, bell: &mut Async<File>) {
-    // A data thread records its failure before it wakes this thread. So if this check misses a failure, the wake-up is
-    // still to come, and will end the wait below.
+    // Check for a failed data thread before waiting. A failure right after this check is not missed: a data thread
+    // first records its failure and then signals `bell`, which ends the wait below.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
     } else if state.shutdown.get() != Shutdown::Done
@@ -385,8 +385,8 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
     }
 }
 
-/// A weak handle to the data plane. It is upgraded only for the duration of a method call, so that the data plane's
-/// owner can join its threads.
+/// A weak handle to the data plane. It is upgraded only for the duration of a method call, because at shutdown
+/// `daemon::serve` needs sole ownership of the `DataPlane` to join the data threads.
 #[derive(Clone)]
 struct Cores(Weak<DataPlane>);
 
@@ -646,8 +646,9 @@ impl State {
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
-            // Missing replicas make the node unready, but only during startup. Once it has had all of its replicas,
-            // report none as missing, so that a replica that is moving here does not make it unready again.
+            // `lacking` counts the replicas that are missing or catching up, and makes the node unready. That is wanted
+            // only during startup. Once the node has had all its replicas, report 0, so that moving another replica
+            // here does not fail the readiness probe.
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
@@ -664,8 +665,9 @@ impl State {
     }
 }
 
-/// Sends the status document to an engine whose clients requested it. This queries every engine, so it runs in its own
-/// task. An engine has one such request at a time, which bounds the number of tasks.
+/// Sends the node's status document to `engine`, whose clients requested it. Building the document waits for every
+/// engine, so it runs in a separate task. Each engine requests one document at a time, so there is at most one task per
+/// engine.
 fn report(state: &Rc<State>, engine: u32) {
     let state = Rc::clone(state);
     let task = async move {
@@ -692,8 +694,8 @@ fn gather(state: &Rc<State>) -> http::Gather {
     Box::new(move || {
         let (reply, replied) = async_channel::bounded(1);
         drop(ask.try_send(reply));
-        // The `expect` cannot fail, even at shutdown. The executor leaks its tasks instead of dropping them, so the
-        // channels stay open, and a query made after that waits until the process exits.
+        // The `expect` cannot fail, because the channels are never closed: at shutdown, the executor leaks the
+        // answering task instead of dropping it. A call made after shutdown just waits until the process exits.
         Box::pin(async move { replied.recv().await.expect("the task is never dropped") })
     })
 }

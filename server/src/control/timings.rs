@@ -73,8 +73,9 @@ impl Observer {
             && let Some((engine, timing)) = self.slowest.take()
         {
             let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
-            // `counted - self.logged` is the number of slow requests since the last log line. It can be 0 if this
-            // request was counted before that line, but its timing was fetched afterwards. Report at least 1.
+            // `counted - self.logged` is the number of slow requests since the previous log line. Report at least 1.
+            // The difference can be 0, because timings arrive later than counts: the previous line may already have
+            // counted the request in `timing`.
             log_slow(engine, &timing, u64::max(counted - self.logged, 1));
             (self.logged_at, self.logged) = (Some(Instant::now()), counted);
         }

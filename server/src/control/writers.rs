@@ -52,8 +52,8 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Starts the thread that makes segments. It ends when the sender is dropped.
-    /// It counts the finished segments in `made`.
+    /// Starts the thread that creates WAL segment files, and counts the finished ones in `made`. The thread ends when
+    /// the returned sender is dropped.
     pub fn start_segments(
         &self,
         cores: Cores,
@@ -85,12 +85,13 @@ impl Writers {
         }
     }
 
-    /// True if the segment in `slot` is needed soon, and so must be zero-filled with large writes. There are three
-    /// cases:
+    /// True if the zero-filling of WAL segment file number `slot` must finish quickly, with large writes instead of
+    /// throttled ones. `wanted` is the queue of requests for more segments. There are three cases:
     ///
-    /// - Another request is queued in `wanted`, which means that the engine has already opened the preceding segment.
+    /// - Another request is queued. This means that the engine has opened the segment before `slot`, and needs `slot`
+    ///   next.
     /// - `wanted` is closed, because the node is stopping.
-    /// - `slot` is the WAL's last slot, so no later request could signal the urgency.
+    /// - `slot` is the last segment that the WAL may have, so no further request will come to signal the first case.
     fn is_urgent(&self, slot: u32, wanted: &Receiver<Slot>) -> bool {
         let mut select = Select::new();
         select.recv(wanted);

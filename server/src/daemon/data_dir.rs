@@ -1,4 +1,5 @@
-//! Builds a manifest from the configuration, and reconciles it with the manifest of an existing data directory.
+//! Builds the manifest, the file with a node's identity and fixed settings, from the configuration. If the data
+//! directory already has a manifest, the two are reconciled.
 //!
 //! Until the node belongs to a cluster, the configuration takes precedence. After that the stored manifest does, and a
 //! setting that differs from it is [ignored](super::ignored).
@@ -12,8 +13,7 @@ use node::storage::wal::{Writer, trial};
 use std::path::Path;
 use tracing::info;
 
-/// The text that the manifest records as the reason for the choice of WAL writer, when the operator configured the
-/// writer.
+/// The value of `Manifest::writer_why` when the WAL writer was set by the operator, and not chosen automatically.
 const CONFIGURED: &str = "configured";
 
 /// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.

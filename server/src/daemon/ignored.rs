@@ -45,8 +45,8 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
             Bytes(cache)
         ));
     }
-    // Find the feature level that decides whether `--zone` takes effect. A new cluster (epoch 0) will raise its level
-    // automatically, so assume that it reaches `level_max`.
+    // `--zone` needs `Level::SCALING`, so warn if the cluster's feature level is lower. A new cluster (`meta.epoch()`
+    // is 0) is about to raise its level automatically, so assume that it reaches `level_max`.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
     if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::SCALING) {
         let role = if config.is_voting { "" } else { " and --non-voting" };

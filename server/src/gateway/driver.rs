@@ -1,7 +1,8 @@
-//! Runs a gateway's client on the gateway thread itself, so that no request crosses threads.
+//! Runs the I/O of a gateway's client as a task (`drive`) on the gateway thread itself, so that no request crosses
+//! threads.
 //!
-//! A call wakes the driver's task, which runs after the tasks that are already queued. So the requests that arrive in one
-//! iteration of the event loop share one write to each engine.
+//! This also batches writes. A call on the client only wakes the I/O task, which runs after the tasks that are already
+//! queued. All requests that those tasks make therefore go out in one write to each engine.
 
 use crate::http;
 use client::{Client, Config, Driver, Error};
@@ -13,15 +14,15 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep};
 
-/// Connects a client. On a gateway thread, a task on that thread does the client's I/O. On the control thread, where
-/// only the console uses it, the client gets its own I/O thread.
+/// Connects a client. On a gateway thread, a task on that thread does the client's I/O. The console's client is created
+/// on the control thread instead, and gets an I/O thread of its own.
 pub async fn connect(config: Config) -> Result<Client, Error> {
     if !http::is_gateway_thread() {
         return config.start().await;
     }
     let (client, driver) = config.start_driven()?;
-    // The replacement for this deprecated call is `unsafe`. Its safety requirement is met here: a driver owns the same
-    // descriptor for as long as it lives.
+    // `AsyncFd::with_interest` is deprecated in favour of an `unsafe` function, which requires that the descriptor
+    // stays the same and open. The call is sound here, because `driver` owns one descriptor for as long as it lives.
     #[allow(deprecated, reason = "this crate has no unsafe code")]
     let driver = AsyncFd::with_interest(driver, Interest::READABLE)
         .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;

@@ -185,8 +185,8 @@ impl Gateway {
     }
 
     /// Fails with `Busy` if the node has too many response bytes waiting to be written. Call this before running a
-    /// request that changes state and may have a large response. Once such a request has taken effect, its response can
-    /// no longer be refused.
+    /// request that changes state and may have a large response. A check afterwards would be too late, because `Busy`
+    /// tells the caller that the request had no effect.
     pub fn has_room_for_answers(&self) -> Result<(), Problem> {
         if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }

@@ -19,8 +19,8 @@ use wire::auth::PrincipalId;
 /// The number of topic handles that a gateway keeps. Each caches its topic's policy.
 const TOPICS_MAX: usize = 1024;
 
-/// The client that acts for callers below feature level 15. A node has only one, because call sequence numbers are
-/// derived from the node's ID.
+/// The client that acts for HTTP callers below feature level 15. All of a node's gateways share one. It derives call
+/// sequence numbers from the clock and the node's ID, so two such clients on one node could pick the same number.
 pub(super) struct Legacy {
     /// The client. It is never closed, so the messages that it received stay in flight when the node stops.
     client: ManuallyDrop<Client>,
@@ -63,8 +63,9 @@ impl Gateway {
 
     /// Returns a queue or topic handle for callers without a session.
     ///
-    /// From feature level 15 on, each handle has its own lease, which owns the messages that are received through it.
-    /// Those messages therefore share no in-flight limit with other queues, and stay in flight if this node stops.
+    /// From feature level 15 on, messages received through the handle are owned by a lease that is created for that
+    /// handle, not by the gateway's session. They therefore do not count towards an in-flight limit shared with other
+    /// queues, and they stay in flight if this node stops.
     pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
         let delegate = self.delegate_if_upgraded().await?;
         if let Some(topic) = self.topics.borrow().get(name) {
@@ -82,8 +83,9 @@ impl Gateway {
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {
-        // Only the built-in anonymous and admin principals may share this client, because both may use all data. No
-        // other principal exists below feature level 16.
+        // The `Legacy` client is shared, so it cannot enforce each caller's rights. Allow only the built-in anonymous
+        // and admin principals, which may both use all data. This excludes nobody who needs the client, because other
+        // principals exist only from feature level 16 on.
         if self.principal > PrincipalId::ADMIN {
             return Err(Problem::of(Code::LevelTooLow, Code::LevelTooLow.advice()));
         }

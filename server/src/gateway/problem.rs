@@ -62,15 +62,16 @@ impl Problem {
         self
     }
 
-    /// Marks the request as partly applied, by changing the status to 409. A proxy could otherwise retry the request as
-    /// if it had had no effect. An `OutcomeUnknown` problem keeps its status.
+    /// Marks the request as partly applied, by changing the status to 409. A status such as 503 would tell a proxy that
+    /// the request had no effect and is safe to retry. An `OutcomeUnknown` problem keeps its status.
     pub fn in_part(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
     }
 
-    /// Reports a lost session as an outage. Use it if the request was sent in the gateway's own session, whose end says
-    /// nothing about the caller's session or the requested name.
+    /// Converts a lost-session error to `Unavailable`, and leaves other errors unchanged. Use it if the request was
+    /// sent in the gateway's own session. The original error would wrongly suggest that the caller's session, or the
+    /// object that it asked for, is gone.
     pub fn in_own_session(self) -> Problem {
         if !self.is_session_lost {
             return self;

@@ -1,7 +1,7 @@
-//! The node's limits on event streams, blocking calls and new sessions, and each principal's share of them.
+//! The node's limits on event streams, blocking calls and new sessions, and each principal's share of those limits.
 //!
-//! A principal gets at most three quarters of each, so it cannot lock the others out. Administrators and anonymous callers
-//! are bound only by the node's limits.
+//! A principal may use at most three quarters of each limit, so that it cannot lock other principals out.
+//! Administrators and anonymous callers may use all of it.
 
 use async_lock::{Semaphore, SemaphoreGuardArc};
 use engine::share::Fill;
@@ -58,8 +58,9 @@ impl Usage {
         })
     }
 
-    /// Refills the token bucket for new sessions, and takes `count` tokens if it has that many. Returns the number of
-    /// tokens before any were taken. Each of the cluster's `nodes` refills at an equal part of `SESSIONS_PER_SECOND`.
+    /// Refills the token bucket that limits new sessions, and takes `count` tokens if it has that many. Returns the
+    /// number of tokens before any were taken. `SESSIONS_PER_SECOND` is a cluster-wide rate, so the refill divides it
+    /// by `nodes`, the number of nodes.
     fn take_sessions(&self, count: f64, nodes: usize) -> f64 {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let earned = sessions.1.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
@@ -83,8 +84,8 @@ impl Default for Shares {
 }
 
 impl Shares {
-    /// Returns the limits for a principal, which its gateways on all threads share. With `None`, only the node's limits
-    /// apply.
+    /// Returns the handle through which `tenant` is charged against its own limits and the node's. The principal's
+    /// gateways on all threads share one usage count. If `tenant` is `None`, only the node's limits apply.
     pub fn of(&self, tenant: Option<PrincipalId>) -> Share {
         let own = tenant.map(|principal| {
             let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -106,8 +107,8 @@ impl Share {
         (all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0)).then_some(permit)
     }
 
-    /// Waits until a blocking call may start. Returns the principal's permit, if it has a limit of its own, and the
-    /// node's permit.
+    /// Waits until a blocking call may start. Returns two permits to keep during the call: one for the principal's
+    /// limit (`None` if the principal has no limit), and one for the node's.
     pub async fn thread(&self) -> (Option<SemaphoreGuardArc>, SemaphoreGuardArc) {
         let own = match &self.own {
             Some(own) => Some(own.threads.acquire_arc().await),

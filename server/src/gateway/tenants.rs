@@ -1,7 +1,9 @@
-//! One thread's gateways: one for anonymous callers, and one for each principal that has called recently.
+//! One thread's gateways, the internal clients that send callers' requests to the cluster. There is one for anonymous
+//! callers, and one for each principal that has called recently.
 //!
-//! Each has its own client, topics and near cache, and its own `T`: the state of the API or of the console. A principal's
-//! gateway is replaced when the principal loses a permission, so that nothing it has cached outlasts the right to read it.
+//! Each gateway has its own connections, topic handles and near cache. `Tenants<T>` pairs it with a `T`, such as that
+//! principal's API or console state. When a principal loses a permission, its gateway is replaced, so that the
+//! principal cannot read cached data to which it no longer has a right.
 
 use super::{Gateway, Problem, Shared};
 use crate::http::{Site, sleep, spawn};

@@ -114,8 +114,8 @@ fn is_event_source(request: &Request<Incoming>) -> bool {
         && request.uri().path().starts_with("/v1/")
 }
 
-/// Adapts an error response for clients that could not otherwise retry: those with a certificate, and a browser's
-/// `EventSource`.
+/// Changes an error response so that the client can retry. Two kinds of client need this: one whose TLS certificate was
+/// refused, and a browser's `EventSource`.
 fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
     match answer.status().as_u16() {
         // Close the connection, because a client can present a renewed certificate only on a new one.
@@ -156,8 +156,8 @@ async fn answer(
         };
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
-    // Mark the slot busy before checking for shutdown. A stopping node then either sees the busy slot and waits for
-    // this request, or refuses the request below.
+    // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for busy slots. In the
+    // opposite order, it could begin to stop between the two steps, and exit while this request runs.
     let has_slot = slot.occupy();
     if site.is_stopping() {
         let why = Code::Stopping.advice();
@@ -226,8 +226,8 @@ impl hyper::body::Body for Tracked {
         if !is_stream {
             return frame;
         }
-        // Count only this chunk as unwritten, because hyper polls for a chunk only when it has written nearly all
-        // earlier ones.
+        // Charge this piece of the stream to the node's limit on unwritten response bytes. It replaces the charge for
+        // the previous piece, because hyper polls for more only when it has written nearly all earlier pieces.
         let bytes = match &frame {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,

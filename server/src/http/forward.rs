@@ -1,6 +1,8 @@
-//! The forwarding of requests from the gateway threads to the control thread, and of the responses back.
+//! Forwards monitoring and console requests from the gateway threads, which own the connections, to the control thread,
+//! which computes the responses.
 //!
-//! A caller that hangs up cancels its request or its stream. A stream is produced at most 2 pieces ahead of its reader.
+//! If a caller disconnects, its request or stream is cancelled. The control thread produces a streamed body at most 2
+//! pieces ahead of its reader.
 
 use super::response::{Answer, Body, problem};
 use super::{Later, spawn};

@@ -1,4 +1,5 @@
-//! The HTTP transport: connections, their limits, and the monitoring paths. All other paths go to the [`Front`].
+//! The HTTP transport: connections, their limits, and the monitoring paths in the table below. All other paths go to
+//! the [`Front`], the handler for the API and the console.
 //!
 //! The control thread accepts connections, and the gateway `threads` run hyper on them. The monitoring paths and the console are
 //! computed on the control thread (`forward`), so they do not delay the API. However many monitoring requests arrive, a data thread
@@ -19,9 +20,10 @@
 //!
 //! # Invariants
 //!
-//! - The four paths above are always served: the front never occupies all slots, and idle connections are evicted (`slots`).
+//! - The four paths above can always get a connection. Other requests may not keep all connections busy, and idle
+//!   connections are closed to make room (`slots`).
 //! - A misbehaving connection is closed, and affects nothing else.
-//! - Every limit is the node's, whatever the number of threads.
+//! - Every limit applies to the node as a whole, not to each thread.
 
 mod response;
 mod slots;
@@ -162,8 +164,9 @@ async fn accept(
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);
                 }
-                // Yield after each connection. Other threads keep freeing slots, so during a flood of connections this
-                // loop might never wait, and would starve the control thread's other tasks.
+                // Yield after each connection. During a flood of connections, there may always be another one to accept
+                // and a free slot for it. This loop would then never wait, and would starve the control thread's other
+                // tasks.
                 futures_lite::future::yield_now().await;
             }
             Err(e) => {

@@ -1,7 +1,7 @@
-//! Ends the waiting requests and the streams of a caller whose credential is revoked or expires.
+//! Ends the waiting requests and the streams of an HTTP caller whose credential is revoked or expires.
 //!
-//! The engines cannot do this. A gateway's connections identify only the principal, so an engine does not know which of
-//! the principal's tokens a request used.
+//! The HTTP layer must do this, because the engines never see the caller's credential. A gateway's connections name
+//! only the principal, so an engine cannot tell which of the principal's tokens a request used.
 
 use super::response::{Answer, refused};
 use super::sleep;
@@ -49,8 +49,8 @@ pub async fn while_valid(
     })
 }
 
-/// Waits until the credential is no longer valid, or until its identity changes to one that `suffices` rejects. Returns
-/// the refusal to send to the caller.
+/// Waits until the credential behind `identity` is no longer valid, or until the identity changes so that `suffices`
+/// returns false, for example by losing a permission. Returns the refusal to send to the caller.
 async fn withdrawn(
     guard: &Guard,
     identity: &Arc<Identity>,

@@ -51,9 +51,11 @@ pub struct Slots {
     usage: Arc<Usage>,
     /// The slot of every connection. `Slots::watch` removes the entries of closed connections.
     all: RefCell<Vec<Weak<Slot>>>,
-    /// The eviction candidates: the slots that were idle when this list was built, each with the time it became idle,
-    /// longest idle last. Any slot that became idle later ranks behind all of them, so the list is rebuilt only when it
-    /// is empty.
+    /// The eviction candidates: the slots that were idle when this list was built, each with the time it became idle.
+    /// The one that has been idle longest is last.
+    ///
+    /// The list is rebuilt only when it is empty. A slot that became idle in the meantime has been idle for less time
+    /// than every listed slot, so it would not be evicted before them anyway.
     candidates: RefCell<Vec<(Instant, Weak<Slot>)>>,
 }
 

@@ -1,11 +1,12 @@
-//! Adapts a socket to hyper's I/O traits, and reports its traffic to the connection's slot.
+//! Adapts a socket to hyper's I/O traits, and reports reads and writes to the connection's `Slot`, which tracks its
+//! timeouts.
 //!
 //! # The end of input
 //!
 //! The end of input is ambiguous. The client may have disconnected, or it may have closed only its sending side and
 //! still expect a response, as `nc -N` does (RFC 9112, 9.6). hyper is configured to assume such a half-close, so it
-//! does not read during a request, and would not notice a disconnect. `Socket` therefore checks for the end of input
-//! whenever hyper flushes it. `AtEof` determines whether the current request is then cancelled.
+//! does not read during a request, and would not notice a disconnect. `Socket` therefore checks for the end of input on
+//! every flush. `AtEof` determines whether the current request is then cancelled.
 
 use super::slots::Slot;
 use super::stream::Stream;
@@ -34,8 +35,9 @@ pub enum AtEof {
     /// The request is cancelled. This applies to waiting requests and streams, which would otherwise keep running after
     /// the client disconnects.
     Cancel,
-    /// The request is cancelled if the input ends more than `HALF_CLOSE_WITHIN` after its last byte, which suggests
-    /// that the client timed out.
+    /// The request is cancelled if the input ends more than `HALF_CLOSE_WITHIN` after the last byte was read. Such a
+    /// delay suggests that the client gave up waiting. An earlier end counts as a half-close, and the response is still
+    /// sent.
     CancelIfLate,
 }
 

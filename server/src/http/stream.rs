@@ -20,8 +20,8 @@ use tokio::net::TcpStream;
 const READ_BYTES: usize = 4096;
 /// The maximum number of plaintext bytes to encrypt at a time. It bounds the ciphertext that waits for the socket.
 const WRITE_BYTES: usize = 64 << 10;
-/// TLS handshakes have a budget of half of a thread's time. They may run this far ahead of that budget before they are
-/// delayed.
+/// The burst allowance of the rate limiter `Handshakes`, which limits TLS handshakes to half of a thread's time. A
+/// handshake step runs at once if the limiter would delay it by no more than this.
 const BURST: Duration = Duration::from_millis(2);
 const NO_TLS: &str = "this node's security is open, so it does not use TLS. Connect with http://, or start the node with --node-secret";
 

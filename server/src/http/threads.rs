@@ -1,11 +1,11 @@
 //! The gateway threads, which serve the connections of the HTTP and Redis ports.
 //!
-//! Each is a single-threaded tokio runtime with a [`Front`](super::Front) of its own. A connection goes to the thread
-//! that has the fewest, and stays there. The first thread starts with the process. Each further one starts when all
-//! others have a connection.
+//! Each is a single-threaded tokio runtime with its own request handler, a [`Front`](super::Front). A connection goes
+//! to the thread that has the fewest connections, and stays there. The first thread starts with the process. Another
+//! starts only when every running thread has a connection.
 //!
-//! The threads run until the process exits and never drop their state, so a stopping node does not release its callers'
-//! locks or messages.
+//! The threads run until the process exits and never drop their state. Their clients are therefore not closed when the
+//! node stops, and the callers keep their locks and messages.
 
 use super::connection::converse;
 use super::site::Site;

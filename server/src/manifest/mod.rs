@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - The checksum is verified before the text is parsed, and the format number before any other key.
-//! - An unknown key is damage.
-//! - Format 2 is written while the cluster is at the oldest feature level, so that a rollback stays possible.
+//! - The checksum is verified before the text is parsed. The `format` key is checked before any other key.
+//! - A manifest with an unknown key is rejected as damaged.
+//! - While the cluster is at the oldest feature level, the manifest is written in `FORMAT_OLDEST`, so that an older
+//!   release can still read it after a rollback.
 
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};

@@ -1,7 +1,9 @@
-//! Batching of the commands of one thread's connections into shared requests, separately for each principal.
+//! Combines Redis commands from several connections into one request to a shard. Only connections of the same thread
+//! and principal share a batch.
 //!
-//! A batch is sent by a task of its own, which runs after the tasks that are already queued. So the commands that arrive in one
-//! iteration of the event loop share one request to each shard, and one log entry.
+//! A batch is sent by a task of its own, which runs after the tasks that are already queued. Those tasks can still add
+//! to the batch. The commands that arrive in one iteration of the event loop therefore share a request to each shard,
+//! and the writes share a log entry.
 
 use crate::http::spawn;
 use async_lock::Semaphore;

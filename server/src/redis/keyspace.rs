@@ -56,8 +56,9 @@ pub async fn delete(
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // The keys are deleted page by page. `earlier` carries one successful reply over from the previous pages. If a
-    // whole later page fails, `failure::of_writes` then still reports that the command was partly applied.
+    // Delete the keys page by page. `earlier` keeps one successful reply from the previous pages, and is passed to
+    // `failure::of_writes` with each page's replies. Without it, a page in which every deletion fails would be reported
+    // as if the whole command had had no effect.
     let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
     loop {
         let replies = match next_page(&mut rest).await {
@@ -107,8 +108,8 @@ async fn scan(
     while let Some(keys) = next_page(&mut rest).await? {
         found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
         pages += 1;
-        // Pack the shard and the position in it into one 64-bit `SCAN` cursor. If that overflows, the scan cannot stop
-        // here, so it continues with the next page.
+        // Pack the shard and the position in it into one 64-bit `SCAN` cursor. If they do not fit, the client could not
+        // resume from here, so read the next page instead of replying now.
         let packed = rest.as_ref().map(List::cursor).and_then(|Cursor { shard, place }| {
             Some(place.checked_mul(shards)? + u64::from(shard))
         });

@@ -1,8 +1,8 @@
 //! A Redis connection's credential, and the checks of its permissions.
 //!
-//! The engines check permissions too, but they refuse a request as a whole. One request batches the commands of several
-//! connections, so a forbidden command would make all of them fail. Each command is therefore checked here, before it
-//! is batched.
+//! Each command is checked here, before it is batched with other connections' commands into one request. The engines
+//! check permissions too, but they refuse a request as a whole, so one forbidden command would fail every command in
+//! its batch.
 
 use super::clients::Registration;
 use super::failure;

@@ -80,8 +80,9 @@ impl Multi {
                     match command {
                         Command::Keyspace(_) => has_keyspace = true,
                         Command::Select(database) => context.database = database,
-                        // Cache the script now. `SCRIPT LOAD` is deferred until the commands on keys have run, so an
-                        // `EVALSHA` later in this transaction would not find it.
+                        // Cache the script now, so that an `EVALSHA` later in this transaction finds it. The `SCRIPT
+                        // LOAD` itself comes too late for that: `EXEC` runs it only after all commands on keys,
+                        // including the `EVALSHA`.
                         Command::Script(ScriptCommand::Load(source)) => {
                             permit.scripts().map_err(discarded)?;
                             store.scripts.remember(&source);
@@ -136,8 +137,8 @@ pub async fn run_together(
     failure::of_writes(&replies).filter(|_| class == Class::Apply).map_or(Ok(Some(replies)), Err)
 }
 
-/// Runs `parts` as one transaction per shard. If no part has keys with different hash tags, the transactions are
-/// divided further, so that each covers at most `TAGS_PER_JOB` tags.
+/// Runs `parts` as one transaction per shard. If each part uses only one hash tag, a shard's parts may be divided into
+/// several transactions, with at most `TAGS_PER_JOB` tags each.
 async fn run_by_shard(
     store: &Rc<Store>,
     permit: &Permit,

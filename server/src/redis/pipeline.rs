@@ -1,9 +1,9 @@
-//! Runs the consecutive scripts of one pipelined connection together, so that they share commits. Some client libraries
-//! send all calls of a process over one connection, where each script would otherwise wait for the previous script's
-//! commit.
+//! Runs consecutive scripts from one pipelined Redis connection together, so that they share commits. Otherwise each
+//! script would wait for the previous script's commit. That matters because some client libraries send all calls of a
+//! process over one connection.
 //!
-//! Scripts with the same hash tag form one transaction (a `Job`), which keeps their order. Jobs with different tags
-//! have no key in common, so they run concurrently.
+//! Scripts with the same hash tag run in order, as one transaction (a `Job`). Jobs with different tags have no key in
+//! common, so they run concurrently.
 
 use super::login::Permit;
 use super::scripts;
@@ -15,8 +15,9 @@ use std::rc::Rc;
 
 /// The maximum number of pipelined scripts that run together.
 pub const SCRIPTS_MAX: usize = 64;
-/// The average reply size allowed per script in a job, in bytes. A job of n scripts has no effect if its replies total
-/// more than `n * REPLY_BYTES`. Its scripts are then rerun one at a time, as fast as the client reads the replies.
+/// The average reply size allowed for scripts that run together as one `Job`, in bytes. If the replies of `n` scripts
+/// total more than `n * REPLY_BYTES`, the job is aborted without effect. Its scripts are then rerun one at a time, so
+/// that a client that reads slowly can hold back further replies.
 const REPLY_BYTES: usize = 64 << 10;
 
 /// True if a command may share a job with other pipelined commands: it must be a script whose keys all have the same

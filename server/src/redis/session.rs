@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// The maximum total size of the values that a batch of pipelined commands may read, in bytes. A batch that exceeds it
-/// is rerun one command at a time, as fast as the client reads the replies.
+/// is rerun one command at a time, so that its replies need not all be in memory at once.
 const RUN_READ_BYTES_MAX: usize = 2 << 20;
 const USE_TLS: &str =
     "ERR this node requires TLS. Use rediss://, with the cluster's CA file (ca.pem) and a token";
@@ -115,8 +115,8 @@ impl<'a> Session<'a> {
                 self.note_login();
                 self.link.read().await?;
             }
-            // A shutdown waits while this guard exists. Take it before checking `is_stopping`, so that no command can
-            // start unnoticed just after the check.
+            // A stopping node waits while `_answering` exists. Create it before checking `is_stopping`. In the opposite
+            // order, the node could begin to stop between the two steps, and exit while these commands run.
             let _answering = self.port.site.answering();
             if self.port.site.is_stopping() {
                 break;
@@ -165,8 +165,9 @@ impl<'a> Session<'a> {
 
     /// Returns true if the client is logged in, and so may run commands.
     ///
-    /// It also updates `login_deadline`: a logged-in client has none, and any other client keeps its deadline or gets a
-    /// new one. An authenticated client's buffer memory is assigned to its principal.
+    /// It also clears `login_deadline` if the client is logged in, and otherwise sets the deadline unless one is
+    /// already running. If the client has authenticated, the connection's buffer memory is charged to its principal
+    /// from now on.
     fn note_login(&mut self) -> bool {
         let is_logged_in = self.login.check().is_ok();
         if let Some(identity) = self.login.permit.caller.identity() {
@@ -204,9 +205,10 @@ impl<'a> Session<'a> {
     /// Adds a read or a blind write to the pending batch. Returns true if earlier commands had to be run first.
     async fn add_to_run(&mut self, data: Data) -> io::Result<bool> {
         let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
-        // A batch has only reads or only writes. A deletion also starts a new batch if this one has other kinds of
-        // write. In `SET data 1; DEL lock`, the keys may be in different shards, which apply their parts of a batch
-        // independently. The lock could then be released before the data is written.
+        // `is_apart` is true if the command needs a new batch. Reads and writes never share a batch. Nor does a
+        // deletion join a batch that has other kinds of write, because shards apply their parts of a batch
+        // independently. If `SET data 1; DEL lock` were one batch across two shards, the lock could be released before
+        // the data is written.
         let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
         let must_wait = !self.scripts.is_empty()
             || !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());

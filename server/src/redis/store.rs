@@ -1,5 +1,7 @@
-//! Runs reads and blind writes (those that need no prior read) for one thread and principal. Commands arrive split into
-//! `Part`s. Parts that must be atomic form a group, which is sent to its shard in one request.
+//! Runs Redis reads and blind writes (those that need no prior read) for one thread and principal.
+//!
+//! A command arrives split into `Part`s, its atomic pieces. Parts that must take effect together form a group, which is
+//! sent to its shard in one request.
 
 use super::batch::{Batches, Size, Ticket};
 use super::budget::Budget;
@@ -69,8 +71,9 @@ impl Store {
         self.gateway.delegate().await.map_err(failure::of)
     }
 
-    /// Runs command parts that are all reads or all blind writes, as `class` says. `members` lists them in their atomic
-    /// groups. Parts for one shard keep their order if they fit into one request.
+    /// Runs command parts that are all reads or all blind writes, as `class` says. `members` has the indexes into
+    /// `parts`, and marks each part that must be atomic with the previous one. Parts for one shard keep their order if
+    /// they fit into one request.
     ///
     /// Returns one reply per part, or `None` if the values read exceed `read_bytes_max` bytes.
     pub async fn run(

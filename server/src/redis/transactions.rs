@@ -35,12 +35,14 @@ const JOBS_MAX: usize = 256;
 const ATTEMPTS_MAX: u32 = 1_000;
 const RETRIES_FOR: Duration = Duration::from_secs(5);
 /// The time after which an attempt (one fetch, run and commit of several jobs) starts no further job. The remaining
-/// jobs wait for the next attempt. The limit is short, because the fetched TTLs do not count down while the jobs run.
+/// jobs wait for the next attempt. The limit is short because jobs see each key's TTL as it was at the fetch, so a late
+/// job could see a key that has since expired.
 const RUNS_FOR: Duration = Duration::from_millis(50);
 /// A job's time limit. Once it has passed, the job fails instead of running its next part.
 const JOB_TIME_MAX: Duration = Duration::from_secs(1);
-/// The number of consecutive commits after which a job queue's task pauses. Without the pause, transactions on the same
-/// keys from other nodes and threads could conflict indefinitely.
+/// The number of consecutive commits after which a job queue's task pauses. The pause lets other nodes and threads
+/// commit on the same keys. Without it, this task could change the keys between every fetch and commit of theirs, and
+/// starve them.
 const COMMITS_IN_A_ROW: u32 = 8;
 
 /// The result of a job: the replies to its parts, `Ok(None)` if a watched key has changed, or an error reply for the
@@ -83,8 +85,8 @@ struct Waiting {
 /// The reason why an attempt to run a transaction had no effect.
 enum Setback {
     Conflict,
-    /// The attempt exceeded a limit. If it had several jobs, each is retried alone. If it had only one, that job fails
-    /// with this reply.
+    /// The attempt exceeded a limit, such as the number of keys in a request. If the attempt had several jobs, each is
+    /// retried alone. If it had only one, that job fails with this reply.
     OverLimit(Reply),
     Request(Error),
 }
@@ -285,8 +287,9 @@ async fn fetch(
     Err(Setback::OverLimit(errors::GROUP_TOO_LARGE))
 }
 
-/// True if a watched key that was absent at `WATCH` may have been written between then and the watermark `mark`.
-/// Comparing versions would miss a key that was created and deleted again, because its version is 0 both times.
+/// True if a watched key that was absent at `WATCH` may have been written between the `WATCH` and `mark`, the point in
+/// the shard's history at which the job's keys were fetched. Comparing versions would miss a key that was created and
+/// deleted again, because an absent key always has version 0.
 async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
     for watched in job.watched.iter().filter(|it| it.version == 0) {
         if delegate.may_have_changed(&watched.key, watched.mark, mark).await? {

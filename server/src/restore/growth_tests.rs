@@ -53,8 +53,8 @@ pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     machine
 }
 
-/// Applies the `SPLIT` entry, which freezes shard 0 for a split. If `half` is given, also applies `SPLIT_TAKE`, after
-/// which the state machine has only the names of that half.
+/// Applies the `SPLIT` entry, which freezes shard 0 for a split into two shards. If `half` gives the number of one of
+/// the two, this also applies `SPLIT_TAKE`, after which the state machine has only that shard's names.
 pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     let mut payload = Vec::new();
     Cut::encode(Range { shard: 0, modulus: 2 }, 1, &[], &mut payload);

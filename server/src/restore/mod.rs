@@ -155,11 +155,11 @@ impl Backup {
     }
 
     /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and returns the written
-    /// manifest. `blank` has the node's identity, the new cache size, and a shard count that [`Source::can_become`]
-    /// accepts. `address` is the node's advertised address.
+    /// manifest. `blank` is a template for that manifest. It supplies the node's identity, the new cache size, and a
+    /// shard count that [`Source::can_become`] accepts. `address` is the node's advertised address.
     ///
     /// # Errors
-    /// [`RestoreError`]; then no node starts from the directory.
+    /// [`RestoreError`] if the restore fails. No node will then start from the directory.
     pub fn restore(
         &self,
         dir: &DataDir,
@@ -337,7 +337,7 @@ pub(super) fn read(
 }
 
 /// Creates an engine's WAL, with a replica and a snapshot recorded for each restored group. Returns the WAL's
-/// high-water mark.
+/// high-water mark, the position that recovery must reach when the node starts.
 fn create_wal(
     engine_dir: &Path,
     manifest: &Manifest,
@@ -363,8 +363,9 @@ fn create_wal(
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });
     }
-    // The first iteration writes and syncs the records. The second writes the empty batch that `wal.mark()` requests.
-    // That batch proves to WAL recovery that the records were synced, so damage to them cannot pass for a torn write.
+    // The first iteration writes and syncs the records. The second writes the empty batch that `wal.mark()` requests,
+    // which proves to WAL recovery that the records before it were synced. Without that batch, recovery could mistake
+    // damaged records for a torn last write.
     while let Some(Write { slot, offset, position, .. }) = wal.seal() {
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;
         segment.write_all_at(wal.in_flight(), offset)?;

@@ -18,11 +18,11 @@ impl EngineDirs {
         &self.0[engine_of_group(group.0, engines) as usize]
     }
 
-    /// Writes the page files of the new `group`, keeping only that group's message bodies. The bodies are read from the
-    /// pages listed in `saved`, which belong to the backup's group `source`.
+    /// Writes the page files of the restored `group`. It copies the pages listed in `saved` from the backup's group
+    /// `source`, keeping only the message bodies that belong to `group`.
     ///
-    /// If `group` is `source`, the original pages are overwritten or removed. So when `source` is divided into several
-    /// groups, call this function for `source` itself last.
+    /// If `group` is `source`, the original pages are overwritten or removed. When `source` is divided into several
+    /// groups, make that call last, because the other calls need the original pages.
     pub(super) fn divide_pages(
         &self,
         source: GroupId,

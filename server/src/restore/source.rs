@@ -51,8 +51,8 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     }
 }
 
-/// Converts a read error into a `RestoreError`. Some I/O errors mean a damaged backup, because that is how decryption
-/// reports an altered or truncated file.
+/// Converts a read error into a `RestoreError`. `InvalidData` and `UnexpectedEof` become `Damaged`, because decryption
+/// reports an altered or truncated file with those error kinds.
 pub(super) fn failed(path: &Path, why: io::Error) -> RestoreError {
     let file = path.to_owned();
     match why.kind() {

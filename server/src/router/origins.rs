@@ -1,7 +1,8 @@
-//! The origins whose pages may call the API from a browser (CORS).
+//! The origins whose web pages may call the API from a browser (CORS).
 //!
-//! A browser sends a simple POST to any address without a preflight request, and only hides the response. A write is therefore
-//! refused if its `Origin` is neither the node's own nor listed in `--cors-origins`.
+//! The browser's own checks do not prevent writes: it sends a simple POST to any address without a preflight request,
+//! and only hides the response from the page. The node therefore refuses a write whose `Origin` is neither the node's
+//! own nor listed in `--cors-origins`.
 
 use crate::gateway::Problem;
 use crate::http::Answer;

@@ -48,9 +48,9 @@ impl Access {
 }
 
 impl Guard {
-    /// Checks that a principal has the permission `need`. A route that answers from an engine's listing must call this
-    /// itself. Engines silently omit forbidden names from a listing, so the caller would otherwise get no permission
-    /// error.
+    /// Checks that a principal has the permission `need`. A route must call this if it builds its response from a list
+    /// request. Engines do not refuse such a request, but silently omit the forbidden names, so the HTTP caller would
+    /// see missing data instead of a permission error.
     pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
         let policy = self.policy.load();
         if principal == PrincipalId::ANONYMOUS
@@ -76,7 +76,8 @@ impl Guard {
     /// Checks a caller against a path's access rule. Every refusal is counted, and a sample of refusals goes to the
     /// audit log.
     ///
-    /// `path` is the route's pattern, because a request's own path can contain a session id.
+    /// `path` is logged, so pass the route's pattern. The request's actual path can contain a session id, which is
+    /// secret.
     pub fn permit(
         &self,
         caller: &Caller,

@@ -117,7 +117,8 @@ impl Guard {
             };
         }
         // Read the generation (the counter of policy and key changes) before the policy. If the policy changes in
-        // between, the identity gets the old generation, so `is_current` fails and it is verified again.
+        // between, `is_current` fails and the credential is just verified again. In the opposite order, rights from the
+        // old policy could get the new generation, and pass as current.
         let (generation, now) = (self.generation(), unix_ms());
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;

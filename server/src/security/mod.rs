@@ -1,14 +1,16 @@
 //! The node's access control for HTTP, and its audit log.
 //!
-//! One [`Guard`] serves all threads. It has the node's TLS state and a copy of the cluster's policy, which the control thread
-//! keeps current. Each connection has a [`Visitor`], which turns the credential of a request into a [`Caller`]. Each path has
-//! an [`Access`] rule, which [`Guard::permit`] applies.
+//! One [`Guard`] serves all threads. It has the node's TLS state and a copy of the cluster's policy, which the control
+//! thread keeps current. Each connection has a [`Visitor`], which turns the credential of a request into a [`Caller`].
+//! Each path has an [`Access`] rule, which [`Guard::permit`] applies.
 //!
 //! # Invariants
 //!
-//! - The guard decides only what the node answers itself. Engines check every request on a name, with the caller's rights.
-//! - A credential is verified once per connection, and again after the policy or a key file has changed, or when it expires.
-//! - No token is logged, and no type that holds one implements `Debug`.
+//! - The guard has the final say only on requests that the node answers itself, such as `/status`. Every request for a
+//!   lock, queue or key is checked by an engine, with the caller's rights.
+//! - A credential is verified once per connection. It is verified again when it expires, and after the policy or a key
+//!   file has changed.
+//! - No token is logged, and no type that contains one implements `Debug`.
 
 mod access;
 pub mod audit;

@@ -63,8 +63,9 @@ impl<'a> Visitor<'a> {
     /// Authenticates a request. `slots` reports how many of the port's connection slots other requests occupy.
     ///
     /// # Errors
-    /// [`Code::Busy`] if the principal has reached its connection quota or its share of the slots. A request that
-    /// renews or releases a session, a lock or a delivery may exceed the quota, and gets extra room in the share.
+    /// [`Code::Busy`] if the principal has reached its configured connection quota, or its fair share of the slots. A
+    /// request that renews or releases a session, a lock or a delivery is exempt from the quota, and is allowed a
+    /// larger share.
     pub fn identify(
         &self,
         method: &Method,
@@ -117,12 +118,12 @@ impl<'a> Visitor<'a> {
 
     /// Counts the connection for a principal, or fails with `Busy` at either of two limits:
     ///
-    /// - The principal's fair share of the port's connection `slots`. Its HTTP and Redis connections both count.
-    ///   Administrators are exempt.
+    /// - The principal's fair share of the port's connection `slots`. The principal's HTTP and Redis connections both
+    ///   count. Administrators are exempt.
     /// - The principal's configured connection quota.
     ///
-    /// `renews` returns true if the request renews or releases something. Such a request may exceed the quota, and gets
-    /// extra room in the share.
+    /// `renews` returns true if the request renews or releases a session, a lock or a delivery. Such a request is
+    /// exempt from the quota, and is allowed a larger share.
     fn admit(
         &self,
         identity: &Identity,
@@ -232,8 +233,9 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-/// Compares two tokens in constant time. A request's token is compared with the connection's previous one. Behind a
-/// proxy that may be another caller's token, which timing must not reveal.
+/// Compares two tokens in constant time. `authenticate` compares each request's token with the previous token on the
+/// same connection. Behind a proxy, the previous token may belong to another caller, so the comparison's timing must
+/// not reveal it.
 fn is_equal(a: &[u8], b: &[u8]) -> bool {
     let differences = a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b));
     a.len() == b.len() && std::hint::black_box(differences) == 0

@@ -1,7 +1,7 @@
-//! The node secret: the one file that every node of a cluster is given.
+//! The node secret: the file, shared by all nodes of a cluster, from which each node issues its own certificate.
 //!
-//! It is PEM: each CA's certificate followed by its key, and then the hashes of the initial admin tokens. The hashes are one
-//! section at the very end, so a file that was cut anywhere does not parse.
+//! It is PEM: each CA's certificate followed by its key, and then the hashes of the initial admin tokens. The hashes
+//! form one required section at the very end, so a truncated file never parses.
 
 use super::authority::Authority;
 use crate::digest::{Fingerprint, new_token, sha256};

@@ -88,9 +88,9 @@ impl Files {
             Parsed::read(files, self.certificate.as_ref(), |it| {
                 let pair = pem::pair(&it[0], &it[1])?;
                 pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
-                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid one. At startup it
-                // is accepted, because the node is still useful. Peers, and clients that pin the node CA with `ca=`,
-                // are sent the node's own certificate and never see `--tls-cert`.
+                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid one. At startup,
+                // accept it, because the node can still serve its peers and the clients that pin the node CA with
+                // `ca=`. Both get the node's own certificate instead of `--tls-cert`.
                 match (why_invalid(&pair, unix_ms), &self.certificate) {
                     (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
                         Err(Error::config(why))

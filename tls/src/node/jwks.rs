@@ -1,7 +1,8 @@
-//! The signing keys of a JWKS file.
+//! Parses a JWKS file, which has the public keys that verify clients' JWTs.
 //!
-//! Any well-formed set is accepted, even an empty one, because refusing it would keep a removed key in use. Keys that cannot
-//! be used are skipped, as RFC 7517 asks.
+//! Any well-formed key set is accepted, even an empty one. If a reload refused the file, the node would keep its
+//! previous keys, including one that the operator has just removed. Keys that cannot be used are skipped, as RFC 7517
+//! asks.
 
 use super::anchor::Anchor;
 use crate::error::Error;

@@ -3,8 +3,8 @@
 //! [`Security`] keeps the last good content of each security file, and builds an immutable [`State`] from them. A
 //! reload replaces that state for new connections. An open connection keeps the TLS configuration that it started with.
 //!
-//! A connection also stores the [`Anchor`] that validated its credential. It must be closed if a reload removes that
-//! anchor.
+//! A connection also stores its [`Anchor`]: the initial admin token, JWT key or client CA that validated its
+//! credential. The connection must be closed if a reload removes that anchor.
 
 mod anchor;
 mod credential;
@@ -104,8 +104,8 @@ impl Security {
     /// true if anything changed.
     ///
     /// # Errors
-    /// The first file that is unusable, at every call until it is repaired. Its last good content stays in use. The other
-    /// files are still reloaded, and the certificate is still renewed.
+    /// The error of the first unusable file. Every call fails until that file is repaired, and its last good content
+    /// stays in use. The other files are still reloaded, and the certificate is still renewed.
     pub fn reload(&self) -> Result<bool, Error> {
         self.reload_at(unix_ms())
     }

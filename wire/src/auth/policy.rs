@@ -236,8 +236,8 @@ impl Policy {
             Credential::Named { name, expires_unix_ms } => {
                 self.named(name).map(|it| (it.id, *expires_unix_ms))
             }
-            // The anonymous principal cannot be delegated. For an anonymous caller, a gateway connects without a
-            // credential, so that a node that requires security can refuse it.
+            // Refuse a gateway that claims to act for the anonymous principal. For an anonymous caller, a gateway must
+            // connect without a credential, so that a node with `--security required` can refuse the connection.
             Credential::Delegated(PrincipalId::ANONYMOUS) => None,
             Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
         };

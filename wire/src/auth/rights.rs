@@ -18,8 +18,8 @@ pub enum Scope<'a> {
     Name(&'a [u8]),
     /// All names of a namespace.
     Namespace(&'a [u8]),
-    /// A listing of the names with this prefix. Permission on any one such name is enough, so the reply must be
-    /// filtered to the names that the caller may see.
+    /// A request to list the names with this prefix. It is allowed if the caller has permission for at least one name
+    /// with the prefix. The reply must therefore be filtered to the names that the caller may see.
     Listing(&'a [u8]),
 }
 

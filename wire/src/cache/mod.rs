@@ -1,4 +1,5 @@
-//! The rows of [`CacheRows`](crate::message::CacheRows), [`CacheLines`](crate::message::CacheLines) and
+//! The encoding of the cache entries and changes that replies carry as rows in a byte string: see
+//! [`CacheRows`](crate::message::CacheRows), [`CacheLines`](crate::message::CacheLines) and
 //! [`CacheChanges`](crate::message::CacheChanges).
 //!
 //! ```text
@@ -20,8 +21,8 @@ use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
-/// The special epoch that a near cache sends to announce that it is closing. See
-/// [`CacheFollow`](crate::message::CacheFollow).
+/// The sentinel that a near cache sends in the `epoch` field of a [`CacheFollow`](crate::message::CacheFollow) to
+/// announce that it is closing: it has dropped its entries, and will cache no more.
 pub const EPOCH_CLOSED: u64 = u64::MAX;
 
 /// The kind of a change to a cache entry.
@@ -38,8 +39,8 @@ pub enum ChangeKind {
     Expired = 4,
     /// The entry was evicted.
     Evicted = 5,
-    /// The entry was removed because the near cache that owned it did not release it in time. That near cache may have
-    /// had a newer value.
+    /// The entry was removed because a near cache owned it for write-back, and did not give up ownership in time. That
+    /// near cache may have had a newer value that it never wrote to the shard.
     Lost = 6,
     /// A kind of change that only a later release knows.
     Other = 255,

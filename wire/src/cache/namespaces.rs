@@ -52,8 +52,8 @@ impl Policy {
         eviction: Eviction::S3Fifo,
     };
 
-    /// Returns the default TTL plus jitter, in milliseconds, for a key written at time `clock` of its shard; 0 = no expiry. The
-    /// jitter is deterministic, so all replicas compute the same result.
+    /// Returns the default TTL plus jitter for `key`, in milliseconds; 0 = no expiry. `clock` is the shard's time at
+    /// the write. The jitter is a hash of `key` and `clock`, so all replicas compute the same result.
     pub fn default_ttl_ms(&self, key: &[u8], clock: u64) -> u32 {
         if self.ttl_ms == 0 {
             return 0;

@@ -5,7 +5,8 @@
 //! result:     number u64 | failure u32
 //! ```
 //!
-//! Bit 7 of `kind` joins an operation to the atomic group of the one before it. Fields that a kind does not use must be 0 or empty.
+//! An *atomic group* is a sequence of operations that take effect together or not at all. If bit 7 of `kind` is set,
+//! the operation is in the same group as the previous one. Fields that a kind does not use must be 0 or empty.
 //!
 //! A shard and a Redis script both use [`Entry::apply`], so an operation has the same effect in either place.
 
@@ -36,11 +37,11 @@ pub enum Op<V> {
     /// Fails its atomic group unless the entry had this version before the group began; 0 = the entry was absent. The
     /// result is 0.
     Check(u64),
-    /// Fails its atomic group unless the entry has been absent ever since an earlier read. The argument is that read's
-    /// watermark: the `mark` of its reply. The result is 0.
+    /// Fails its atomic group unless the entry has been absent ever since an earlier read. The argument is the `mark`
+    /// in that read's reply, which identifies a point in the shard's history. The result is 0.
     ///
-    /// The check can fail although the entry stayed absent. That can happen the first time that a shard evaluates this
-    /// kind of check, and after a different key was written and removed.
+    /// The check can fail although the entry stayed absent. A shard tracks removals per hash bucket, so removing
+    /// another key can fail it. The shard's first `AbsentSince` can fail too, because tracking only starts then.
     AbsentSince(u64),
     /// Writes a value. The result is 1 if it was written, or 0 if the `When` condition was not met.
     Put(V, Ttl, When),

@@ -67,8 +67,8 @@ pub struct Wanted {
 /// The content of a [`ClusterState`](crate::message::ClusterState): the meta shard's state, as one node knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The number of changes to this state so far. The `Done` reply to a change has the resulting epoch as its token,
-    /// so this state includes that change if `epoch` is at least the token.
+    /// The version of this state: the number of changes so far. A request that changes the state is answered with a
+    /// `Done` whose `token` is the new epoch. This state includes that change if `epoch >= token`.
     pub epoch: u64,
     /// The cluster's feature level.
     pub level: u32,
@@ -190,8 +190,8 @@ fn take_wanted(from: &mut Reader<'_>) -> Result<Wanted, WireError> {
     Ok(Wanted { leader, voters: ids()?, observers: ids()? })
 }
 
-/// Appends a length-prefixed string. One that overflows the length field is truncated, which is safe because validation
-/// still rejects it as too long.
+/// Appends a string with a `u16` length prefix. A longer string is truncated to `u16::MAX` bytes. That cannot make it
+/// valid, because validation rejects even the truncated string as too long.
 fn put_text(text: &str, out: &mut Vec<u8>) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     out.put_u16(length);

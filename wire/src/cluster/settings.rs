@@ -1,4 +1,4 @@
-//! The cluster settings that change while the cluster serves.
+//! The cluster settings that an operator can change at run time, and their encoding.
 //!
 //! ```text
 //! settings  version u64 | cache total u64 | locks u32 | queues u32 | waiters u32 | replicas u32 | leader zone text

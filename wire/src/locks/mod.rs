@@ -6,9 +6,10 @@
 //! row:    holders u32 | waiters u32 | length u16 | name | party
 //! ```
 //!
-//! A *party* is a holder or a waiter. Rows never contain a session id, because anyone who knows the id can act as that session.
-//! Owner 0 means that the lock has no holder but is closed by a minimum hold time. `number` is then the last grant's fencing
-//! token, and `left_ms` is the time until the lock reopens. [`history`] has the rows of the lock history.
+//! A *party* is a holder or a waiter. `owner` is a hash of its session's id. Rows never contain the id itself, because
+//! anyone who knows it can act as that session. An `owner` of 0 means that the lock has no holder, but cannot be
+//! granted until the last grant's minimum hold time ends. `number` is then that grant's fencing token, and `left_ms` is
+//! the remaining time. [`history`] has the rows of the lock history.
 
 pub mod history;
 

@@ -312,14 +312,15 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Returns the key that selects the partition: the group, or else the deduplication id. If it is empty, any partition may be
-    /// used.
+    /// Returns the key that selects the message's partition: its group, or its deduplication id if it has no group. A
+    /// message with neither has an empty key, and may go to any partition.
     pub fn key(&self) -> &'a [u8] {
         if self.group.is_empty() { self.dedup } else { self.group }
     }
 
-    /// True if a `QueueSendKeyed` with this `prefix` routes the message by the batch's key instead of its own. That is
-    /// the case if the message has no group, and has a deduplication id that starts with `prefix`.
+    /// True if, in a `QueueSendKeyed` with this `prefix`, the message's partition is selected by the request's key
+    /// instead of `self.key()`. That is the case if the message has no group, and has a deduplication id that starts
+    /// with `prefix`.
     pub fn follows_batch_key(&self, prefix: &[u8]) -> bool {
         self.group.is_empty() && !self.dedup.is_empty() && self.dedup.starts_with(prefix)
     }

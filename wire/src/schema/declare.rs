@@ -101,8 +101,8 @@ macro_rules! requests {
         /// A client request of any kind. `decode` and `view` run all validation that needs no server state.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
-        // Gives the family its own tag byte. With niche layout, every `match` would have to compute it from the inner
-        // enum's tag.
+        // `repr(u8)` gives `Request` a tag byte of its own. Otherwise the compiler could pack the variant into unused
+        // values of the inner enum's tag, and every `match` would have to compute it from there.
         #[repr(u8)]
         pub enum Request<'a> { $($family($group $(<$glt>)?),)* }
 
@@ -117,16 +117,18 @@ macro_rules! requests {
             /// Decodes and validates a body without rkyv, as a client does.
             ///
             /// # Errors
-            /// [`Code::UnknownKind`] for an unknown kind, [`Code::BadMessage`] for a malformed body or a field out of range,
-            /// [`Code::TooLarge`] for a name or a value over its limit, and [`Code::Busy`] for a call whose
-            /// sequence number is beyond the window.
+            /// - [`Code::UnknownKind`] for an unknown kind.
+            /// - [`Code::BadMessage`] for a malformed body or a field out of range.
+            /// - [`Code::TooLarge`] for a name or a value over its limit.
+            /// - [`Code::Busy`] for a call whose `sequence` is too far ahead of its `answered_below`.
             pub fn decode(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 let request = Request::read(kind, body)?;
                 request.validate()?;
                 Ok(request)
             }
 
-            /// Decodes a body without validating its fields, for example the caller's own request that is waiting to be sent.
+            /// Decodes a body without validating its fields. A client uses this, for example, to inspect a request that
+            /// it has encoded but not yet sent.
             ///
             /// # Errors
             /// [`Code::UnknownKind`] for an unknown kind, and [`Code::BadMessage`] for a malformed body.
@@ -522,8 +524,8 @@ macro_rules! validate {
 }
 pub(crate) use validate;
 
-/// Rejects a sequence number in the wait window, unless the request kind may use that window. It does nothing for
-/// fields other than `call`.
+/// For a `call` field, expands to a check that rejects a sequence number reserved for long waits (from
+/// `Call::WAIT_WINDOW_START` on), unless the request kind may use those. For any other field, it expands to nothing.
 macro_rules! validate_number {
     (call $field:expr, $facts:expr) => {
         $field.validate_number($facts)?

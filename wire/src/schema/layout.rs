@@ -1,9 +1,11 @@
 //! The layout of a message body. It is rkyv's layout, encoded and decoded here without rkyv.
 //!
-//! The byte strings come first, in field order, without padding. The fixed part is the last bytes
-//! of the body: each field in its order, integers little-endian, ids as their 16 bytes, and a
-//! byte string as a signed 32-bit offset from that field to its bytes and an unsigned 32-bit
-//! length.
+//! The contents of the byte strings come first, in field order, without padding. The body ends with the *fixed part*,
+//! which has every field in order:
+//!
+//! - An integer is little-endian.
+//! - An id is its 16 bytes.
+//! - A byte string is an `i32` offset from this field to the string's content, followed by a `u32` length.
 
 use super::description::Value;
 use crate::error::WireError;

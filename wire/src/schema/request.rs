@@ -72,8 +72,9 @@ pub struct Facts {
     pub reads: bool,
     /// True if the reply grants something that the client must return, such as a lock or a delivery.
     pub grants: bool,
-    /// True if the request may wait for a long time, or other requests may wait for it. Its frame does not count towards the
-    /// connection's ordinary credit, and a call of this kind may use the wait window: see [`Call::WAIT_WINDOW_START`].
+    /// True if the request may wait for a long time, or other requests may wait for it. Such requests have their own
+    /// limit of unanswered frames per connection, apart from the limit for ordinary requests. They may also use a
+    /// separate range of sequence numbers: see [`Call::WAIT_WINDOW_START`].
     pub apart: bool,
     /// True if the request gives back a resource, such as a lock or a delivery. Such requests have reserved capacity,
     /// so they are admitted when others are not.
@@ -120,14 +121,16 @@ impl Call {
     /// The first sequence number of the wait window: a separate range of numbers for calls that may wait for a long
     /// time.
     ///
-    /// The wait window has its own `answered_below`. In the ordinary window, a waiting call would keep `answered_below`
-    /// from advancing, and so would eventually block the session's other calls to the shard.
+    /// An ordinary call's `sequence` must be less than `answered_below + WINDOW_REPLIES_MAX`. A long wait among those
+    /// calls would keep `answered_below` from advancing, and eventually block the session's other calls to the shard.
+    /// The wait window avoids that by having its own `answered_below`.
     pub const WAIT_WINDOW_START: u64 = 1 << 63;
 
     /// The placeholder call identity in a request body that has not been sent yet.
     pub const NONE: Call = Call { session: [0; 16], sequence: 0, answered_below: 0 };
 
-    /// Writes this identity into an encoded call, at the start of its fixed part.
+    /// Writes this session id and these sequence numbers into the encoded request `body`. They are the first fields of
+    /// the fixed-size part at the end of the body.
     ///
     /// # Panics
     /// If the body is shorter than its kind's fixed part, or the kind is not a call.
@@ -182,7 +185,8 @@ impl Call {
     /// Checks that the call's sequence number is in a range that this kind of request may use.
     ///
     /// # Errors
-    /// [`Code::BadMessage`] if the number is in the wait window, but the request kind may not use that window.
+    /// [`Code::BadMessage`] if the number is reserved for long waits (from `WAIT_WINDOW_START` on), but `facts.apart`
+    /// is false.
     #[inline]
     pub(crate) fn validate_number(&self, facts: &Facts) -> Result<(), Code> {
         validate_range(facts.apart || !Call::is_in_wait_window(self.sequence))

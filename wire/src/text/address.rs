@@ -21,7 +21,8 @@ pub struct Address<'a> {
 impl<'a> Address<'a> {
     /// Parses `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
     ///
-    /// An IPv6 address needs no brackets. Its last group is then the port if the groups before it form an address.
+    /// The brackets around an IPv6 address are optional. Without them, the last group is taken as the port if the
+    /// groups before it form a valid address. For example, `::1:7400` is host `::1` with port 7400.
     ///
     /// # Errors
     /// A message that quotes the text and says what is wrong.

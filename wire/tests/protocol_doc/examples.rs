@@ -1,4 +1,5 @@
-//! The worked examples of `docs/reference/protocol.md`: one conversation, encoded by the codec and replayed to the raw client.
+//! Generates the worked examples of `docs/reference/protocol.md`, by encoding one client-server conversation with this
+//! crate. A test feeds the replies to `docs/examples/raw_client.py`, and checks that it sends the same requests.
 
 use super::render::{fill, link};
 use crate::common::{self, Value, call, hex, id};

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use wire::Code;
 use wire::limits::{READ_KEYS_MAX, VALUE_BYTES_MAX};
 
-/// The maximum number of deletions that one request has in flight. It leaves room for other requests, which share the
-/// node's limit on in-flight calls per shard.
+/// The maximum number of deletions that one request has in flight. All requests share the node's limit on in-flight
+/// calls per shard, so a bulk delete must leave room for the rest.
 const DELETES_AT_ONCE: usize = 64;
 
 pub fn routes() -> [Route; 2] {

@@ -18,8 +18,8 @@ use serde_json::json;
 use std::time::Duration;
 use wire::Code;
 
-/// The interval at which a stream without changes sends its current position as an event id. Otherwise the client's
-/// last id would age out of the shards' change history, and the client could not resume from it.
+/// The interval at which a stream without changes sends its current position as an event id. The shards retain only
+/// recent changes. Without these events, the client's last id would become too old to resume from.
 const POSITION_EVERY: Duration = Duration::from_secs(10);
 
 pub fn route() -> Route {
@@ -99,7 +99,8 @@ fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
 }
 
 /// Builds the `problem` event that ends a failed stream. If the shards no longer retain the requested changes, the
-/// event has an empty id. That clears the client's `Last-Event-ID`, so it starts over when it reconnects.
+/// event has an empty id, which clears the client's `Last-Event-ID`. The client then reconnects with a new watch,
+/// instead of asking for the lost changes again.
 fn last_event(why: &Problem) -> Bytes {
     let event = events::problem(why);
     if why.code == Code::ChangesForgotten { with_id(&event, "") } else { event }

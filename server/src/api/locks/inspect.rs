@@ -259,8 +259,8 @@ async fn own_token(
 ) -> Option<Token> {
     let session = session?;
     let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
-    // A grant with a deadline may be only a reservation, so confirm that the session holds it before returning its
-    // token.
+    // A grant with a deadline (`left`) may be only a reservation for a waiter that has not claimed the lock yet. Return
+    // a token only if the shard confirms that the session holds the lock.
     if grant.left.is_some()
         && let Some(delegate) = ctx.gateway.delegate_if_upgraded().await.ok()?
     {

@@ -14,8 +14,8 @@ use wire::Code;
 
 /// The number of times per TTL that a session is renewed while it waits for a lock.
 const RENEWALS_PER_TTL: u32 = 4;
-/// The maximum number of releases sent for a lock acquired with an `Idempotency-Key`. Each retry of the acquire counts
-/// as a reentrant acquire, and needs its own release.
+/// The maximum number of extra releases that `release` sends for a lock acquired with an `Idempotency-Key`. Below
+/// feature level 15, each retry of the acquire counts as a reentrant acquire, and needs its own release.
 const REPETITIONS_MAX: usize = 64;
 
 pub async fn acquire(

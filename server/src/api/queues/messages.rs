@@ -136,11 +136,11 @@ impl Filter {
     }
 }
 
-/// Resolves `id` to a dead letter's current ID. `id` may be the current ID, or the original one that the push returned.
+/// Returns the current ID of a dead letter, given either its current ID or the original one that the push returned.
 /// Returns `id` unchanged if no dead letter matches.
 ///
-/// A shard has no index of original IDs. A dead letter stays in its partition and gets a higher ID, so the scan starts
-/// at `id`.
+/// A shard has no index of original IDs, so this function scans the dead letters. A message that is dead-lettered gets
+/// a higher ID in the same partition, so it is enough to scan that partition from `id` on.
 async fn dead_letter_id(
     topic: &Topic,
     among: Selection,

@@ -153,8 +153,8 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     (map(&found.rows, &states).missing(unknown), table)
 }
 
-/// Builds a card with one row per near cache and one square per key. A shard reports only one of the near caches that
-/// hold a key, so each key appears in one row.
+/// Builds a card with one row per near cache and one square per key. Each key appears in only one row: even if several
+/// near caches hold the key, its shard names just one of them.
 fn map(entries: &[Listed], states: &[CacheState]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, state) in entries.iter().zip(states) {
@@ -184,8 +184,8 @@ fn map(entries: &[Listed], states: &[CacheState]) -> Card {
     )
 }
 
-/// Returns the display of a key's near-cache state: its symbol and CSS class on the map, a description, and the
-/// description's colour.
+/// Returns how to display a key's near-cache state: the symbol and CSS class of its square in `map`, a description, and
+/// the description's colour.
 fn copies(entry: &CacheState) -> ((&'static str, &'static str), String, Tone) {
     match entry {
         CacheState { owned_ms: 1.., .. } => {

@@ -16,10 +16,11 @@ use std::time::Instant;
 pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
 
 impl Rates {
-    /// Returns each topic's push and ack rates per second since the previous call.
+    /// Returns each topic's push and ack rates per second, from the growth of its counters since the previous call.
     ///
     /// A placeholder is returned instead if a leader, a node's state or the topic's partition count has changed since
-    /// then. Each replica's counters begin when that replica starts, so those of two leaders cannot be compared.
+    /// then. The two samples might then come from different replicas. Each replica counts from its own start, so their
+    /// difference would be meaningless.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Stats]) -> Vec<[String; 2]> {
         let changed = cx.overview.changes.front().map(|(at, _)| *at);
         let now =

@@ -1,10 +1,10 @@
-//! Determines the shard layout to recover after shard splits, and the saved states from which each shard can be
-//! recovered.
+//! The handling of shard splits in `tercetd recover`. It determines which shards the recovered cluster has, and which
+//! saved states can supply each shard's data.
 //!
-//! The surviving nodes may have seen different numbers of splits. A node may also have applied a split to the parent
-//! shard but not yet to the child. A shard is therefore recovered either from one of its own states, or from the state
-//! of an ancestor shard that still contains its names. In the second case, the restore drops the names that belong to
-//! other shards.
+//! A split moves some names from a parent shard to a new child shard. The surviving nodes may have seen different
+//! numbers of splits, and a node may have applied a split to the parent but not yet to the child. A shard is therefore
+//! recovered either from one of its own states, or from an ancestor's state that still contains the shard's names. In
+//! the second case, the restore drops the names that belong to other shards.
 
 use super::{RecoverError, Survivor};
 use engine::engine::machine_config;
@@ -61,7 +61,7 @@ impl Survivor {
     }
 
     /// Returns the survivors' states from which `group` can be recovered. These are the states of `group` itself, and
-    /// those of shards that it was split from, if they still contain all of its names.
+    /// the states of its ancestors (the shards that it was split from) that still contain all the names of `group`.
     ///
     /// The states of `group` come first, then those of its parent, and so on. For each shard, this node's state
     /// precedes those of the other survivors.

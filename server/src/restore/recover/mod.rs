@@ -1,8 +1,8 @@
 //! `tercetd recover`: turns a survivor's data directory into a backup, after the cluster has permanently lost its majority.
 //!
-//! The only way to start over is a [restore](super), which creates a cluster with a new id. The lost nodes therefore cannot
-//! return and vote, new fencing tokens exceed all that were ever issued, and the old data stays available for inspection or
-//! another attempt.
+//! The command does not revive the old cluster. The operator must [restore](super) the backup, which creates a cluster
+//! with a new id. The lost nodes therefore cannot return and vote, new fencing tokens exceed all that were ever issued,
+//! and the old data stays available for inspection or another attempt.
 //!
 //! # How it works
 //!
@@ -10,15 +10,15 @@
 //! 2. The other known nodes are contacted. If those that respond form a majority of any group with this node, the cluster is
 //!    not lost, and recovery is refused.
 //! 3. The data found for each group is reported. Nothing is written without `--accept-loss`.
-//! 4. All entries are applied, including those not known to be committed ([`salvage`](engine::shard::salvage)), and the states
-//!    are written as a backup. If a file recovered from another survivor has a more recent state of a group, that state is
-//!    used. Message bodies are taken from any source that has them ([`merge`](engine::restore::merge)), and step 3 reports
-//!    those that none has.
+//! 4. All log entries are applied, including those not known to be committed ([`salvage`](engine::shard::salvage)), and
+//!    the resulting states are written as a backup. If another survivor's file (`--with`) has a more recent state of a
+//!    group, that state is used. Message bodies are taken from any survivor that has them
+//!    ([`merge`](engine::restore::merge)). Step 3 reports the bodies that no survivor has.
 //!
 //! # Invariants
 //!
 //! - No data directory is changed.
-//! - The file gets its name only once it is complete and durable.
+//! - The backup is written under a temporary name, and renamed only once it is complete and durable.
 
 mod lineage;
 mod survivor;
@@ -123,8 +123,8 @@ pub struct Survivor {
     groups: BTreeMap<GroupId, Salvaged>,
     /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and `others[i]` is `i + 1`.
     others: Vec<OtherSurvivor>,
-    /// The time of the last write to this node's WALs, in Unix microseconds. If a file in `--with` is older, its time
-    /// is used instead. This becomes the backup's timestamp.
+    /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of the last write to this
+    /// node's WALs, or the timestamp of the oldest `--with` file if that is earlier.
     written_us: u64,
 }
 
@@ -395,8 +395,8 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// Writes the backup's content. Each group is merged again rather than cached in the plan, so that only one page is
-    /// in memory at a time.
+    /// Writes the backup's content. This repeats the merge that produced `plan`, and writes each page file as it is
+    /// merged. `plan` does not keep the pages, so that only one is in memory at a time.
     fn write_to(
         &self,
         plan: &Plan,

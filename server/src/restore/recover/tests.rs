@@ -190,8 +190,9 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
         write(&ours, &file);
         check_restore(&file, 4).unwrap();
     }
-    // On this survivor, shard 0 has split and dropped the names of its child (group 3), and the child has no replica
-    // here. So group 3 is reported as gone, until another survivor's file from before the split is added.
+    // On this survivor, shard 0 has split and dropped the names that moved to its child (group 3). The survivor has no
+    // replica of the child, so group 3 is reported as gone. Adding another survivor's file from before the split
+    // supplies the missing data.
     let mut ours = with(cut(shard(0), Some(0)), None);
     assert!(ours.table(&ours.plan().unwrap()).contains("GONE: groups 3 "));
     write(&preparing(), &other);

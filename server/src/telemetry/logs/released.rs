@@ -1,9 +1,10 @@
 //! Support for log filters that use the module paths of earlier releases, such as `engine=debug` or
 //! `engine::edge::birth=debug`.
 //!
-//! A directive selects every log target that starts with its text, and the longest matching directive wins. In earlier
-//! releases, all targets but `tercetd` started with `engine::edge::`. A directive for such a target is copied for the
-//! modules that now contain that code.
+//! A directive `TARGET=LEVEL` applies to every log target that starts with `TARGET`, and the longest match wins. In
+//! earlier releases, all targets but `tercetd` started with `engine::edge::`. For a directive that matches such an old
+//! target, this module adds one for the current target, as listed in `TARGETS`. For example,
+//! `engine::edge::birth=debug` adds `node::bootstrap=debug`.
 
 /// The common prefix of the log targets of earlier releases.
 const EDGE: &str = "engine::edge::";

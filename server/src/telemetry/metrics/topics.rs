@@ -25,8 +25,9 @@ pub struct ScrapedTopic {
     pub group: GroupId,
     /// The leader's Raft term. It is exported as a label, so that each term starts a new time series.
     ///
-    /// Only the leader reports a topic's counters, but they also advance on followers. Without the label, a re-elected
-    /// leader's series would jump by the messages that other leaders have already reported, and count them twice.
+    /// Only the leader reports a topic's counters, but they also advance on followers. Suppose that leadership moves
+    /// from node A to B and back. Without the label, A's series would jump by the messages that B has already reported,
+    /// and a sum over the nodes would count them twice.
     pub term: Term,
     /// The queue statistics, summed over the topic's partitions in this shard.
     pub total: QueueState<'static>,

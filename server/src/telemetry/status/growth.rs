@@ -42,8 +42,8 @@ impl Gathered {
         self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
     }
 
-    /// The epoch of the topology that this node reports to clients. It increases with membership changes and shard
-    /// doublings.
+    /// The epoch (version number) of the topology that this node reports to clients. It increases when the membership
+    /// changes, and when the shard count doubles.
     pub fn topology_epoch(&self, facts: &Facts) -> u64 {
         let doublings = (self.layout(facts).base() / facts.shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE

@@ -1,7 +1,7 @@
 //! `GET /status`: the node's state as one JSON document, for people and scripts.
 //!
-//! The document is declared here as plain data, and the manual and the `tercet` tool follow this file. A released field keeps
-//! its name and meaning.
+//! The structs in this file define the document. The manual and the `tercet` tool must match them. Once released, a
+//! field keeps its name and meaning.
 
 mod brief;
 mod growth;
@@ -152,8 +152,8 @@ impl Gathered {
         if self.engines.iter().any(|engine| engine.should_offload_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
-        // Check for missing replicas too. A node that lost its disk, or an engine that is being rebuilt, starts without
-        // replicas, and so passes the leader check above.
+        // Check for missing replicas too. The leader check above covers only the replicas that exist. A node that lost
+        // its disk, or an engine that is being rebuilt, starts with none and would otherwise count as ready.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
@@ -224,8 +224,8 @@ pub struct Report<'a> {
     cpu_ms: u64,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
-    /// The topology epoch minus 1. The CLI, including older releases, compares this with the topology epoch to detect a
-    /// lagging node.
+    /// This node's `topology_epoch` minus 1. The CLI, including older releases, compares it with the epoch of the
+    /// topology that the CLI has fetched, to detect a node whose view of the cluster is out of date.
     nodes_epoch: u64,
     level: u32,
     level_max: u32,
