@@ -87,8 +87,8 @@ pub enum Corrupt {
 pub(super) enum Part {
     /// The row is complete.
     Last,
-    /// The row is complete, and contained several items. The value is the number of extra rows to charge to the work
-    /// budget for them.
+    /// The row is complete, and packed several queue messages. The value is the number of messages after the first. The
+    /// snapshot's header counts each message as a row, so the reader must expect that many fewer rows.
     LastWith(u32),
     /// The row is incomplete. Its remaining content may be read in a later slice of work.
     More,

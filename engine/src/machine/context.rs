@@ -30,8 +30,8 @@ impl ApplyContext<'_> {
     }
 }
 
-/// A row found by the scan that follows a split. The leader uses it to name the row in a `SPLIT_DROP` entry, if another
-/// shard now owns the row.
+/// The identity of a row, as found by the scan that follows a shard split. If the row now belongs to the other shard,
+/// the leader lists this identity in a `SPLIT_DROP` entry, which removes the row here.
 pub(super) struct Found<'a> {
     /// The name that determines which shard the row belongs to.
     pub(super) name: &'a [u8],

@@ -18,10 +18,11 @@
 //! # Invariants
 //!
 //! - A cluster is bootstrapped once. A second bootstrap entry changes nothing.
-//! - The epoch counts only the entries that changed something.
+//! - The epoch is this state's version number. It counts only the entries that changed something.
 //! - A malformed payload changes nothing, on every replica.
-//! - The policy is replaced only by an [`AuthWrite`] that names its version. The leader validates the document before it proposes
-//!   it, so a later build may validate differently without changing the meaning of old logs.
+//! - The policy is replaced only by an [`AuthWrite`] that names the current policy's version. The policy document is
+//!   validated only by the leader, before it is proposed, and not when it is applied. So a later build may validate
+//!   differently without changing the meaning of old logs.
 
 mod changes;
 mod growth;
@@ -286,9 +287,11 @@ impl Meta {
         Ok(MetaChange::Made)
     }
 
-    /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`. Always false below
-    /// [`Level::NODE_IDS`], because replicas on older builds would admit the node; at those levels only the
-    /// command-line tool checks.
+    /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`. The gateways of two
+    /// such nodes could give their calls the same sequence numbers.
+    ///
+    /// Always false below [`Level::NODE_IDS`], because replicas on older builds would admit the node, and all replicas
+    /// must agree. At those levels only the command-line tool checks.
     fn has_colliding_id(&self, node: NodeId) -> bool {
         self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
@@ -302,8 +305,8 @@ impl Meta {
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
             Standing::In if is_last => Err(Code::LastNode),
-            // The nodes that could take over this node's replicas were only just added, and have not announced their
-            // profiles yet. Ask the caller to retry.
+            // Every node that could take over this node's replicas was only just added, and cannot be given replicas
+            // until it has announced its `Profile`. Ask the caller to retry.
             Standing::In if !has_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;

@@ -3,9 +3,9 @@
 //! # How it works
 //!
 //! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires due timers in the
-//! order of (deadline, number), and then executes the entry. An immediate outcome is returned. The outcome of a call
-//! that waited is a [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and [`Machine::delivery`]
-//! read in place.
+//! order of their deadlines and then their ids, and then executes the entry. An immediate outcome is returned. The
+//! outcome of a call that waited is a [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and
+//! [`Machine::delivery`] read the state without a log entry.
 //!
 //! A call is applied exactly once, because its session remembers a window of outcomes. All fences, versions and ids
 //! come from one counter, which only rises.
@@ -24,7 +24,8 @@
 //! | `meta` | the meta shard's own state machine |
 //!
 //! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an argument and sees no
-//! other service, which `harness/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
+//! other service, which `harness/tidy` enforces. Any new table must be listed in [`snapshot::SECTIONS`] and in
+//! `inspect.rs`.
 //!
 //! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
 //! behaviour must not change.
@@ -37,7 +38,8 @@
 //!   and the tables' hash secret.
 //! - Nothing here knows of leaders, connections or the network.
 //! - From `Level::BOUNDED_WORK` on, an entry takes a bounded number of steps (`apply/deferred.rs`). Overdue or deferred
-//!   work is never observable, because each operation first checks what it touches.
+//!   work is never observable, because each operation first checks whether the sessions, grants or other rows that it
+//!   uses have expired.
 //! - A malformed request is refused in the same way on every replica, and never panics.
 //!
 //! Full pages of message bodies are stored outside the state machine (`queues/bodies.rs`).
@@ -225,8 +227,8 @@ impl<'a> ReadAsk<'a> {
     }
 }
 
-/// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) entry: the time until which entries may be cached, and the near
-/// caches that hold leases.
+/// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) log entry. Returns the time until which near
+/// caches may keep copies of cache entries, and the ids of the near caches that hold leases.
 pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
     let mut from = Reader::new(payload);
     Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
@@ -237,8 +239,9 @@ pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16
 pub(crate) struct ReadAt {
     /// The time of the read on the shard's clock.
     pub(crate) clock: Elapsed,
-    /// Identifies the period in which this replica has served reads without interruption. Rows keep their slots during
-    /// that period, so a listing's cursor is valid only within it.
+    /// Identifies the period in which this replica has served reads without interruption. A listing's cursor contains a
+    /// row's slot (its index in a table), and slots may differ in another period or on another replica. So a cursor is
+    /// valid only in the tenure that issued it.
     pub(crate) tenure: u64,
 }
 
@@ -464,8 +467,8 @@ impl Machine {
         self.registry.near_cache_lease_until()
     }
 
-    /// Returns the sorted ids of the near caches that may hold entries. An empty list means that any near cache may
-    /// hold entries.
+    /// Returns the sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does
+    /// not mean none: it means that any near cache may have copies.
     pub fn near_caches(&self) -> &[[u8; 16]] {
         self.registry.near_caches()
     }

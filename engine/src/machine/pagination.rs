@@ -1,7 +1,8 @@
 //! Cursors for lists that are read page by page.
 //!
-//! A list visits rows in slot order. A row never changes its slot, so a row that exists throughout the listing appears
-//! exactly once. Slots differ between replicas. A cursor therefore identifies the leader tenure that issued it, and the
+//! A list visits rows in the order of their slots (their indices in the table), and a cursor contains the next slot. A
+//! row never changes its slot, so a row that exists throughout the listing appears exactly once. Slots differ between
+//! replicas. A cursor therefore also identifies the period of leadership (the *tenure*) in which it was issued, and the
 //! listing restarts after a leader change.
 
 use alloc::vec::Vec;

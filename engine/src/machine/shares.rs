@@ -82,8 +82,8 @@ impl Machine {
                     let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
                     add(CacheNamespaces, before.is_none().into());
                     // A budget that exceeds the whole capacity can never fit. Do not count it, so that the request
-                    // passes the share check. The state machine then refuses it with an error that the client does not
-                    // retry.
+                    // passes the leader's check of the tenant's share. The state machine then refuses it with an error
+                    // that the client does not retry.
                     if bytes_max <= self.cache.budgets_fill().capacity {
                         add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
                     }

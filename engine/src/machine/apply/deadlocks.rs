@@ -1,7 +1,8 @@
 //! This shard's part in cross-shard deadlock detection: reporting which transactions wait for which, and ending a victim's wait.
 //!
-//! The shard leaders' detector assembles a cycle from these reports. Its verdict is a [`Deadlock`] entry in the shard where the
-//! youngest transaction waits. That entry ends only the call that it names, and only if the same transaction still blocks it.
+//! The shard leaders combine these reports to find a cycle of waits. The victim is the cycle's youngest transaction,
+//! and a [`Deadlock`] log entry is proposed in the shard where it waits. The entry names the victim's waiting call and
+//! the transaction that blocked the call. It ends the call only if that transaction still blocks it.
 
 use crate::ids::SessionId;
 use crate::machine::Machine;
@@ -122,8 +123,8 @@ impl Machine {
         self.registry.has_tracked_waits()
     }
 
-    /// Iterates, in ticket order, over the waits with a ticket above `ticket`. Only transactions that may hold locks in
-    /// other shards are included.
+    /// Iterates over the lock waits that began after the wait with `ticket`, oldest first. A ticket is the number that
+    /// a wait gets when it begins. Only the waits of transactions that may hold locks in other shards are included.
     #[inline]
     pub fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let waits = self.registry.tracked_waits_after(ticket);
@@ -133,8 +134,8 @@ impl Machine {
         })
     }
 
-    /// The time since which the awaited lock has been held continuously, or [`Elapsed::MAX`] if it has no holder now.
-    /// Returns `None` if the wait has ended.
+    /// The time at which the awaited lock was granted to the oldest of its current holders, or [`Elapsed::MAX`] if the
+    /// lock has no holder now. Returns `None` if the wait has ended.
     pub fn blocked_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         let waiter = self.registry.waiter_at(wait.slot).filter(|it| it.ticket == wait.ticket);
         waiter.map(|_| self.locks.oldest_grant_time(&self.registry, wait.slot))
@@ -190,8 +191,8 @@ impl Machine {
     /// Converts a cluster-wide transaction id to this shard's `Owner`. Returns `None` if the transaction's session has
     /// ended.
     ///
-    /// Also returns `None` while this shard is paused for a split, because the split's other half may already have
-    /// ended the transaction's waits.
+    /// Also returns `None` while this shard is paused for a split. The waits listed here may be out of date then: the
+    /// new shard that took over some of the locks may already have ended them.
     fn owner(&self, id: &TransactionId) -> Option<Owner> {
         let transaction = Transaction { begun_ms: id.begun_ms, id: id.number };
         let session = self.registry.find_session(id.session).filter(|_| !self.is_paused())?;

@@ -8,16 +8,16 @@
 //!
 //! Clients never observe a half-done job:
 //!
-//! - As clients see it, a session ends in one entry: its calls are refused and its waits are over. A lock that has not
-//!   been released yet goes to the next client that asks (`locks/expiry.rs`).
+//! - As clients see it, a session ends in one entry: its calls are refused and its waits are over. An operation on a
+//!   lock first releases the overdue grants of ended sessions (`locks/expiry.rs`).
 //! - Waiters are served in order, and new requests queue behind them.
 //!
 //! # Invariants
 //!
 //! - A timer takes at most `STEPS_PER_TIMER_MAX` steps and defers its remaining work, so it does not delay later
 //!   timers.
-//! - An entry continues the `UNFINISHED_AT_ONCE` jobs with the lowest numbers, and divides its steps equally among
-//!   them.
+//! - An entry continues the `UNFINISHED_AT_ONCE` jobs that come first in the registry's list, and divides its steps
+//!   equally among them. The list has the same order on every replica.
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
 use crate::machine::sessions::{DeferredJob, Timer};

@@ -1,9 +1,11 @@
 //! Guarded writes: writes that are applied only while a lock is held.
 //!
-//! A lock cannot stop a client that paused past the end of its grant. So the client sends its fence with each write, and the entry
-//! that writes also compares the fence with the grant. A replaced holder writes nothing, however late its request arrives.
+//! A lock cannot stop a client that paused past the end of its grant. So the client sends its grant's fencing token
+//! with each write. One log entry both checks that this grant still holds the lock and applies the write. A client that
+//! has lost the lock writes nothing, however late its request arrives.
 //!
-//! - The lock must be held exclusively, by any session: a holder may delegate its work.
+//! - The lock must be held exclusively, but not necessarily by the writer's session: a holder may pass its token to
+//!   another client.
 //! - The lock and the written name must be in one shard, which a common `{tag}` ensures.
 
 use crate::level::Level;

@@ -11,8 +11,9 @@
 //! If a transaction takes only one lock, a retried acquire finds the earlier grant by the transaction's number. Other
 //! acquires, and conversions, find the grant through an idempotency record.
 //!
-//! A delayed duplicate of an acquire may arrive after the lock was released. The idempotency record causes it to be
-//! refused. If the acquire created a lease, the duplicate is refused because the lease's id is recorded as used.
+//! A delayed duplicate of an acquire may arrive after the lock was released. It must not take the lock again, so it is
+//! refused if an idempotency record has its key. If the acquire created a lease, the lease's id is recorded as used,
+//! which has the same effect.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -28,8 +29,9 @@ use wire::message::{
 use wire::{Call, Code, Kind, Request};
 
 const NO_KEY: [u8; 16] = [0; 16];
-/// The error code stored in the idempotency record of a cancelled acquire. It must differ from the code in the records
-/// of used lease ids, because both kinds share one table, and an idempotency key may equal a lease id.
+/// The error code stored in the idempotency record of a cancelled acquire. The same table records used lease ids, and
+/// an idempotency key may equal a lease id. Only the stored code distinguishes the two kinds of record, so their codes
+/// must differ.
 const CANCELLED: Code = Code::SequenceStale;
 
 /// One attempt at a lock request that may wait. A retry of the request is another attempt.
@@ -147,8 +149,8 @@ impl Machine {
         let may_come_late =
             it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
         // Decide whether to store an idempotency record. A single-lock acquire usually needs none, because a retry
-        // finds its grant by the transaction's number. It gets one if the caller chose the key and the owner is a
-        // session (`ttl_ms` is 0), so that a duplicate that arrives after the release is not granted again.
+        // finds its grant by the transaction's number. But if the caller chose the key, a duplicate may arrive after
+        // the release, and must not take the lock again. For a session (`ttl_ms` is 0), only a record prevents that.
         let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), it.key);
@@ -348,8 +350,9 @@ impl Machine {
     }
 
     /// Applies a write with an idempotency key in the legacy way: as the first call of a session whose id is that key.
-    /// Gateways use this form while the feature level is below 15, so a retry after the upgrade must be treated as the
-    /// same call.
+    /// Gateways use this form while the feature level is below 15. If such a write is retried after the level was
+    /// raised, it has no idempotency record, so the retry must go through the same session to avoid being applied
+    /// twice.
     #[cold]
     fn write_in_key_session(
         &mut self,

@@ -42,8 +42,8 @@ impl Machine {
             Request::Session(SessionRequest::SessionClose(it)) => {
                 self.close(SessionId(it.session), context)
             }
-            // Reads and requests that are not addressed to a shard are never proposed. Refuse any that appears in the
-            // log anyway.
+            // A leader never proposes a read, nor a request that is not addressed to a shard. Refuse either if it
+            // appears in the log anyway.
             _ => Outcome::refused(Code::UnknownKind),
         })
     }

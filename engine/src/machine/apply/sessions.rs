@@ -1,4 +1,8 @@
-//! The lifecycle of sessions and their calls, and its effects on the services. The registry stores the sessions' state.
+//! The lifecycle of sessions and their calls, and its effects on the services. `SessionRegistry` stores the sessions'
+//! state.
+//!
+//! A session has two series of sequence numbers: one for *ordinary* calls, and one for *separately numbered* calls,
+//! which may wait for a long time.
 //!
 //! # Invariants
 //!
@@ -10,12 +14,13 @@
 //! - An ended session keeps its row for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and its id is refused for
 //!   that long. No id is forgotten early: at [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows,
 //!   no new session opens.
-//! - When a session ends, its ordinary waiting calls end at once. That work is bounded, because the call window limits
-//!   their number.
+//! - When a session ends, its ordinary waiting calls end at once. That work is bounded, because a session has at most
+//!   `WINDOW_REPLIES_MAX` ordinary calls outstanding.
 //! - An ended session's grants, in-flight messages and separately numbered waiting calls may be many. They are released
 //!   over as many entries as needed (`deferred.rs`), in the order of their fence, id or ticket. Those waiting calls are
 //!   not served in the meantime.
-//! - A waiting call is cancelled when its client declares it answered, or by a cancel request that names it.
+//! - A waiting call is cancelled when its client declares it answered (by sending a higher `answered_below`), or by a
+//!   cancel request that names it.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -155,8 +160,8 @@ impl Machine {
         }
     }
 
-    /// Cancels the waiting calls that the client has declared answered, starting at `first`. This is the slow path of
-    /// `forget_answered`.
+    /// Cancels the waiting calls that the client no longer awaits: those numbered below its `answered_below`. `first`
+    /// is the waiter slot of the first such call. This is the slow path of `forget_answered`.
     #[cold]
     fn cancel_answered(&mut self, slot: u32, first: u32, context: &mut ApplyContext<'_>) {
         let (mut next, mut left) = (Some(first), Vec::new());
@@ -173,9 +178,9 @@ impl Machine {
         self.end_session(slot, context);
     }
 
-    /// Like `forget_answered`, for the waiting calls that are numbered separately from the session's other calls.
-    /// Cancels at most [`WINDOW_REPLIES_MAX`] of them. The session's next separately numbered call cancels any that
-    /// remain.
+    /// Like `forget_answered`, for the calls that may wait for a long time, which have their own series of sequence
+    /// numbers. Cancels at most [`WINDOW_REPLIES_MAX`] waiting calls numbered below `below`. The session's next call in
+    /// that series continues with the rest.
     fn forget_answered_separate(&mut self, slot: u32, below: u64, context: &mut ApplyContext<'_>) {
         let mut left = Vec::new();
         while left.len() < WINDOW_REPLIES_MAX as usize
@@ -186,8 +191,9 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and its separately
-    /// numbered waiting calls may be many, so they are released over as many log entries as needed.
+    /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and its long waits (the
+    /// calls numbered from `Call::WAIT_WINDOW_START`) may be many, so they are released over as many log entries as
+    /// needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.save_session(slot);
         if self.registry.level() < Level::BOUNDED_WORK {
@@ -306,8 +312,8 @@ impl Machine {
         }
     }
 
-    /// Serves the next waiters of each resource in `left`, once each and in order. Serving a resource may remove its
-    /// own row but no other, so the remaining slots stay valid.
+    /// Serves the next waiters of each lock or queue in `left`, in order, skipping duplicates. Serving a lock or queue
+    /// may remove it from its table, but never removes another, so the slots in the rest of `left` stay valid.
     pub(super) fn advance(&mut self, left: &[Resource], context: &mut ApplyContext<'_>) {
         if left.is_empty() {
             return;

@@ -1,21 +1,22 @@
 //! Adoption: when a namespace gets its own budget, its existing cache entries move from the common pool into the
-//! namespace's pool.
+//! namespace's pool. A pool is a set of cache entries that share a memory budget and an eviction order.
 //!
 //! # How it works
 //!
 //! - Each namespace has a version threshold, `pooled_above`. Its cache entries with higher versions are in its own
 //!   pool, and its other entries are in the common pool.
 //! - Applying one log entry must not scan the whole cache. So the leader scans the common pool from the newest cache
-//!   entry to the oldest, one slice per loop iteration.
+//!   entry to the oldest, a bounded number per event loop iteration.
 //! - The leader proposes a [`kind::ADOPT`](crate::entry::kind::ADOPT) entry with the cache entries that it found, and
 //!   the version that the scan has reached.
 //! - Each replica moves those cache entries to the front of the namespace's pool, and lowers `pooled_above` to that
 //!   version. Adoption is complete when `pooled_above` is 0.
 //!
-//! A write only ever raises a cache entry's version. So a write that is applied after the scan cannot put an entry into
-//! the range of versions that the leader has scanned.
+//! Concurrent writes cannot make the scan miss a cache entry. A write gives the entry a version above `pooled_above`,
+//! and so puts it directly into the namespace's pool.
 //!
-//! If a namespace forbids eviction, its entries are protected at once, even while they are still in the common pool.
+//! If a namespace forbids eviction, its entries are protected from eviction at once, even while they are still in the
+//! common pool.
 
 use super::replacement::{put_victim, read_victims};
 use super::{COMMON, Cache};

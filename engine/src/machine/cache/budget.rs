@@ -1,4 +1,5 @@
-//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused.
+//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused. Each pool of cache
+//! entries has its own memory budget. A namespace either has a pool to itself, or shares the common pool.
 //!
 //! From [`Level::EVICTION_CONTROL`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
 //!
@@ -7,7 +8,8 @@
 //! | over 31/32 of its budget | evicts entries, down to 15/16 |
 //! | over 17/16 | also delays the shard's cache writes |
 //!
-//! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only while they outrun eviction.
+//! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only if they add bytes
+//! faster than eviction frees them.
 //!
 //! A namespace that never evicts refuses a write that would grow it past its budget. That decision is the same on all replicas.
 
@@ -51,16 +53,16 @@ impl Cache {
     /// The number of bytes to evict from each pool now, in pool order.
     pub(super) fn surpluses(&self) -> impl Iterator<Item = u64> {
         self.limits().enumerate().map(|(number, (pool, limit))| {
-            // While entries are moving to a namespace's new pool, the common pool may be over its limit only because it
-            // still contains them. So evict only its growth above `tolerated`, its lowest size since the budget
-            // changed.
+            // When a namespace gets its own pool, the common pool's budget shrinks at once, but the namespace's entries
+            // move out gradually. That excess needs no eviction. So meanwhile, evict from the common pool only down to
+            // `tolerated`, its lowest size since the budget changed.
             let floor = if number == COMMON && self.is_adopting() { pool.tolerated } else { 0 };
             if pool.evicts { pool.surplus(limit, floor) } else { 0 }
         })
     }
 
-    /// Each pool with its size limit in bytes. The common pool's limit is reduced to compensate for no-eviction
-    /// namespaces that exceed their budgets.
+    /// Each pool with its size limit in bytes. A namespace that forbids eviction cannot be shrunk if it is over its
+    /// budget. Its excess is subtracted from the common pool's limit instead, down to a minimum.
     fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
         let (common, others) = self.pools.split_first().expect("there is the common pool");
         let unevicted = others.iter().filter(|pool| !pool.evicts);

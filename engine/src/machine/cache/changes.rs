@@ -2,14 +2,14 @@
 //!
 //! # How it works
 //!
-//! - Each replica records changes as it applies log entries. They are not replicated state, and no outcome depends on
-//!   them. Only a snapshot that seeds a new shard or a follower includes them.
+//! - Each replica records changes as it applies log entries. The changes are not replicated state, and never affect the
+//!   result of a log entry. A snapshot includes them only if it initializes a new shard or is sent to a follower.
 //! - Each change has a number from the shard's counter, which is the same on every replica. So a watch can continue
 //!   under a new leader.
 //! - Recent changes are appended to fixed-size buffers, called pieces. When all are full, the oldest is reused, so a
 //!   change costs a copy of its key and no allocation.
-//! - The changes in a reused piece move to the [`archive`], which forgets those of busy keys first. So the watcher of a
-//!   quiet prefix can fall far behind without losing changes.
+//! - The changes in a reused piece move to the [`archive`], which discards the changes of frequently changed keys
+//!   first. So the watcher of a rarely changed prefix can fall far behind without losing changes.
 //!
 //! # Invariants
 //!

@@ -1,16 +1,16 @@
-//! The cache: the authoritative entries behind every near cache.
+//! One shard's cache entries. They are authoritative: a *near cache*, in a client's memory, has copies of them.
 //!
-//! A write gives an entry the next number of the shard's counter as its version. An entry is one block of memory ([`entry`]), and its
-//! cost counts against a [`budget`]. When little of that is left, the leader chooses victims ([`replacement`], [`order`]). Changes are
-//! logged for watchers ([`changes`]). A namespace may have a policy and its own part of the budget ([`namespaces`], [`adoption`]). A near
-//! cache may own an entry ([`owners`]).
+//! A write gives an entry the next number of the shard's counter as its version. An entry is one block of memory
+//! ([`entry`]), and its cost counts against a [`budget`]. When the budget is nearly used up, the leader chooses entries
+//! to evict ([`replacement`], [`order`]). Changes are logged for watchers ([`changes`]). A namespace may have a policy
+//! and its own part of the budget ([`namespaces`], [`adoption`]). A near cache may own an entry ([`owners`]).
 //!
 //! # Invariants
 //!
 //! - From [`Level::EVICTION_CONTROL`] on, no write evicts. For lower levels, see [`compat`].
 //! - The eviction order is the order of versions.
-//! - An expired entry is never visible. A read returns [`View::Due`] until a log entry has advanced the clock that far, and a write
-//!   removes the entry first.
+//! - An expired entry is never visible. A read of it returns [`View::Due`], and has to wait until a log entry has
+//!   advanced the replicated clock to the expiry time. A write removes the expired entry first.
 
 pub(super) mod adoption;
 mod changes;
@@ -151,8 +151,8 @@ struct Pool {
     bytes_max: u64,
     /// The maximum number of bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
     owed_bytes: u64,
-    /// True if entries may be evicted. `adopts` is true while the namespace's older entries are still being moved into
-    /// this pool. Both are copied from the namespace.
+    /// True if this pool's entries may be evicted. This field and `adopts` are copied from the pool's `Namespace`.
+    /// `adopts` is true while the namespace's older entries are still being moved here from the common pool.
     evicts: bool,
     adopts: bool,
     /// The smallest size that the pool has had since its budget or the shard's leader changed, in bytes. Not
@@ -302,7 +302,8 @@ impl Cache {
             return View::Refused(Code::KeyUnknown);
         }
         // The entry has expired at the time of the read, but not yet by the replicated clock. Make the read wait until
-        // a log entry has advanced that clock, so that no expired value is returned.
+        // a log entry has advanced that clock. If a miss were reported now, a new leader whose clock is behind could
+        // return the value again.
         if entry.deadline <= registry.expiry_time(at) {
             return View::Due;
         }

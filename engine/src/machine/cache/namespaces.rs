@@ -1,13 +1,15 @@
 //! Namespace policies: a default TTL, a budget, and how near caches may share the entries.
 //!
-//! A namespace with a budget has its own [`Pool`], whose bytes are taken from the common pool. Entries join it when
-//! they are written. Older entries join by [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION_CONTROL`]
-//! or later. A pool is never removed, because its entries would have to move.
+//! A namespace with a budget has its own [`Pool`], and its budget is subtracted from that of the common pool, which the
+//! other namespaces share. An entry joins its namespace's pool when it is written. Entries that predate the budget are
+//! moved there by [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION_CONTROL`] or later. A pool
+//! is never removed, because its entries would have to move.
 //!
 //! # Invariants
 //!
-//! - The budgets of all pools add up to the shard's, or to twice that until a split has ended.
-//! - If no namespace has a policy, no key is looked up here.
+//! - The budgets of all pools add up to the shard's budget. After a split they are doubled, until the shard has dropped
+//!   the entries that moved to the other shard.
+//! - If no namespace has a policy, reads and writes skip the namespace lookup.
 
 use super::compat::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, entry_deadline};
@@ -118,8 +120,8 @@ impl Cache {
         })
     }
 
-    /// Sets a namespace's policy. If `on_full` is `None`, that setting is kept, so that an older client does not reset
-    /// it.
+    /// Sets a namespace's policy. If `on_full` is `None`, the namespace keeps its current `OnFull` setting. Older
+    /// clients cannot send that setting, and must not reset it.
     #[cold]
     pub(super) fn configure(
         &mut self,

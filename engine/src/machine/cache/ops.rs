@@ -1,14 +1,17 @@
 //! Multi-key operation lists (`CacheApply`), and the reads that precede them (`CacheFetch`). The Redis port is built on
 //! these two requests.
 //!
-//! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without changing the
-//! cache. If its checks hold and the result fits, each key that it changed is written once.
+//! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without
+//! changing the cache. If its checks hold and the cache has room for the result, each key that it changed is written
+//! once.
 //!
 //! # Invariants
 //!
-//! - Every key is checked against the shard's range, because the keys need not share a hash tag. [`SessionRegistry::owns`] does not
-//!   suffice: it accepts every name in a shard that was never split.
-//! - No list writes to a Redis database that has no budget of its own, where memory pressure could evict a lock.
+//! - Every key is checked against the shard's hash range, because the keys of one list need not share a hash tag, and
+//!   so may belong to different shards. [`SessionRegistry::owns`] does not suffice: it accepts every name in a shard
+//!   that was never split.
+//! - No list writes to a Redis database that has no budget of its own. Its keys would be in the common pool, which
+//!   could evict a key that a Redis client uses as a lock.
 
 use super::budget::Growth;
 use super::{COMMON, Cache, ChangeKind, Lookup};

@@ -1,10 +1,11 @@
-//! The order in which a pool's cache entries were last written, stored as a queue of their slots.
+//! The order in which a pool's cache entries were last written, which eviction scans from oldest to newest. It is
+//! stored as a queue of slots (indices into the entry table).
 //!
 //! An overwrite moves an entry to the end of the queue. In a linked list, that would take CPU cache misses on the
 //! entry's two neighbours. Here, the old place is only marked as vacant, by clearing one bit in a dense bitmap.
 //!
-//! The queue is a list of *runs*, which are arrays of 16 places. A run is freed when its last entry leaves, so the next
-//! entry is always in the same run or in the next one.
+//! The queue is a list of *runs*, which are arrays of 16 places. A run is freed when its last entry leaves, so a scan
+//! never crosses an empty run: an entry's successor is in the same run or in the next one.
 //!
 //! # Cost
 //!
@@ -23,8 +24,8 @@ const RUN: u32 = u16::BITS;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rank(u32);
 
-/// The maximum number of cache entries in a shard. In the worst case each entry has a run to itself, and its [`Rank`]
-/// must still fit in 32 bits.
+/// The maximum number of cache entries in a shard. A [`Rank`] identifies a place in the eviction order with 32 bits.
+/// Places are allocated `RUN` at a time, and in the worst case each such group contains only one entry.
 pub(super) const ENTRIES_MAX: usize = (u32::MAX / RUN) as usize;
 
 /// The slots of a pool's entries, oldest first.
@@ -34,8 +35,8 @@ pub(super) struct EntryOrder {
     /// A bitmap of occupied places for each run. Every run in the list has at least one bit set.
     live: Vec<u16>,
     len: usize,
-    /// The slot of the next run to merge with its successor. If that run has been freed, merging restarts at the first
-    /// run.
+    /// The index in `runs` at which `merge_next` continues: it tries to merge this run with its successor. If this run
+    /// has been freed, merging restarts at the first run.
     merged: u32,
 }
 
@@ -154,8 +155,8 @@ impl EntryOrder {
         self.list.len() as u64 > budget >> 10 && 3 * self.list.len() > self.len
     }
 
-    /// Merges the next two runs if their entries fit in one, and calls `moved` with each entry's new rank. The order is
-    /// preserved.
+    /// Does one step of compacting the order: merges the run at the cursor `merged` with its successor, if their
+    /// entries fit in one run. Calls `moved` with each entry's slot and new rank. The entries stay in the same order.
     #[cold]
     pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };

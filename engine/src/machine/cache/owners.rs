@@ -1,17 +1,19 @@
-//! Entries that a near cache owns. The owner reads and writes them in its own memory, so the shard's value may be
-//! stale.
+//! Write-back caching: entries that a near cache (a cache in a client's memory) owns. The owner reads and writes them
+//! in its own memory, so the shard's value may be stale.
 //!
 //! # How it works
 //!
 //! - The first write goes through to the shard, and gives the near cache an ownership lease. Like any write, it is
 //!   proposed only after all cached copies have been invalidated.
 //! - From then on, other readers and writers get `busy`, and the leader asks the owner to give the entry up.
-//! - Each write-back names the owned version and creates the next one, so write-backs cannot be reordered.
+//! - The owner sends its value to the shard in a *write-back*. Each write-back must name the version that the owner's
+//!   previous write created, so write-backs cannot be reordered.
 //! - If the lease expires, the owner may have had a newer value. The entry is removed, and watchers see it as *lost*.
-//! - An entry that was claimed by an update keeps its TTL through all write-backs. Every lease on it ends before that
-//!   TTL does.
+//! - If ownership was taken by a `CacheUpdate`, the entry keeps its expiry time through all write-backs. Every lease on
+//!   the entry ends before that time.
 //!
-//! Ownership is a separate row. If the entry expires or is evicted while it is owned, other clients stay locked out.
+//! Ownership is stored in an `EntryOwner`, apart from the entry. So if the entry expires or is evicted while it is
+//! owned, other clients stay locked out.
 //!
 //! # Invariants
 //!

@@ -1,10 +1,12 @@
 //! Read tracking for eviction: how often each entry was read, and whether its last read is recent.
 //!
-//! Counts alone do not separate hot keys from warm ones. If every entry was read, the eviction clock hand clears all
-//! counts and comes round again within a millisecond, before a hot key's next read. So each read also stamps its entry
-//! with the pool's generation. A generation ends once an eighth of the pool's entries have been read or added in it,
-//! however long that takes. The entries of the last two generations are *recent*: they are at most the most recently
-//! used quarter of the pool.
+//! Eviction uses the clock algorithm: a *hand* cycles over the entries, lowers their read counts, and evicts those at
+//! 0. Counts alone do not protect hot keys. If every entry was read, the hand clears all counts and comes round again
+//! within a millisecond, so it may evict a hot key before that key's next read.
+//!
+//! So each read also stamps its entry with the pool's generation. A generation ends once an eighth of the pool's
+//! entries have been read or added in it, however long that takes. The entries of the last two generations are
+//! *recent*: they are at most the most recently used quarter of the pool.
 //!
 //! Stamps have six bits and wrap around, so a few entries wrongly appear recent and survive one more pass of the hand.
 //! None of this is replicated.

@@ -22,8 +22,8 @@ const BUCKETS: usize = 1024;
 pub(super) struct Removals(Vec<u64>);
 
 impl Removals {
-    /// Creates the table unless it exists. Earlier removals are unknown, so every bucket starts at a number above all
-    /// versions issued so far.
+    /// Allocates the buckets, unless they exist. Earlier removals were not recorded, so any key may just have been
+    /// removed. Every bucket therefore starts at a number above all versions issued so far.
     pub(super) fn start(&mut self, registry: &mut SessionRegistry) {
         if self.0.is_empty() {
             self.0.resize(BUCKETS, registry.issue());

@@ -4,18 +4,19 @@
 //!
 //! - Reads are not logged, so replicas cannot agree on them. The leader chooses the victims, and lists them in a
 //!   [`kind::EVICT`](crate::entry::kind::EVICT) log entry. [`budget`](super::budget) decides when.
-//! - The policy is S3-FIFO on a single list in version order. The newest tenth of the budget is *young*. An entry that
-//!   was not read while young is evicted. A clock *hand* sweeps the old entries, and evicts those that were not read
-//!   since its last pass.
+//! - The policy is S3-FIFO on a single list in version order. The most recently written entries, up to a tenth of the
+//!   budget, are *young*, and the rest are *old*. An entry that was not read while young is evicted. A clock *hand*
+//!   sweeps the old entries, and evicts those that were not read since its last pass.
 //! - A key that was evicted young is remembered for a while as a *ghost*. Writing it again counts as a read.
 //! - A *lap* of the hand covers the entries that were old when the lap began. Entries that become old meanwhile wait
 //!   for the next lap.
 //! - Under [`Eviction::Lru`], no entry is evicted young, and at most one read counts. That is the clock algorithm.
-//! - The hand spares [recent](super::recency) entries, and entries that a near cache has, because the leader does not
-//!   see their reads.
-//! - If near-cache copies pin a quarter of a pool, the next lap is a *probe*, which invalidates all copies. The hand
-//!   then pauses, so that near caches can fetch again what they still use. A new leader's hand pauses too. Meanwhile
-//!   only young entries are evicted.
+//! - The hand spares [recent](super::recency) entries. It also spares entries that a near cache has a copy of, because
+//!   the leader does not see the reads of a copy.
+//! - If more than a quarter of a pool is spared because of near-cache copies, the next lap is a *probe*, which
+//!   invalidates all copies. The hand then pauses, so that near caches can fetch again what they still use. A new
+//!   leader's hand pauses too, because that leader has seen no reads yet. During a pause, only young entries are
+//!   evicted.
 //! - After several laps without a victim, the hand stops sparing copied entries, and then recent ones. So it always
 //!   finds a victim.
 //! - Each pool has its own hand and ghosts.
@@ -97,8 +98,9 @@ struct Lap {
 impl Lap {
     /// Returns the next lap of the eviction scan. It ends at entry version `end`. `bytes` is the pool's current size.
     fn next(self, end: u64, bytes: u64) -> Lap {
-        // Decide whether the next lap invalidates all near-cache copies, to find out which are still in use. Do not
-        // repeat that until a victim has been found, because the copies fetched since then are known to be in use.
+        // Decide whether the next lap is a probe, which invalidates all near-cache copies to find out which are still
+        // in use. Do not probe twice in a row, nor after repeated laps without a victim: the copies that were fetched
+        // again after a probe are known to be in use.
         let probes = !self.probes && self.without_victim <= 1 && self.copied_bytes > bytes / COPIED;
         let without_victim = self.without_victim.saturating_add(1);
         let spares_copies = without_victim <= COPIES_SPARED_LAPS;
@@ -122,11 +124,12 @@ pub(super) struct Replacement {
     /// The slot of the old entry that the eviction scan (the clock hand) inspects next.
     hand: Option<u32>,
     lap: Lap,
-    /// A direct-mapped table of fingerprints of keys that were evicted soon after being written. 0 marks a vacant slot.
-    /// The table is empty until the pool first runs out of room.
+    /// The ghosts of S3-FIFO: a direct-mapped table of fingerprints of keys that were evicted soon after being written.
+    /// If such a key is written again, the write counts as a read. 0 marks a vacant slot. The table is empty until the
+    /// pool first runs out of room.
     ghosts: Vec<u32>,
-    /// A simulation of the eviction policy that the pool does not use. It is in a `RefCell` because reads update it
-    /// through a shared reference.
+    /// A simulation of the other eviction policy (LRU if the pool uses S3-FIFO, and the reverse), for comparing their
+    /// hit rates. It is in a `RefCell` because reads update it through a shared reference.
     shadow: Option<Box<RefCell<Shadow>>>,
 }
 
@@ -141,8 +144,8 @@ impl Replacement {
         let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
-        // Set `probes` only to get the pause that follows a lap with this flag. The eviction scan must wait, because
-        // the leader has not yet seen which entries are read.
+        // Pause the eviction scan of old entries, because the leader has not yet seen which of them are read. `rests`
+        // pauses the scan after a lap that has `probes` set, so pretend that such a lap has just ended.
         self.lap.probes = true;
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);

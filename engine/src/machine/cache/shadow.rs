@@ -1,9 +1,9 @@
-//! A shadow cache, which estimates the hit rate of the other eviction policy by simulating it on a sample of the keys,
-//! without values.
+//! A shadow cache, which estimates the hit rate of the eviction policy that a pool does not use (LRU or S3-FIFO). It
+//! simulates that policy on a sample of the keys, without values.
 //!
-//! Its budget is scaled down by the sampling rate. It starts empty when the pool first runs out of room, and counts
-//! hits once it is full. If it misses an entry that the real pool has, it admits the entry, as the reader would have
-//! written it. None of this is replicated.
+//! The shadow's budget is the pool's, scaled down by the sampling rate. It starts empty when the pool first runs out of
+//! room, and counts hits once it is full. If a read hits in the real pool but misses in the shadow, the shadow inserts
+//! the entry, because a client would write the entry after a real miss. None of this is replicated.
 //!
 //! # Sources
 //!

@@ -1,10 +1,11 @@
-//! Rows in stable slots, and intrusive lists through them.
+//! Storage for the state machine's rows, and intrusive lists through them. A row is addressed by its *slot*, an integer
+//! index.
 //!
-//! A [`Slab`] grows by chunks, so growth copies nothing and a row keeps its slot for life. A [`List`] links rows of one slab, with
-//! O(1) append and removal.
+//! A [`Slab`] grows by adding fixed-size arrays, so growth copies nothing and a row keeps its slot for life. A [`List`]
+//! links rows of one slab, with O(1) append and removal.
 //!
-//! Slots depend on the history of insertions, and differ between replicas. No answer, ordering or snapshot content may depend on a
-//! slot. Only the order of the rows in a snapshot may.
+//! Slots depend on the history of insertions, and differ between replicas. So no reply, order of processing or encoded
+//! row may depend on a slot. The one exception is the order in which a snapshot lists its rows.
 
 use super::slice::Slice;
 use alloc::boxed::Box;

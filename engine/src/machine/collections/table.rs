@@ -1,16 +1,17 @@
 //! The hash table that holds all replicated rows.
 //!
-//! A hash keyed by this process's [`Secret`] selects one of [`BUCKETS`] small buckets. A bucket is a `hashbrown::HashTable` of slots,
-//! and the rows are in [`Slots`]. So a table grows one bucket at a time, without a long pause, and a row keeps its slot, by which
-//! lists and timers refer to it.
+//! A hash keyed by this process's [`Secret`] selects one of [`BUCKETS`] small buckets. A bucket is a
+//! `hashbrown::HashTable` of *slots*, which are indices into the row storage, [`Slots`]. So a table grows one bucket at
+//! a time, without a long pause. Growth does not change a row's slot, so lists and timers can refer to rows by slot.
 //!
 //! # Invariants
 //!
 //! - Clients cannot choose colliding keys, because they do not know the secret.
 //! - Iteration is by slot only ([`Walk`]). A slot is unrelated to its key's hash, so a snapshot reveals nothing about the secret.
-//! - A row that a running snapshot has yet to write is saved before it changes. [`Table::row_mut`] and [`Table::remove`] assert
-//!   that. Outside a walk, the only cost is one check.
-//! - A bucket stores 32 bits of each row's hash, so neither a miss nor growth reads a row.
+//! - A row that a running snapshot has yet to write is saved before it changes. [`Table::row_mut`] and
+//!   [`Table::remove`] assert that. While no snapshot is running, this costs one branch.
+//! - A bucket stores 32 bits of each row's hash, so growing a bucket reads no row, and a lookup of a missing key almost
+//!   never does.
 
 use super::slab::{Slab, Slots};
 use super::slice::Slice;

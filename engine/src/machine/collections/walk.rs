@@ -1,13 +1,15 @@
-//! A copy-on-write iteration over a table as it was at one moment, while the table keeps changing.
+//! A copy-on-write iteration over a table as it was at one moment, while the table keeps changing. It lets a snapshot
+//! be written in small steps between log entries.
 //!
-//! A walk *owes* every row that existed when it began. Before an owed row changes, it is saved as its snapshot bytes. Rows
-//! that are inserted later are not owed. So a write pays only for its own row, and at most once.
+//! A walk *owes* the snapshot every row that existed when the walk began, until it has yielded that row. Before an owed
+//! row changes, the row is encoded and the bytes are saved. Rows that are inserted later are not owed. So a write
+//! copies only the row that it changes, and each row is copied at most once.
 //!
 //! # Invariants
 //!
 //! - Rows come one at a time, by slot. The cost of a step depends neither on the number of rows nor on their keys.
-//! - A slot ahead of the walk has its bit set once its row was saved or newly inserted.
-//! - Only rows that were not yet emitted are saved, so they never take more than the snapshot itself.
+//! - A slot that the walk has not reached yet is marked in `Walk::excluded` once its row was saved or newly inserted.
+//! - Only rows that were not yet emitted are saved, so the saved bytes never exceed the size of the snapshot itself.
 
 use super::slab::Slots;
 use super::slice::Slice;
@@ -29,8 +31,9 @@ pub(in crate::machine) struct Walk {
     slots: usize,
     /// The next slot to visit.
     at: usize,
-    /// A bit for each slot whose row was saved or newly inserted. Pages are allocated lazily, so that a walk over
-    /// millions of rows starts at once.
+    /// A bitmap of the slots whose current row the walk must not yield, because the row was inserted after the walk
+    /// began, or its original is in `saved`. The bitmap's pages are allocated lazily, so that a walk over millions of
+    /// rows starts at once.
     excluded: Vec<Option<Box<Page>>>,
     /// The encoded rows that were saved before they changed, by slot.
     saved: BTreeMap<u32, Box<[u8]>>,

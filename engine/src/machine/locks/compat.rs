@@ -1,5 +1,6 @@
-//! Compatibility with feature levels below `Level::BOUNDED_WORK`, at which all overdue grants of a lock end before an
-//! operation on it. `apply/compat.rs` drives these functions, because sessions may end too.
+//! Compatibility with feature levels below `Level::BOUNDED_WORK`. At those levels, an operation on a lock first ends
+//! all of the lock's overdue grants, however many there are. The loop that does so is in `apply/compat.rs`, because a
+//! grant's session may have to be ended too, which involves the other services.
 
 use super::Locks;
 use crate::machine::ApplyContext;

@@ -1,11 +1,13 @@
 //! Conversion: upgrading a shared grant to exclusive, or downgrading an exclusive grant to shared.
 //!
 //! - An upgrade waits at the front of the waitlist until the other holders have released the lock, because no other
-//!   waiter could be served first. Two waiting upgrades would deadlock, so the second is refused at once.
-//! - An upgraded grant gets a new fence, because others have held the lock since the old fence was issued.
+//!   waiter could be served first. Two upgrades would each wait for the other's shared grant, so the second is refused
+//!   at once.
+//! - An upgraded grant gets a new fence (fencing token), because others have held the lock since the old fence was
+//!   issued.
 //! - A downgraded grant keeps its fence. The same entry serves the waiters that can now share the lock.
-//! - A grant that counts several acquires is not converted, because the other callers rely on its mode and fence. For
-//!   the same reason, an owner cannot acquire the lock again while its upgrade waits.
+//! - A grant that was acquired re-entrantly several times is not converted, because the callers of the other acquires
+//!   rely on its mode and fence. For the same reason, an owner cannot acquire the lock again while its upgrade waits.
 
 use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};

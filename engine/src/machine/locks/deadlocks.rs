@@ -4,15 +4,16 @@
 //!
 //! - A cycle can close only when a holder begins to wait, or when a waiting transaction gets a grant. Such a transaction is a suspect,
 //!   and is checked in the same entry ([`Locks::break_cycles`]). Other transactions cost nothing.
-//! - A waiter waits for all holders of the lock, because the waiters ahead of it need them to leave too.
+//! - A waiter counts as waiting for all holders of the lock. Even a shared waiter waits for shared holders, because it
+//!   is queued behind an exclusive waiter that does.
 //! - A waiter for a semaphore waits for no particular holder, because any of them may return the permits that it needs.
 //! - A breadth-first search from the suspect finds the shortest cycle.
-//! - The youngest member, by (start time, session, number), is refused. It keeps its locks until its client releases them. The suspect
-//!   may be another member, and then keeps waiting.
+//! - The cycle's youngest transaction, by (start time, session, number), has its wait refused. It keeps its locks until
+//!   its client releases them. If the suspect is not the youngest, it keeps waiting.
 //!
 //! # Invariants
 //!
-//! - The verdict is part of the entry: every replica reaches it, from the state at that moment.
+//! - Detection is part of applying a log entry, so every replica refuses the same wait.
 //! - Only a transaction in a cycle is refused.
 //!
 //! Leaders find the cycles that cross shards or exceed [`CYCLE_VISITS_MAX`], and end a wait with an entry (`apply/deadlocks.rs`).

@@ -1,7 +1,7 @@
 //! Hand-over: an exclusive holder releases a lock to a chosen waiter, ahead of the other waiters.
 //!
 //! - The recipient is named by its session's public owner number, as `LockShow` reports it. It must be among the
-//!   waiters that `LockShow` lists, so a long waitlist is never searched.
+//!   waiters that `LockShow` lists, which are the first `LOCK_PARTIES_SHOWN_MAX`. So a long waitlist is never searched.
 //! - If the recipient no longer waits, the request is refused and the holder keeps the lock.
 //! - A hand-over cancels the grant's minimum hold time, as a downgrade does.
 

@@ -14,8 +14,10 @@
 //! - **Semaphores** (`permits.rs`) admit grants in counted mode while permits are left.
 //! - **Retained state** (`retained.rs`): a lock's value and minimum hold time can outlast its last grant.
 //! - **Deadlock cycles** among transactions are broken by the entry that closes them (`deadlocks.rs`).
-//! - **A lease** ends its grant regardless of the count. A grant without a lease lasts as long as its session.
-//! - **Provisional grants** (`proxied.rs`) go to waits that are between two polls, and lapse unless a poll claims them.
+//! - **A lease** that expires ends its grant, regardless of the re-entrancy count. A grant without a lease lasts as
+//!   long as its session.
+//! - **Provisional grants** (`proxied.rs`) serve clients that wait by polling through a gateway. A grant that is made
+//!   between two polls lapses unless the next poll claims it.
 //! - **Revocation** (`take.rs`) ends another owner's grant by force.
 //! - **Resuming** (`resume.rs`) moves a grant to the new session of a restarted client.
 //! - **Hand-over** (`hand_over.rs`) releases a lock to a chosen waiter.
@@ -28,8 +30,8 @@
 //!
 //! - A lock has one exclusive grant, or only shared grants, or only counted ones. An owner has at most one of them.
 //! - A holder waits for its own lock only to upgrade it, and at most one upgrade waits at a time.
-//! - A lock without holders has no waiters and no row, unless it has retained state or serving its next waiter was
-//!   deferred (`apply/deferred.rs`).
+//! - A lock without holders has no waiters and no row, with two exceptions: it has retained state, or the work of
+//!   serving its next waiter was deferred (`apply/deferred.rs`).
 //!
 //! # Left out
 //!
@@ -490,8 +492,8 @@ impl Locks {
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
         let requested = lease_deadline(claim.lease_ms, now);
-        // A provisional grant's deadline was only the time limit for claiming it, so the requested lease replaces it.
-        // For an ordinary re-entrant acquire, the longer lease applies.
+        // If this acquire claims a provisional grant (one made between two polls), `before` was only the time limit for
+        // claiming it, so the requested lease replaces it. For a re-entrant acquire, the longer lease applies.
         let deadline = if is_claim { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
@@ -628,8 +630,8 @@ impl Locks {
             self.make_provisional(registry, lock, owner, until);
         }
         registry.end_wait(self.waitlist(lock), waiter, outcome, context);
-        // If the new holder has other waiting calls, answer those for this lock. Its waits for other locks may now form
-        // a cycle, so queue it for the deadlock check.
+        // The new holder may have other waiting calls. Answer any that wait for this same lock. Those that wait for
+        // other locks may now form a cycle, so queue the holder for the deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);

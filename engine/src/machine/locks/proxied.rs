@@ -1,8 +1,9 @@
 //! Lock behaviour that is specific to a gateway's calls, which `apply/proxied.rs` dispatches.
 //!
-//! A wait that keeps its position between polls (a *ticket*) may reach the front of the waitlist while no poll is
-//! pending. There is then no call to answer, and the caller may never return. So the grant is *provisional*: it
-//! excludes others, but has an acquire count of 0 and lapses when the ticket would have expired. The owner's next
+//! A gateway's client can wait for a lock by repeating its acquire, which is called *polling*. Between polls, its wait
+//! keeps its position for a limited time, and is called a *ticket*. A ticket may reach the front of the waitlist while
+//! no poll is pending. There is then no call to answer, and the caller may never return. So the grant is *provisional*:
+//! it excludes others, but has an acquire count of 0 and lapses when the ticket would have expired. The owner's next
 //! acquire *claims* it, which starts its lease and its minimum hold time.
 //!
 //! # Invariants
@@ -59,9 +60,11 @@ impl Locks {
         self.lapse_at(registry, slot, until);
     }
 
-    /// Resolves a second wait of an owner that has just been granted the lock, when no gateway is currently polling
-    /// that wait. The grant's acquire count is not raised, because the next poll will raise it. If no caller has
-    /// received the grant yet, it is kept until at least `until`, so that the poll can still claim it.
+    /// Returns the outcome of a wait whose owner has just received the grant in `slot` through another wait. It is used
+    /// if the wait's client is between two polls, so that there is no call to answer.
+    ///
+    /// The grant's re-entrancy count is not raised, because the client's next poll will raise it. If no caller has
+    /// received the grant yet, the grant is kept until at least `until`, so that the next poll can still claim it.
     #[cold]
     pub(super) fn await_claim(
         &mut self,
@@ -85,8 +88,9 @@ impl Locks {
 
     /// Cancels the acquire with idempotency key `key`, whose owner has the grant in `slot`.
     ///
-    /// A provisional grant is ended, and the result is `None`. A claimed grant is kept. The result is then its fencing
-    /// token if this acquire obtained the grant or re-entered it, and `None` otherwise.
+    /// If no caller has received the grant yet, ends it and returns `None`. Otherwise the grant is kept. The result is
+    /// then its fencing token if the cancelled acquire had obtained or re-entered the grant, and `None` if only other
+    /// acquires had.
     pub(in crate::machine) fn cancel_grant(
         &mut self,
         registry: &mut SessionRegistry,

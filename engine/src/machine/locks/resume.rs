@@ -4,8 +4,8 @@
 //!   stored.
 //! - The grant moves in one entry, so no waiter can get the lock in between. It keeps its mode, permits and minimum
 //!   hold time.
-//! - The grant gets a new fence, and counts one acquire. A call with the old fence is told that the grant was revoked
-//!   (`sessions/revoked.rs`).
+//! - The grant gets a new fence, and its re-entrancy count is reset to 1. A call with the old fence is told that the
+//!   grant was revoked (`sessions/revoked.rs`).
 
 use super::rules::lease_deadline;
 use super::{Grant, Locks};

@@ -2,8 +2,8 @@
 //!
 //! # How it works
 //!
-//! - A read of one lock returns its oldest grants and first waiters, and the total of each. It never shows a grant or
-//!   wait that has expired by the reader's clock. Instead, the read waits for the entry that ends it.
+//! - A read of one lock returns its oldest grants and first waiters, and the total of each. If one of these grants or
+//!   waits has expired at the time of the read, the read is delayed until a log entry has ended that grant or wait.
 //! - A list pages through the rows by slot (`machine/pagination.rs`), and shows each as of the last applied entry.
 //!
 //! # Invariants
@@ -135,8 +135,8 @@ impl Locks {
         for (_, object) in &owned {
             let Owned::Grant(slot) = *object else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
-            // Skip locks that a split has moved to another shard. Also skip provisional grants, which lapse unless
-            // claimed. Listing a grant does not claim it, yet the caller would assume that it holds the lock.
+            // Skip locks that a split has moved to another shard. Also skip a grant that no acquire call has returned
+            // yet. The caller would conclude that it holds the lock, but the grant lapses unless an acquire claims it.
             if registry.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }

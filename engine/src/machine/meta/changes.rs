@@ -58,9 +58,9 @@ impl Meta {
         Err(Refusal::new(Code::ChangeInProgress, text))
     }
 
-    /// Refuses to drain `node` while its replacement is not ready. That is the case if too few voting nodes would
-    /// remain for some shard's replicas, and a new node cannot take replicas yet because it has not announced its
-    /// profile. Only the leader checks this.
+    /// Refuses to drain `node` while its replacement is not ready. A new node cannot take replicas until it has
+    /// announced its `Profile`. If there is such a node, and the other voting nodes are too few for some shard's
+    /// replicas, draining now would leave that shard with fewer replicas. Only the leader checks this.
     ///
     /// # Errors
     /// [`Code::Busy`].

@@ -1,4 +1,6 @@
-//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress, profiles and the placement.
+//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress, profiles and the
+//! placement. A *profile* has the properties that a node announces, such as its zone. The *placement* assigns each
+//! shard's replicas to nodes.
 //!
 //! ```text
 //! META_SETTINGS  settings, as in wire::cluster
@@ -16,8 +18,9 @@
 //! # Invariants
 //!
 //! - Only nodes with a profile are placed, and at least one node that is not drained has one.
-//! - The layout advances one split at a time, up to the target.
-//! - While shards split, the placement changes only if a node is drained or a move is redirected. It is balanced after the last split.
+//! - The shard layout advances one split at a time, up to the target number of shards.
+//! - While shards split, the placement changes only if a node is drained or a replica move is redirected away from a
+//!   node that is down. The placement is balanced after the last split.
 
 use super::{Corrupt, Meta, MetaChange, Node, Standing};
 use crate::ids::NodeId;

@@ -23,9 +23,9 @@ impl Meta {
         placement::redirect(before, &self.candidates(), &self.settings, blocked)
     }
 
-    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. Also returns `None`
-    /// while the placement is still the initial one from consistent hashing, because no replica move was redirected
-    /// then.
+    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. That entry exists to
+    /// repair the imbalance left by redirected replica moves. So the result is also `None` while the placement is still
+    /// the initial one from consistent hashing, which no redirect has changed.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
         let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
         let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());

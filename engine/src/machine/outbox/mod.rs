@@ -13,8 +13,9 @@
 //!
 //! - The messages waiting for a receiver have consecutive numbers, ending at the last one assigned.
 //! - No message is accepted twice, or before its predecessor.
-//! - At most [`OUTBOX_MESSAGES_MAX`] messages wait, with [`OUTBOX_BYTES_MAX`] bytes in total. An entry that would exceed
-//!   that is refused as `Busy`. Up to [`OUTBOX_BATCH_MAX`] more may be forwarded to each child of the shard.
+//! - At most [`OUTBOX_MESSAGES_MAX`] messages wait, with [`OUTBOX_BYTES_MAX`] bytes in total. An entry that would
+//!   exceed that is refused as `Busy`. Up to [`OUTBOX_BATCH_MAX`] further messages may wait to be forwarded to each
+//!   shard that was split off from this one.
 //! - Below [`Level::OUTBOX`](crate::level::Level::OUTBOX) the outbox is empty.
 //!
 //! Each service defines its own messages. Those of topics are in `queues/topics/control.rs`.
@@ -73,9 +74,10 @@ impl Outbox {
 
     /// True if there is room to forward a message to a child shard, one that was split off from this shard.
     ///
-    /// Each child has its own allowance, separate from the outbox's limits. Without it, shards A and B could deadlock:
-    /// both outboxes are full of messages for each other, and neither shard can accept one, because it has no room to
-    /// forward it. Forwarding itself cannot deadlock, because it goes only to higher-numbered shards.
+    /// Each child has its own allowance, separate from the outbox's limits. Without that allowance, shards A and B
+    /// could deadlock. Suppose that each outbox is full of messages that the other shard must forward to a child.
+    /// Neither shard has room to forward a message, so neither accepts one, and neither outbox drains. Forwarding
+    /// itself cannot deadlock, because it goes only to higher-numbered shards.
     pub(super) fn can_forward(&self, to: GroupId) -> bool {
         self.sent.get(&to).is_none_or(|sent| sent.waiting.len() < OUTBOX_BATCH_MAX)
     }
@@ -141,8 +143,8 @@ impl Outbox {
         waiting.into_iter().flatten().map(|message| &message[..])
     }
 
-    /// Discards all messages and sequence numbers, when this state becomes that of a new shard. A running snapshot
-    /// keeps its copy.
+    /// Discards all messages and sequence numbers. Called when a copy of this state is used to start a new shard. A
+    /// snapshot in progress is unaffected, because it has its own copy of the rows in `walk`.
     pub(super) fn clear(&mut self) {
         *self = Outbox { walk: self.walk.take(), ..Outbox::default() };
     }

@@ -1,7 +1,8 @@
 //! The bodies of messages, in numbered pages.
 //!
-//! A body is appended to the *open* page, which is state. A full page is *sealed*: its bytes leave the state machine, which tracks only
-//! which of its bodies are in use. No entry reads a body. So a sealed page can be stored in a file, and deleted once it is unused.
+//! A body is appended to the *open* page, which is part of the replicated state. A full page is *sealed*: its bytes
+//! leave the state machine, which tracks only which of its bodies are in use. Applying a log entry never reads a body.
+//! So a sealed page can be stored in a file, and deleted once it is unused.
 //!
 //! ```text
 //! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( place u16 | `Body` )...
@@ -14,7 +15,7 @@
 //! # Invariants
 //!
 //! - Every replica puts a body at the same place of the same page.
-//! - A copy of a page lacks only bodies that were not in use when it was made.
+//! - A copy of a page may omit bodies, but only those that no message used any more when the copy was made.
 
 pub(in crate::machine) mod lost;
 

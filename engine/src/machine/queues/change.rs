@@ -175,8 +175,8 @@ impl Queues {
         self.unlink(registry, message);
         let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
-        // The message rejoins its group, unless the group has moved to another partition. From feature level 14 on, a
-        // dead letter sets `keeps_group` to prevent that move. Older dead letters do not.
+        // The message rejoins its message group, unless the group has moved to another partition since the topic grew.
+        // A dead letter with `keeps_group` has prevented that move. One from below feature level 14 lacks the flag.
         let joins = !name.is_empty()
             && (keeps_group
                 || !self.is_unmigrated_key(live, &name)

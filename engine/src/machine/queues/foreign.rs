@@ -52,8 +52,8 @@ impl Queues {
         [SubQueue::Live, SubQueue::Dead, SubQueue::Kept].map(|side| self.find(name, side))
     }
 
-    /// The slot of a queue's first waiter, with ordinary waiters before overflow waiters. This order is the same on
-    /// every replica.
+    /// The slot of a queue's first waiter. The consumers in `waitlist` come before those in `overflow`, which are
+    /// served only when no other consumer waits. This order is the same on every replica.
     pub(in crate::machine) fn first_waiter(
         &self,
         registry: &SessionRegistry,

@@ -2,7 +2,8 @@
 //!
 //! A group's *turn* is a number from the state machine's counter. The lowest turn is served first, so a new turn puts
 //! the group last. A group keeps its turn until it has had as many deliveries as its weight, even while it cannot
-//! deliver. So weights also work with only one message in flight.
+//! deliver. Otherwise a group that allows one message in flight would lose its turn after every delivery, whatever its
+//! weight.
 //!
 //! # Invariants
 //!
@@ -223,8 +224,8 @@ impl Queues {
         self.pause_group(registry, group, registry.clock());
     }
 
-    /// Called when message `id` returns to its group. If the whole group was dead-lettered while this message was in
-    /// flight or delayed, restarts the group's timer so that this message is dead-lettered too.
+    /// Called when message `id` returns to its group. The whole group may have been dead-lettered while this message
+    /// was in flight or delayed. If so, makes the group's timer due now, and its handler dead-letters this message too.
     pub(super) fn resume_dead_lettering(
         &mut self,
         registry: &mut SessionRegistry,

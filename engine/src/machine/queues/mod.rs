@@ -1,10 +1,10 @@
-//! Queues with at-least-once delivery, ordered by priority, then by each group's turn, then first in, first out.
-//! `docs/guide/queues.md` has the rules.
+//! Queues with at-least-once delivery, ordered by priority, then round-robin among message groups, then first in, first
+//! out. `docs/guide/queues.md` has the rules.
 //!
 //! # How it works
 //!
-//! - A message is a handle in its queue's backlog, ordered by id (`messages.rs`). Its body is in a page (`bodies.rs`). It has a row of
-//!   its own only when it does more than wait for its first delivery.
+//! - A message is a handle in its queue's backlog, ordered by id (`messages.rs`). Its body is in a page (`bodies.rs`).
+//!   It also has a `MessageRow` only if it needs more state, for example because it was delivered or is delayed.
 //! - A message is pushed (`produce.rs`), delivered, and then acknowledged or failed (`delivery/`). (id, delivery) identifies a
 //!   delivery for as long as it is in flight.
 //! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained messages are two more queues of the
@@ -14,7 +14,8 @@
 //!
 //! - A message is in one queue, and is exactly one of ready, in flight and delayed.
 //! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred (`apply/deferred.rs`).
-//! - An empty plain queue has no row. Only [`Queues::advance`] and an acknowledgement remove a row, and only their own queue's.
+//! - An empty queue without a policy has no row in the queue table. Only [`Queues::advance`] and an acknowledgement
+//!   remove a queue's row, and they remove only the queue that they act on.
 //! - A message in flight is owned by the session that received it.
 //!
 //! # Late timers
@@ -149,8 +150,8 @@ struct Queue {
     ungrouped: Sorted<u64>,
     /// Maps (priority, round-robin turn) to the slot of each message group that can deliver.
     turns: BTreeMap<(u8, u64), u32>,
-    /// Maps a priority to the round-robin turn of its ungrouped messages. If a priority is absent, its ungrouped
-    /// messages are served before any group.
+    /// For each priority, the round-robin position of the messages that have no group. They compete with the groups in
+    /// `turns`, and the lowest number is served first. A missing priority counts as 0, ahead of every group.
     ungrouped_turns: BTreeMap<u8, u64>,
     /// The number of ready messages at each priority.
     depths: Vec<(u8, u64)>,

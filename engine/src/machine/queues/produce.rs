@@ -75,8 +75,9 @@ impl Queues {
             return Err(Code::BadMessage);
         }
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
-        // The request is a retry if this partition already remembers `key` as a deduplication id. The earlier attempt
-        // may have sent some of the messages to other partitions, and those must not be queued here again.
+        // `key` is the deduplication id of the batch's first message. If this partition remembers it, the request is a
+        // retry. The earlier attempt may have put some of the messages in other partitions (see `BatchKey::is_retry`),
+        // and those must not be queued here again.
         let is_retry = self.queues.find(name).and_then(recall).is_some();
         let batch = Some(&BatchKey { prefix, key, is_retry });
         self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
@@ -217,8 +218,8 @@ impl Queues {
             || partition.is_some_and(|it| it.dead.groups.contains_key(group))
     }
 
-    /// Returns the message that a unique message conflicts with: the last message of its group, provided that message
-    /// has never been delivered.
+    /// If `draft` asks to be unique in its group, returns the id of the message that it conflicts with. That is the
+    /// group's last message, provided that it has never been delivered.
     fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No {
             return None;

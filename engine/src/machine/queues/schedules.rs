@@ -1,8 +1,8 @@
-//! Schedules, which push a message at each of their ticks.
+//! Schedules, which push a message to a queue at recurring times, called *ticks*.
 //!
 //! The state machine has no calendar, and does not interpret a schedule's expression. The leader computes the ticks,
-//! and proposes each as a [`ScheduleTick`]. The entry takes effect only if it names the schedule's next tick, so each
-//! tick fires once, even if clocks disagree.
+//! and proposes each as a [`ScheduleTick`] log entry. The entry takes effect only if it names the schedule's next tick.
+//! So each tick fires once, even if successive leaders' clocks disagree.
 
 use super::capacity::SCHEDULE_BYTES;
 use super::{LabelKey, Pushed, Queues};

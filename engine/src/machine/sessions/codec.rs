@@ -23,7 +23,8 @@
 //! state: 0 = live, 1 = ended (the row is removed at its deadline); plus 2 for a plain lease, 4 for a keyed one
 //! ```
 //!
-//! Wait queues are rebuilt in ticket order. Timers and what each session owns are derived, and not stored.
+//! A wait's ticket is its number in arrival order, from which loading rebuilds the wait queues. Timers and the index of
+//! each session's objects are rebuilt too, and are not stored.
 
 use super::leases::Lease;
 use super::proxied::{Caller, Proxy};
@@ -205,8 +206,8 @@ impl SessionRegistry {
         Ok(Part::Last)
     }
 
-    /// Completes a wait that was read from a snapshot. If a gateway's call is attached to the wait, looks up the
-    /// gateway's session id and stores its slot.
+    /// Finishes loading a wait from a snapshot. If a gateway's call is attached to the wait, the snapshot has only the
+    /// id of the gateway's session, so this function fills in that session's slot.
     pub(in crate::machine) fn find_caller_of(&self, wait: &mut Wait) -> Result<(), Corrupt> {
         if let Some(caller) = wait.proxy.as_mut().and_then(|proxy| proxy.caller.as_mut()) {
             caller.session = self.read_owner(caller.id)?;
@@ -286,8 +287,8 @@ pub(super) fn put_session(
         }
     }
     let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
-    // Skip the calls that this session makes as a gateway and that are still waiting. They are written in the row of
-    // the owner that they act for.
+    // If this session is a gateway's, skip the waiting calls that it makes for other sessions or leases. Each of those
+    // waits is written in the row of the session or lease that it is for.
     let is_proxied = |call_state: &CallState| matches!(call_state, CallState::Waiting(it) if waiters.rows[*it].wait.proxy.is_some());
     let calls = calls.filter(|(_, call_state)| !is_proxied(call_state));
     put_count(out, calls.clone().count());

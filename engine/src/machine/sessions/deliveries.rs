@@ -1,4 +1,5 @@
-//! Bounds the receipts that a session remembers for its receive calls.
+//! Bounds the receipts that a session remembers for its queue receive calls. A receipt identifies one delivery of a
+//! message, and is remembered so that a retried call can be answered.
 //!
 //! A session forgets its calls in order. While one receive is waiting, the session therefore keeps the outcomes of up
 //! to 16,384 later calls, each with up to 256 receipts. A retried receive is answered only with the deliveries that are
@@ -10,8 +11,8 @@ use super::window::CallState;
 use crate::machine::Outcome;
 use wire::queues::Receipt;
 
-/// A receive is first checked for ended deliveries when it is this many calls from the newest end of its session's
-/// window. It is checked again at twice that distance, at four times, and so on.
+/// The age at which `forget_ended_deliveries` first tries to free the receipts of a receive call. Age is counted in
+/// calls, back from the newest in the session's window. Later attempts are at twice this age, four times, and so on.
 const FIRST_CHECK_AGE: usize = 256;
 
 impl SessionRegistry {

@@ -1,7 +1,7 @@
 //! The recent history of locks, for diagnosis: who held or awaited a lock, for how long, and how that ended.
 //!
-//! - Each replica records it while applying entries. It is not replicated state: it is in no snapshot, and decides nothing. It starts
-//!   empty after a restart, and each answer says how far back it reaches.
+//! - Each replica records it while applying entries. It is not replicated state: it is in no snapshot, and never
+//!   affects a request's outcome. It starts empty after a restart, and each answer says how far back it reaches.
 //! - A grant or a wait is one fixed-size row, written when it ends. Notes and names are truncated to fit.
 //! - Rows are stored in ring buffers, selected by the lock's name. A busy lock displaces the history of only the few locks in its ring.
 //! - Deadlocks and revocations have rings of their own, which ordinary traffic does not displace.

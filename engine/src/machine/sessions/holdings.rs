@@ -6,8 +6,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// The bit that marks a packed slot index as belonging to a waiter rather than a grant. The limits keep slot indexes
-/// far below this bit.
+/// The bit that marks a value in `Holdings::older` or `Holdings::newer` as a waiter's slot rather than a grant's. The
+/// limits on the number of grants and waiters keep slots far below this bit.
 const WAITER: u32 = 1 << 31;
 /// The maximum number of grants and waiters in [`Holdings::newer`].
 const NEWER_MAX: usize = 32;

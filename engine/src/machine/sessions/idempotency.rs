@@ -1,8 +1,9 @@
 //! Idempotency records: the outcomes of requests with an idempotency key, kept so that a retry through any gateway gets
 //! the same outcome.
 //!
-//! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot row. A batch
-//! takes records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never change.
+//! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot
+//! row. A batch accepts new records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never
+//! change.
 //!
 //! Each batch belongs to one principal, which alone sees its records. The anonymous principal's records are visible to
 //! all, so a retry finds its record even if the client has obtained a credential since the first attempt.
@@ -14,8 +15,9 @@
 //!
 //! # Invariants
 //!
-//! - A record is never dropped before its time. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused.
-//! - The index is derived, and affects only speed. It has many small tables, so that growing one is a short pause.
+//! - A record is never dropped early to make room. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused instead.
+//! - The hash index from keys to records is derived from the batches, and affects only speed. It has many small tables,
+//!   so that growing one is a short pause.
 
 use super::codec::{put_outcome, put_principal, read_outcome, read_principal};
 use super::{SessionRegistry, Timer};

@@ -1,10 +1,11 @@
-//! Leases: the owners of locks and deliveries whose callers have no session.
+//! Leases: lightweight sessions that own the locks and deliveries of gateway clients that have not opened a session.
 //!
-//! A lease is a row of the session table, so it owns things, is renewed and expires as a session does. It differs in its cost:
+//! A lease is a row of the session table, so it owns things, is renewed and expires as a session does. It differs from
+//! a session in these ways:
 //!
 //! - The call that first needs it creates it, and the entry that leaves it unused removes it.
-//! - Its id is not remembered after its removal. A retry cannot recreate it, because only a gateway's call creates a
-//!   lease, and the gateway's session deduplicates that call.
+//! - No row is kept for its id after its removal. A gateway's retry cannot recreate it, because the gateway's session
+//!   deduplicates the call. A client's retry cannot either, because a `Lease::Keyed` leaves an idempotency record.
 //! - It belongs to the principal of the session whose call created it.
 //! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
 
@@ -78,8 +79,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes the leases that the current log entry left unused. This runs at the end of the entry, so that no slot is
-    /// reused while the entry is applied.
+    /// Removes the leases that the current log entry left unused. This runs at the end of the entry, because until then
+    /// other code may still refer to a lease by its slot, which must not be reused.
     #[inline]
     pub(in crate::machine) fn remove_unused_leases(&mut self) {
         while let Some(slot) = self.sessions.idle.pop() {

@@ -1,14 +1,15 @@
 //! Sessions, and the [`SessionRegistry`], which holds them and the other state that services share: the clock, the
 //! counter, timers and waiters.
 //!
-//! A service takes the registry as an argument, and changes it only through its methods. The registry sees no service's
-//! rows: it refers to them by slot, and to messages by id.
+//! A service (locks, queues or the cache) takes the registry as an argument, and changes it only through the registry's
+//! methods. The registry sees no service's rows: it refers to them by slot, and to messages by id.
 //!
 //! # Invariants
 //!
-//! - The clock is the highest time of any applied entry, and the counter is the last number issued. Neither goes back.
-//! - Each deadline has one timer. Everything that a session owns is listed with that session, under its number. Each waiting call is
-//!   in one waitlist.
+//! - The clock is the highest time of any applied entry, and the counter is the last number issued as a fence, version
+//!   or id. Neither goes back.
+//! - Each deadline has one timer. A session lists each grant, waiter and in-flight message that it owns, under that
+//!   object's fence, ticket or id. Each waiting call is in one waitlist.
 
 mod codec;
 mod compat;
@@ -83,8 +84,8 @@ pub(super) struct SessionRegistry {
     tracked_waits: BTreeMap<u64, u32>,
     /// The time at which the last near-cache lease ends. Near caches may hold entries until then.
     near_cache_lease_until: Elapsed,
-    /// The sorted ids of the near caches that may hold entries. An empty list means that every near cache must be
-    /// assumed to hold entries.
+    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does not
+    /// mean none: it means that any near cache may have copies.
     near_caches: Box<[[u8; 16]]>,
     /// Deferred jobs, which need more than one log entry. A job that cleans up an ended session is keyed by the
     /// session's number, and a job that serves waiters by the next waiter's ticket.
@@ -155,8 +156,8 @@ impl SessionRegistry {
         Duration::from_nanos(self.timers.expiries.downtime)
     }
 
-    /// Counts an outage by advancing the expiry clock to at least `time`. The shard's clock does not move, so no lease
-    /// or session expires.
+    /// Makes the duration of an outage count towards TTLs and delays, by advancing their clock (`expiry_clock`) to at
+    /// least `time`. The shard's `clock` does not move, so no lease or session expires because of the outage.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
         assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
         if time > self.expiry_clock() {
@@ -201,8 +202,8 @@ impl SessionRegistry {
         self.near_cache_lease_until
     }
 
-    /// The sorted ids of the near caches that may hold entries. An empty list means that every near cache must be
-    /// assumed to hold entries.
+    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does not
+    /// mean none: it means that any near cache may have copies.
     pub(super) fn near_caches(&self) -> &[[u8; 16]] {
         &self.near_caches
     }

@@ -1,15 +1,20 @@
-//! Proxied waits: lock waits that a gateway began on behalf of an owner.
+//! Proxied waits: lock waits that a gateway began on behalf of an *owner*, which is the session or lease of the
+//! gateway's client.
 //!
-//! The waiter belongs to its owner, so grants, deadlock detection and the owner's end treat it like any other. The gateway's call is
-//! *attached* to it, and gets its outcome. When that call ends first (by timeout, by cancellation or with the gateway's session), a
-//! plain wait ends too. A wait with `keep_ms` stays queued that long, and a later call with the same key attaches to it.
-//! A grant to a wait without a call is provisional (`locks/proxied.rs`).
+//! The waiter belongs to its owner, so it is granted, checked for deadlocks and ended with its owner like any other
+//! waiter. The gateway's call is *attached* to the waiter, and gets the wait's outcome.
+//!
+//! The call may end first: by timeout, by cancellation or with the gateway's session. If `keep_ms` is 0, the wait then
+//! ends too. Otherwise it stays queued for `keep_ms`, and a later call with the same idempotency key attaches to it. A
+//! grant that is made while no call is attached is *provisional*: it lapses unless a later call claims it
+//! (`locks/proxied.rs`).
 //!
 //! # Invariants
 //!
-//! - A waiter has at most one call, and without one it has `keep_ms`.
+//! - A waiter has at most one attached call. It can have none only if `keep_ms` is above 0.
 //! - Both the owner and the attached call's session list the waiter, so that it is found when either of them ends.
-//! - The waiter's deadline is the end of the attached call, or else the end of `keep_ms`.
+//! - The waiter's deadline is the attached call's timeout. If no call is attached, it is the time at which `keep_ms`
+//!   runs out.
 
 use super::waiters::{Waiter, Waiters};
 use super::{Owned, SessionRegistry, Timer};
@@ -198,8 +203,8 @@ impl SessionRegistry {
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
         // A grant is provisional if no gateway call is attached to receive it. The owner's lease must then last until
-        // the gateway's next poll. So skip `renew` below, which would undo the extension that the lease got while
-        // waiting.
+        // the gateway's next poll. So skip `renew` below, which would replace the later deadline that `outlast_wait`
+        // gave the lease.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
         if self.is_session_over(owner, context.now) {
             // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that its own session has

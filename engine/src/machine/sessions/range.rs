@@ -39,7 +39,8 @@ impl SessionRegistry {
     /// their clients could not renew them during the pause.
     ///
     /// A session that expired before the pause stays expired, because its locks may have gone to other owners. A lease
-    /// is not renewed, because its TTL is the TTL of its lock.
+    /// (the owner of a sessionless client's lock) is not renewed, because that would extend the lock beyond the TTL
+    /// that its client asked for.
     pub(in crate::machine) fn resume_at(&mut self, time: Elapsed) {
         let rows = self.sessions.table.iter();
         let live = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));

@@ -44,9 +44,9 @@ pub(super) struct Sessions {
     /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit saves the keyed hash
     /// and two CPU cache misses. Each hit is verified against its row, so colliding ids only fall back to the table.
     ///
-    /// The slots are `Cell`s so that read-only lookups can fill the cache. The leader makes one before it proposes each
-    /// request, to check the session's principal. Without `Cell`s, those lookups would all miss until one of the
-    /// session's requests was applied.
+    /// The slots are `Cell`s so that read-only lookups can fill the cache. The leader does such a lookup before it
+    /// proposes each request, to check the session's principal. Without `Cell`s, those lookups would all miss until one
+    /// of the session's requests was applied.
     recent: Box<[Cell<u32>; RECENT]>,
     /// The ids of recently ended sessions, at old feature levels. Empty from `Level::BOUNDED_WORK` on.
     pub(super) ended: EndedIds,
@@ -235,8 +235,8 @@ impl SessionRegistry {
         // If an ended session has just lost its last object, remove the deferred job that releases its objects.
         //
         // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in snapshots, so a
-        // replica that loads one lacks the leftover job. It then divides its step budget differently from the other
-        // replicas.
+        // replica that loads a snapshot lacks the leftover job. It then divides its step budget differently from the
+        // other replicas.
         if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
             self.note_ended(session);
         }
@@ -427,8 +427,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes an ended session's row when its retention is over. If it still owns something, extends the retention
-    /// instead.
+    /// Removes an ended session's row, once the time for which its id must be remembered is over. If the session still
+    /// owns something, keeps the row for another such period.
     pub(in crate::machine) fn forget_session(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.deadline <= self.clock, "an ended session is never forgotten early");

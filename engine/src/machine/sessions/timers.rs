@@ -1,14 +1,17 @@
 //! Timers, ordered by deadline.
 //!
-//! A timer belongs to one object, which stores its deadline and has a number from the registry's counter. (deadline, number) orders the
-//! timers and identifies one for removal. No object has two timers. Snapshots hold none: loading one arms them from the objects.
+//! A timer belongs to one object, which stores its deadline and has a number from the registry's counter. (deadline,
+//! number) orders the timers and identifies one for removal. No object has two timers. Timers are not stored in
+//! snapshots. They are armed again from the objects' deadlines when a snapshot is loaded.
 //!
 //! Separate maps keep the common cases cheap:
 //!
 //! - Session timers are many, and seldom change. The timers of calls change often, so they have a separate, small map.
-//! - Messages that are delivered together share a deadline and have adjacent ids, so each takes one bit.
-//! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages ([`crate::outage`]). An
-//!   outage moves all of them at once.
+//! - Messages that are delivered together share a deadline and have adjacent ids, so their timers are stored as
+//!   bitmaps, with one bit for each message.
+//! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages
+//!   ([`crate::outage`]). Recording an outage only changes that offset, and so brings all these timers forward without
+//!   touching them.
 
 use super::numbers::Numbers;
 use crate::machine::collections::slice::Slice;

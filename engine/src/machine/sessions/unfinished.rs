@@ -1,9 +1,11 @@
-//! The list of deferred jobs, which `apply/deferred.rs` continues.
+//! The list of deferred jobs: work that was too much for one log entry, and that `apply/deferred.rs` continues in later
+//! entries.
 //!
 //! # Invariants
 //!
-//! - The list is derived from the rest of the state, and is in no snapshot. A job is an ended session that still owns something, a lock
-//!   whose next waiter can be admitted, or a queue with both a ready message and a waiter.
+//! - The list is derived from the rest of the state, and is in no snapshot. There is a job for each ended session that
+//!   still owns something, each lock whose next waiter can be admitted, and each queue with both a ready message and a
+//!   waiter.
 //! - A job's key is the same on every replica: a session's number, or the ticket of the next waiter of a lock or queue.
 
 use super::{Resource, SessionRegistry};

@@ -2,16 +2,17 @@
 //!
 //! # How it works
 //!
-//! - A call that cannot be satisfied now joins the [`Waitlist`] in its resource's row. The waiters themselves are stored here, so every
-//!   wait ends in the same way: by timeout, by cancellation, with its session, or by being served.
-//! - A service gets the next waiter from [`SessionRegistry::next_waiter`]. With [`SessionRegistry::update_unserved`] it reports
-//!   whether a waiter could be served but was not yet.
+//! - A call that cannot be satisfied now joins the [`Waitlist`] in the row of its *resource*: the lock or queue that it
+//!   waits for. The waiters themselves are stored here, so every wait ends in the same way: by timeout, by
+//!   cancellation, with its session, or by being served.
+//! - A service gets the next waiter from [`SessionRegistry::next_waiter`]. With [`SessionRegistry::update_unserved`] it
+//!   reports whether it has left a waiter that could be served, so that a later log entry serves that waiter.
 //! - A waiter stores its resource's name, because the session's snapshot row needs it and the registry sees no service's rows.
 //!
 //! # Invariants
 //!
-//! - A waitlist is in ticket order: first come, first served. The exception is an upgrade from shared to exclusive, which goes first,
-//!   because nobody else could be served before it.
+//! - A waitlist is ordered by *ticket*, a number that each waiter gets on arrival. The exception is an upgrade from
+//!   shared to exclusive, which goes first, because nobody else could be served before it.
 //! - A waiter whose wait or session has expired is not served, even if its timer has not fired.
 
 use super::proxied::Proxy;
@@ -64,8 +65,8 @@ pub(in crate::machine) struct Wait {
     /// The time at which the wait began, or [`Elapsed::ZERO`] if the feature level was below `Level::EXTENDED_LOCKS`
     /// then.
     pub(in crate::machine) since: Elapsed,
-    /// The gateway's state, if a gateway began this wait. `session` is then the owner's slot, and `sequence` is the
-    /// waiter's ticket.
+    /// Set if a gateway began this wait for a client. `session` is then the slot of the client's session or lease, not
+    /// of the gateway's session, and `sequence` is the waiter's ticket.
     pub(in crate::machine) proxy: Option<Box<Proxy>>,
 }
 

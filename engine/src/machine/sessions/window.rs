@@ -1,7 +1,10 @@
-//! A session's call window: the outcomes that its client may ask for again.
+//! A session's call window: the stored outcomes of recent calls, so that a retried call is answered without being
+//! applied twice.
 //!
-//! A window holds the calls at or above its `answered_below`: at most [`WINDOW_REPLIES_MAX`] ordinary calls, and [`WINDOW_WAITS_MAX`]
-//! calls that are numbered separately because they may wait for long ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
+//! The client has confirmed the replies to all calls numbered below `answered_below`, so a window keeps only the calls
+//! from that number on. A session has at most [`WINDOW_REPLIES_MAX`] ordinary calls, and [`WINDOW_WAITS_MAX`] calls
+//! that are numbered separately because they may wait for long
+//! ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
 
 use crate::machine::Outcome;
 use alloc::collections::VecDeque;

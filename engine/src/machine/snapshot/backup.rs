@@ -1,6 +1,7 @@
 //! Turns a backup of one cluster's state machine into the state of a new cluster.
 //!
-//! Whatever the old cluster issued after the backup is unknown here, and nothing in the new cluster may be mistaken for it.
+//! The old cluster may have issued more fences, versions and ids after the backup, and clients may still have them. The
+//! new cluster must never issue the same numbers again.
 //!
 //! - The counter of fences, versions and ids is raised past anything that can have been issued: above the Unix time in
 //!   microseconds, and above its value at the backup plus one for each microsecond since.

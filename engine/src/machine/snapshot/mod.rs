@@ -16,18 +16,22 @@
 //! The `codec` module of each service, of `sessions` and of `outbox` describes its rows. Integers are little-endian. Names and
 //! payloads follow their length, a u32. Timers, counts and what each session owns are derived, and not stored.
 //!
-//! A table's rows may come in any order. Slices emit them in the order of a [`Walk`](super::collections::walk::Walk), which differs
-//! between replicas. [`Machine::snapshot`] sorts them for comparisons, so that equal states give equal bytes.
+//! A table's rows may come in any order. `snapshot_slice` emits them in the order of a
+//! [`Walk`](super::collections::walk::Walk), which differs between replicas. [`Machine::snapshot`] sorts them for
+//! comparisons, so that equal states give equal bytes.
 //!
 //! # How it works
 //!
 //! A snapshot shows the state at the moment of [`Machine::snapshot_begin`], however long it takes to write. That call
-//! writes the head and starts a walk on every table. [`Machine::snapshot_slice`] then writes a few rows at a time,
-//! while log entries continue to be applied.
+//! writes the head and starts a *walk*, a copy-on-write iteration, on every table. [`Machine::snapshot_slice`] then
+//! writes a few rows at a time, while log entries continue to be applied.
 //!
 //! Code that is about to change a row that is not written yet first saves a copy for the snapshot. For example, a
-//! session is saved before its call, a lock before a grant, and a message before it moves. Anything that a row refers
-//! to, such as a session's id or a lock's name, is removed only after that row has changed, and so has been saved.
+//! session is saved before one of its calls is applied, and a lock before it is granted.
+//!
+//! Encoding a row may read other rows: a lock's row includes the session ids of its holders. That is safe, because a
+//! row is removed only after the rows that refer to it have changed, and so have been saved. For example, a session is
+//! removed only after its grants have ended, and ending a grant first saves the lock.
 //!
 //! # Cost
 //!
@@ -35,8 +39,8 @@
 //! - Up to version 3, `snapshot_begin` writes the ids of all ended sessions at once.
 //! - A running snapshot needs memory for a bit per slot, and for the saved rows. Those take at most the snapshot's
 //!   size.
-//! - A slice ends with the first row that exceeds its budget, however the keys were chosen. A lock may have as many
-//!   grants as there are sessions, so its grants are written one by one.
+//! - A call of `snapshot_slice` exceeds its work budget by at most one row, whichever keys clients have chosen. A lock
+//!   may have as many grants as there are sessions, so its grants are written one by one.
 //! - Only one snapshot is written at a time.
 
 pub(super) mod backup;

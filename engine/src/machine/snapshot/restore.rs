@@ -1,7 +1,8 @@
-//! Loads a state machine from a snapshot, at once or in slices.
+//! Loads a state machine from a snapshot, at once or in bounded steps (slices).
 //!
-//! The bytes arrive in pieces, and the caller has verified their [`Checksum`]. Each table reads its rows as soon as they are complete.
-//! Two things are ordered after all rows are read: waiters, which need their locks and queues, and the cache's eviction order.
+//! The bytes arrive in pieces, and the caller has verified their [`Checksum`]. Each table reads its rows as soon as
+//! they are complete. Rows come in no particular order, so two ordered structures are rebuilt only after all rows are
+//! read: the waitlists of locks and queues, and the cache's eviction order.
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{

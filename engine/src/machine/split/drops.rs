@@ -1,15 +1,17 @@
 //! Finding and dropping a shard's *foreign* rows: those whose names a split has moved to another shard.
 //!
-//! Rows lie in different slots on each replica, and no entry may search a whole table. So the leader walks the tables, a slice at a
-//! time, and names what it finds in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
+//! Searching a whole table is too much work for one log entry. Searching part of it would find different rows on each
+//! replica, because replicas store rows in different slots. So only the leader walks the tables, a bounded number of
+//! slots at a time, and lists the foreign rows by name in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
 //!
 //! ```text
 //! payload:  ( table u8 | length u16 | name | length u16 | label )...
 //! ```
 //!
 //! An entry drops as many rows as its step budget allows, and the leader repeats its walk until a whole pass finds
-//! nothing. No foreign row can appear in a slot that the walk has passed. An empty pass therefore proves that no
-//! foreign row is left, even if some `SPLIT_DROP` entries were lost or repeated.
+//! nothing. No foreign row can appear in a slot that the walk has passed, because rows keep their slots and requests
+//! for foreign names are refused. An empty pass therefore proves that no foreign row is left, even if some `SPLIT_DROP`
+//! entries were lost or repeated.
 
 use super::{Machine, Phase};
 use crate::entry::kind;
@@ -138,8 +140,9 @@ impl Machine {
                     payload.put_u8(cursor.table as u8);
                     put_key(payload, row.name);
                     put_key(payload, row.label);
-                    // If the `SPLIT_DROP` entry will run out of steps before it has dropped this whole row, stop
-                    // without advancing the cursor. The next entry then lists the row again.
+                    // Dropping a row takes a step for each of its `parts`, such as a lock's grants. If this
+                    // `SPLIT_DROP` entry has too few steps left, stop without advancing the cursor, so that the next
+                    // entry lists the row again.
                     let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
                     steps_left = left;
                 }

@@ -2,24 +2,26 @@
 //!
 //! # How it works
 //!
-//! Parent and child have the same log up to the [`SPLIT`](kind::SPLIT) entry, the *cut*. Each then drops the other's rows, which
-//! are *foreign* to it.
+//! The *parent* shard keeps half of its names, and a new *child* shard takes the other half. Both have the same log up
+//! to the [`SPLIT`](kind::SPLIT) entry, the *cut*. Each then drops its *foreign* rows: those whose names belong to the
+//! other shard.
 //!
 //! | phase | begins with | the shard |
 //! |---|---|---|
-//! | frozen | [`SPLIT`](kind::SPLIT) | ignores entries, so its state at any later index can seed the child |
-//! | clearing | [`SPLIT_TAKE`](kind::SPLIT_TAKE) | has half of the range, and drops foreign waits and owned cache entries |
+//! | frozen | [`SPLIT`](kind::SPLIT) | ignores entries, so its state at any later index can be copied to the child |
+//! | clearing | [`SPLIT_TAKE`](kind::SPLIT_TAKE) | has half of the range, and drops foreign waits and near-cache ownerships |
 //! | sweeping | [`SPLIT_RESUME`](kind::SPLIT_RESUME) | serves, and drops foreign locks, queues and cache entries |
 //! | serving | [`SPLIT_END`](kind::SPLIT_END) | has no foreign row, and half of the cache budget |
 //!
-//! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits and sessions, but not with the data.
-//! `drops.rs` finds and drops foreign rows, and `settings.rs` has the budget.
+//! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits and sessions, but not
+//! with the data. `drops.rs` finds and drops foreign rows, and `settings.rs` computes the cache budget.
 //!
 //! # Invariants
 //!
 //! - The clock of a paused shard stands still, and no timer fires.
-//! - A request for a foreign name, or to a paused shard, is refused before its session's window is consulted, and is not remembered.
-//!   Both halves inherit the windows, so a retried call finds its outcome in the half that owns its name.
+//! - A request for a foreign name, or to a paused shard, is refused before its session's stored outcomes are consulted,
+//!   and the refusal is not stored. Both shards inherit the outcomes from before the cut, so a retried call finds its
+//!   outcome in the shard that now owns the name.
 //! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no cross-shard message.
 
 mod codec;
@@ -117,8 +119,8 @@ pub(super) struct SplitState {
 }
 
 impl Machine {
-    /// The shard's range of names, once its log has recorded it. A frozen shard still has the whole range from before
-    /// the split.
+    /// The shard's range of names, or `None` until a `SHARD_RANGE` entry has recorded it. In `Phase::Frozen`, the first
+    /// phase of a split, this is still the whole range from before the split.
     pub fn range(&self) -> Option<Range> {
         self.split.range
     }
@@ -145,8 +147,8 @@ impl Machine {
         self.range().map_or(0, |range| (range.modulus / self.split.bootstrap_shards).ilog2())
     }
 
-    /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. The outbox must be empty, because the child starts
-    /// with an empty one.
+    /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. No cross-shard message may be waiting in the outbox,
+    /// because the new shard does not inherit the outbox.
     pub fn may_split(&self) -> bool {
         let can_double = self.range().is_some_and(|range| 2 * range.modulus <= SHARDS_MAX);
         can_double && self.phase() == Phase::Serving && !self.outbox.is_waiting()
@@ -264,8 +266,8 @@ impl Machine {
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
             return;
         };
-        // In the child shard, discard the sequence numbers inherited from the parent. Receivers expect a new sender to
-        // number its messages from 1.
+        // In the child shard, discard the outbox's sequence numbers, which are the parent's. Other shards expect a new
+        // sender to number its cross-shard messages from 1.
         if half.shard != whole.shard {
             self.outbox.clear();
         }

@@ -8,8 +8,8 @@ use crate::limits::{
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
-/// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0 selects the default. Lowering a limit
-/// removes nothing.
+/// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0 selects the default.
+/// Lowering a limit on locks, queues or waiters does not remove existing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShardSettings {
     /// The version of the settings. A shard accepts only settings with a higher version than its current ones.

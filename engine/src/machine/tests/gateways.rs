@@ -1,5 +1,5 @@
-//! Tests of calls that a gateway makes on behalf of an owner: leases, proxied waits and idempotency records. Sessions 1
-//! and 2 are gateways, and sessions 3 and 4 are owners.
+//! Tests of calls that a gateway makes for its clients: leases, lock waits and idempotency records. Sessions 1 and 2
+//! belong to gateways. Sessions 3 and 4 belong to clients, and own the resulting locks and deliveries.
 
 use super::kit::{CONFIG, Kit, body, done, id, refusal_code, refused, token};
 use crate::level::Level;

@@ -1,19 +1,19 @@
-//! The archive of older cache changes. It has a separate size limit for each range of keys, so that frequently changed
-//! (busy) keys do not push out the changes of rarely changed (quiet) keys.
+//! The archive of older cache changes, for watchers that have fallen behind. It has a separate size limit for each
+//! range of keys, so that frequently changed (busy) keys do not push out the changes of rarely changed (quiet) keys.
 //!
 //! # How it works
 //!
 //! - Keys are ordered by their first [`SORTED_BYTES`] bytes. A key outside all ranges begins a range of its own.
-//! - Each range keeps its newest changes, and the number of the last one that it forgot.
-//! - With too many ranges, the two neighbours with the longest common prefix become the range of that prefix. So ranges
-//!   come to follow the structure of the keys, whatever separates their parts.
-//! - Busy neighbours that differ only in their last byte are joined, too. That leaves room for quiet ranges, and keeps the
-//!   search short.
+//! - Each range keeps its newest changes, and the number of the last change that it discarded.
+//! - Above `RANGES_MAX` ranges, the two neighbours with the longest common prefix are merged into one range that covers
+//!   that prefix: `user/1` and `user/2` become `user/`. This groups related keys without knowing their separator.
+//! - Two busy neighbouring ranges are also merged if their prefixes differ only in the last byte. That leaves room for
+//!   quiet ranges, and keeps the search short.
 //!
 //! # Invariants
 //!
 //! - Ranges are sorted and disjoint. Every key that was added lies in one.
-//! - A range has all its changes after the last one that it forgot, in order.
+//! - A range has all its changes after the last one that it discarded, in order.
 
 use super::{LoggedChange, each};
 use alloc::vec::Vec;

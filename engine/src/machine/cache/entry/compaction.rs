@@ -1,5 +1,9 @@
 //! Compaction: makes the memory of removed entries usable for entries of other sizes.
 //!
+//! Each cache entry is stored in a *block*, and blocks of one size are allocated together as a *chunk*. A key and value
+//! that do not fit the block have their own allocation. A *size class* is a block size, or one of the allocator's
+//! sizes.
+//!
 //! The memory of a removed entry can be reused only by the same size class, as long as any other entry remains in its
 //! chunk or allocator page. If value sizes drift and a few entries of each size survive, each class would keep its peak
 //! memory for ever.
@@ -8,9 +12,10 @@
 //!
 //! - For each class, [`Idle`] counts the bytes that were freed and not reused.
 //! - An allocation that finds no idle memory in its class grows the heap. If an eighth of the budget is idle in other
-//!   classes, a sweep over all slots begins.
+//!   classes, a sweep over all entries begins.
 //! - The sweep reallocates the surviving entries of those classes, so that they are contiguous and their old pages
-//!   become free. A chunk with free blocks is *packed*: it keeps only the blocks in use. No entry changes its slot.
+//!   become free. A chunk with free blocks is *packed*: it keeps only the blocks in use. Every entry keeps its slot,
+//!   which is its index in `Blocks`.
 //! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has grown by another
 //!   eighth of the budget.
 //!
@@ -132,9 +137,9 @@ impl Blocks {
         }
     }
 
-    /// Advances the sweep past one entry, and returns the work done, in bytes. Reallocates the entry's key and value if
-    /// they are stored outside its block. At a chunk's first entry, also reallocates the chunk. Only the size classes
-    /// being swept are reallocated.
+    /// Advances the compaction sweep past one entry, and returns the work done, in bytes. Up to two allocations move to
+    /// new memory, each only if its size class is in `sweep.classes`. One is the entry's `spilled` key and value. The
+    /// other is the `EntryChunk` that contains the entry, which moves when the sweep reaches the chunk's first entry.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
         let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
         let ahead = self.chunks[number].taken >> from;

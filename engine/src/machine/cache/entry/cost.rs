@@ -4,14 +4,16 @@
 //!
 //! | part | bytes |
 //! |---|---|
-//! | its block | 64, 128, 192 or 256: the smallest that holds 42 bytes, the key and the first value; 64 if none does |
+//! | its block | 64, 128, 192 or 256: the smallest that fits 42 bytes of metadata, the key and the initial value; 64 if none does |
 //! | a key and a value that do not fit the block | their length, rounded up as the allocator does |
 //! | its places in the table and in the order of eviction | 48 |
 //! | the timer of a TTL | 48 |
 //!
-//! An entry keeps its block when it is overwritten, so the block's size is replicated state. An entry that was last
-//! written below that level costs its key, its value and [`ENTRY_OVERHEAD_BYTES`]: raising the level changes no cost,
-//! and so evicts nothing.
+//! A block is the fixed-size piece of memory in which an entry is stored. An overwrite keeps the block, so its size
+//! cannot be derived from the current value, and is replicated as the entry's `Charge`.
+//!
+//! An entry that was last written below `Level::EVICTION_CONTROL` costs its key, its value and
+//! [`ENTRY_OVERHEAD_BYTES`]. Raising the level therefore changes no cost, and evicts nothing.
 //!
 //! These numbers decide which writes a no-eviction namespace refuses, so changing one requires a new feature level.
 
@@ -25,8 +27,8 @@ use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 /// - 8 for the S3-FIFO table of recently evicted keys (ghosts).
 /// - 2 for its share of the chunk header.
 const INDEX_BYTES: u64 = 48;
-/// The bytes charged for a TTL timer. A timer takes 24 bytes, in a B-tree whose nodes stay half full when deadlines are
-/// inserted in increasing order.
+/// The bytes charged for a TTL timer. This is twice a timer's 24 bytes, because timers are in a B-tree, whose nodes
+/// stay half full when deadlines are inserted in increasing order.
 const TIMER_BYTES: u64 = 48;
 
 /// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged the flat overhead.
@@ -38,7 +40,8 @@ impl Charge {
     pub(in crate::machine::cache) const FLAT: Charge = Charge(0);
 
     /// Returns an entry's charge after a write whose key and value total `bytes`. An entry that is already charged for
-    /// a block size keeps it. [`Charge::FLAT`], with which a new entry also begins, becomes the block size for `bytes`.
+    /// a block size keeps that charge. A new entry, or one from an older feature level, has [`Charge::FLAT`], and is
+    /// from now on charged for the block size that `size_for` chooses.
     #[inline]
     pub(in crate::machine::cache) fn after_write(self, bytes: usize) -> Charge {
         if self == Charge::FLAT { Charge(size_for(bytes) as u8 + 1) } else { self }

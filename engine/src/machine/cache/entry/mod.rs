@@ -1,12 +1,16 @@
 //! The memory layout of a [`CacheEntry`]: one aligned block with its metadata, key and value.
 //!
 //! - A block is one to four CPU cache lines. A new entry gets the smallest block that it fits in.
-//! - The key and value get a separate allocation if they fit no block, or have outgrown theirs. An entry never moves, because timers
-//!   and lists refer to its slot.
-//! - Blocks of one size share a chunk. An empty chunk is freed, and its slots can then serve any size.
+//! - The key and value get a separate allocation if they are too large for any block, or if a later write makes them
+//!   too large for the entry's block.
+//! - A *chunk* is one allocation of up to `CHUNK` blocks of the same size. An empty chunk is freed.
 //!
-//! An entry that shrinks keeps its block, and is charged for it ([`cost`]). [`compaction`] reclaims the chunks and allocator pages that
-//! a few surviving entries pin.
+//! An entry's *slot* is its index in `Blocks`, and identifies a chunk and a block within it. Timers and the eviction
+//! order refer to an entry by slot, so the slot never changes, although compaction may change the entry's address. The
+//! slots of a freed chunk can be reused for any block size.
+//!
+//! An entry that shrinks keeps its block, and is charged for it ([`cost`]). [`compaction`] reclaims the chunks and
+//! allocator pages that a few surviving entries pin.
 
 mod compaction;
 pub(in crate::machine) mod cost;
@@ -177,8 +181,8 @@ impl Row for CacheEntry {
 /// The storage for cache entries, indexed by slot.
 pub(super) struct Blocks {
     chunks: Vec<EntryChunk>,
-    /// For each block size, the indices of the chunks that have a free block. The lowest index is filled first, so that
-    /// the highest chunks become empty.
+    /// For each block size, the indices of the `chunks` that have a free block. New entries go to the lowest index, so
+    /// that the chunks with high indices tend to become empty and can be freed.
     open: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
     /// For each block size, the indices of the packed chunks, which have only the blocks that were in use at
     /// compaction.

@@ -1,7 +1,8 @@
-//! Messages whose page has no readable copy: finding them, naming them and removing them.
+//! Finds, reports and removes the messages whose bodies are lost. Bodies are stored in page files, and are lost if no
+//! readable copy of their page is left.
 //!
-//! There is no index from a page to its messages. The leader scans its backlogs a slice at a time, and lists what it finds in
-//! [`PageLoss`] entries. So each entry does bounded work.
+//! There is no index from a page to its messages. The leader scans the queues a few messages at a time, and lists the
+//! affected messages in [`PageLoss`] log entries. So each log entry does bounded work.
 
 use super::BodyAt;
 use crate::machine::ApplyContext;

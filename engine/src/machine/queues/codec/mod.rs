@@ -18,9 +18,10 @@
 //! schedule:  number u64 | queue u32 | `Schedule`
 //! ```
 //!
-//! A row refers to its queue by that queue's position in the snapshot. Sealed pages are referenced, and not included.
-//! From version 11 on, most messages are stored in runs (`runs.rs`). Version 12 adds the fields in braces, and a second bit to two bytes:
-//! "detached" to a group's `unique`, and "keeps its group" to a message's `suspect`.
+//! A row refers to its queue by that queue's position in the snapshot. Sealed (full) pages of message bodies are stored
+//! outside the snapshot, which only refers to them. From version 11 on, most messages are stored several to a row
+//! (`runs.rs`). Version 12 adds the fields in braces, and two flags: `is_detached` is the second bit of a group's
+//! `unique` byte, and `keeps_group` that of a message's `suspect` byte.
 
 pub(super) mod normal;
 pub(super) mod runs;
@@ -56,8 +57,8 @@ use wire::queues::{Body, Row, SubQueue};
 
 /// The offset of the queue reference in an encoded row.
 const QUEUE_AT: usize = 8;
-/// Writing this many messages costs one row of a snapshot step's work budget (`Slice`). Messages are adjacent in
-/// memory, so they are cheaper to write than other rows.
+/// The number of messages that count as one row against a snapshot step's work budget (`Slice`). Messages are adjacent
+/// in memory, so they are cheaper to write than other rows.
 const MESSAGES_PER_ROW: usize = 12;
 
 /// The snapshot tables that store queue state, in the order in which they are written.

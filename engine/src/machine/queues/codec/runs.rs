@@ -7,7 +7,7 @@
 //!             | group, if it does
 //! ```
 //!
-//! A run counts as one row for each of its messages.
+//! In the snapshot header's count of rows, each message of a run counts as one row.
 
 use crate::machine::codec::{Corrupt, Part, RowReader, put_bytes, put_varint};
 use crate::machine::collections::slab::NIL;

@@ -143,8 +143,8 @@ impl Queues {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // A retained message that has no `MessageRow` gets `MessageUnknown` above. Return the same code for a
-            // retained message that has a row.
+            // Report a retained message (acknowledged, and kept in `SubQueue::Kept`) as `MessageUnknown`. The lookup
+            // above returns that code if the message has no `MessageRow`, and having one must not change the answer.
             let is_retained = self.queues[message.queue].side == SubQueue::Kept
                 && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
@@ -253,9 +253,9 @@ impl Queues {
             extras.failures = extras.failures.saturating_add(1);
             extras.is_suspect |= is_lost;
             let (failures, policy) = (extras.failures, self.queues[queue].policy());
-            // Dead-letter the message once its failures reach `deliveries_max`. A timeout or a lost consumer
-            // (`is_lost`) ends it only if it was delivered alone (`is_sole`). Otherwise another message may have been
-            // the cause.
+            // Dead-letter the message once its failures reach `deliveries_max`. After a timeout or a lost consumer
+            // (`is_lost`), do so only if the message was delivered alone (`is_sole`), because another message that was
+            // delivered with it may have hung or crashed the consumer.
             let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
@@ -283,8 +283,8 @@ impl Queues {
         self.link(registry, message);
     }
 
-    /// Returns the state for a message that is delayed until `deadline`. The message blocks its group unless the policy
-    /// says to skip it.
+    /// Returns the state for a message that is delayed until `deadline`. Meanwhile it holds back the later messages of
+    /// its message group, unless the queue's policy has `OnFailure::Skip`.
     pub(in crate::machine::queues) fn delayed(
         &self,
         queue: u32,
@@ -303,9 +303,9 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        // Discard the message if the queue is plain, and so has no dead letters. Also discard it if a managed partition
-        // already has `dead_max` expired dead letters. Expired dead letters do not halt a managed partition, so they
-        // would otherwise pile up without limit.
+        // Discard the expired message if the queue has no policy, and so no dead-letter queue. Also discard it if the
+        // partition `is_managed` and already has `dead_max` expired dead letters. In such a partition they do not count
+        // towards the limit that halts delivery, so nothing else would bound their number.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
@@ -346,8 +346,8 @@ impl Queues {
         let group = self.group_name(message).into();
         let is_grouped = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
-        // Record that this dead letter pins its group, which must not move to a new partition while it has dead letters
-        // here.
+        // Record that this dead letter keeps its message group in this partition even if the topic grows, so that a
+        // redrive can return the message to its group.
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
         let mut extras = self.take(message).expect("a dead letter has a history");
         (extras.group, extras.expires, extras.is_suspect) = (group, None, false);

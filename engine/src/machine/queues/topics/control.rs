@@ -149,8 +149,8 @@ impl<'a> Control<'a> {
     }
 }
 
-/// The maximum number of partitions for a topic with this name. Each partition's name, which includes its index, must
-/// still be valid.
+/// The maximum number of partitions for a topic with this name. A partition's name is the topic's name plus the
+/// partition's index, and must not exceed the length limit. So a long topic name leaves room for fewer digits.
 pub(in crate::machine::queues) fn partitions_named(topic: &[u8]) -> u32 {
     let fits = |count: &u32| name::is_valid(&partition::name(topic, count - 1));
     [PARTITIONS_MAX, 100, 10].into_iter().find(fits).unwrap_or(1)

@@ -5,17 +5,20 @@
 //! Creation, growth and deletion are two-phase commits over control messages (`control.rs`):
 //!
 //! 1. The call starts a [`Change`] and is answered `busy`. Its client retries.
-//! 2. Each affected partition votes. If it agrees, it *holds* its name, and accepts no message (`participant.rs`).
+//! 2. Each affected partition votes. If it agrees, it is *held*: the queue with its name accepts no new messages until
+//!    step 4 (`participant.rs`).
 //! 3. Once all partitions have agreed, the retried call commits the change. If a partition has refused, the retried
 //!    call gets that error. If the client does not retry, the change times out.
-//! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is released.
+//! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is told
+//!    that it is not part of the topic.
 //!
-//! Any other policy change needs only step 4. Calls send no control messages. They mark work as due, and a
-//! [`TOPICS`](crate::entry::kind::TOPICS) entry does it when the outbox has room.
+//! Any other policy change needs only step 4. Applying a client's call sends no control messages itself. It marks them
+//! as due, and a [`TOPICS`](crate::entry::kind::TOPICS) log entry sends them when the outbox has room.
 //!
 //! # Invariants
 //!
-//! - A policy names a partition only after that partition was reserved, so no client mistakes another queue for a partition.
+//! - A policy includes a new partition only after that partition has agreed in step 2. So no client sends a topic's
+//!   messages to an unrelated queue that happens to have the partition's name.
 //! - A topic is deleted only while all its partitions are empty and held.
 //! - A topic has one change at a time, and the next starts after the result was announced. The outbox preserves that order.
 //! - A partition that is held for a change stays held until the result of that same change is announced.
@@ -63,8 +66,9 @@ impl Queues {
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
-    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` is given only by `on_inquiry`,
-    /// which recreates a missing topic for a partition that is still in use.
+    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` distinguishes a topic from
+    /// earlier, deleted topics of the same name. Only `on_inquiry` passes one, to recreate a missing topic for a
+    /// partition that is still in use.
     ///
     /// # Errors
     /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the reservation, its error
@@ -103,8 +107,8 @@ impl Queues {
     /// Deletes a topic whose partitions are all empty.
     ///
     /// # Errors
-    /// [`Code::Busy`] while the partitions are being sealed, and [`Code::TopicInUse`] if a partition still has a
-    /// message or a schedule.
+    /// [`Code::Busy`] while the other partitions are voting on the deletion, and [`Code::TopicInUse`] if a partition
+    /// still has a message or a schedule.
     pub(in crate::machine::queues) fn delete_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -161,9 +165,10 @@ impl Queues {
         (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
     }
 
-    /// True if a pending `Change` will announce the topic's policy to the partitions, so that the caller must not. This
-    /// is the case for a change in `Phase::Ended`, and for any deletion. During a deletion, an extra announcement would
-    /// make the sealed partitions accept messages again.
+    /// True if a pending `Change` will announce the topic's policy to the partitions, in which case the caller must not
+    /// announce it too. This is the case for a change in `Phase::Ended`, and for any deletion. Partitions that have
+    /// agreed to a deletion refuse new messages so that they stay empty, and an extra announcement would make them
+    /// accept messages again.
     fn will_announce(&self, topic: &[u8]) -> bool {
         self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
     }

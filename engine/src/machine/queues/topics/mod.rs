@@ -2,8 +2,11 @@
 //! acknowledged messages.
 //!
 //! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with control messages
-//! (`control.rs`). After a topic grows, a key is *unmigrated* while it is still in this partition although the policy
-//! assigns it to a later one ([`wire::queues::partition`]).
+//! (`control.rs`).
+//!
+//! A message's routing key selects its partition. When a topic grows, the policy assigns some keys to the new
+//! partitions. Such a key is *unmigrated* while its old partition still has messages or deduplication ids for it
+//! ([`wire::queues::partition`]).
 
 pub(in crate::machine) mod control;
 pub(super) mod coordinator;
@@ -25,8 +28,8 @@ use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 /// The additional state of a queue that is a partition of a topic.
 pub(super) struct Partition {
     pub(super) number: u64,
-    /// The topic's first policy version. A topic that is deleted and created again gets a higher one. 0 = created below
-    /// feature level 14.
+    /// The version of the topic's first policy. It distinguishes the topic from earlier, deleted topics of the same
+    /// name, which had lower values. It is 0 if the topic was created below feature level 14.
     pub(super) incarnation: u64,
     pub(super) version: u64,
     /// True if the topic's coordinator (partition 0) set the policy, as it does from feature level 14 on. In a managed
@@ -61,8 +64,8 @@ pub(super) struct PolicyId {
 }
 
 impl Partition {
-    /// Creates a partition that no coordinator manages yet. Its first control message is due as soon as the shard
-    /// reaches feature level 14.
+    /// Creates a partition whose policy is not yet managed by a coordinator (the topic's partition 0). `due` is zero,
+    /// so the partition starts to exchange control messages as soon as the shard is at feature level 14.
     pub(super) fn new(number: u64, id: PolicyId, policy: Policy) -> Partition {
         Partition {
             number,
@@ -87,9 +90,9 @@ impl Partition {
         (1..self.incarnation).contains(&version)
     }
 
-    /// True if the policy `id` belongs to a different incarnation of the topic than this partition does. A partition
-    /// that a client created below feature level 14 has no incarnation. It counts as replaced if its policy version is
-    /// older than `id`'s incarnation.
+    /// True if the policy `id` belongs to another topic of the same name, because this partition's topic was deleted
+    /// and created again. Normally the `incarnation` fields show that. A partition that a client created below feature
+    /// level 14 has none, and counts as replaced if its policy predates the creation of `id`'s topic.
     pub(super) fn is_replaced_by(&self, id: PolicyId) -> bool {
         match self.is_managed {
             true => self.incarnation != id.incarnation,
@@ -414,8 +417,8 @@ impl Queue {
     }
 }
 
-/// True if the dead letters have reached the limit that halts delivery. In a managed partition, expired messages do not
-/// count, because they do not indicate failing consumers.
+/// True if the dead letters have reached `dead_max`, the limit that halts delivery. If the partition `is_managed`,
+/// messages that were dead-lettered because their TTL expired do not count, as they do not indicate failing consumers.
 fn is_full(dead: &Queue, it: &Partition) -> bool {
     let failed = dead.counts.messages() - if it.is_managed { it.dead.expired } else { 0 };
     failed >= it.policy.dead_max

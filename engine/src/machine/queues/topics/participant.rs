@@ -3,8 +3,9 @@
 //! From level 14 on, only control messages create such a partition, change its policy or remove it. A client's request to adopt a policy
 //! or to delete the partition changes nothing, and waits for the coordinator.
 //!
-//! A partition that was restored, or that a client created below level 14, may be an *orphan*: its topic is gone, or has fewer
-//! partitions. So it asks the coordinator until it has adopted a policy or was removed.
+//! A partition that was restored, or that a client created below level 14, may be an *orphan*: its topic is gone, or
+//! has too few partitions to include it. So such a partition keeps asking the coordinator whether it belongs to the
+//! topic, until it receives a policy or is removed.
 
 use super::PolicyId;
 use super::control::{Control, Verb};
@@ -168,8 +169,8 @@ impl Queues {
     /// Returns the partition's policy version if it is at least the requested one, or 0 if the queue is neither a
     /// partition nor reserved as one.
     ///
-    /// Fails with `Busy` while the coordinator's policy has yet to arrive, and with `PolicyUnfit` if the queue is
-    /// partition 0 or has a different index.
+    /// Fails with `Busy` while the policy has yet to arrive from the coordinator (partition 0), and with `PolicyUnfit`
+    /// if the queue is partition 0 or has a different index.
     pub(in crate::machine::queues) fn await_policy(
         &self,
         it: &QueueConfigure<'_>,

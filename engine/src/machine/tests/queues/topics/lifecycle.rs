@@ -251,8 +251,8 @@ fn receipts_of_deliveries_that_ended_are_not_remembered_without_bound() {
         rows(kit.apply(kind, &ask))
     };
     for sequence in first..first + 300 {
-        // Only receipts that are stored as a list are ever freed. Give the second message the more urgent priority, so
-        // that the receipts' ids are out of order and need a list.
+        // This test checks that old receipts are freed. Receipts with consecutive ids take no allocation, and are never
+        // freed. So give the second message the more urgent priority, which puts the ids out of order.
         rows(kit.send(NAME, &[draft("-"), Draft { priority: 0, ..draft("-") }]));
         let taken = receive(&mut kit, sequence);
         if sequence > first {
