@@ -1,16 +1,18 @@
 //! Measures outages: the time for which a group's clock stood still because its nodes were down.
 //!
-//! A group's clock is carried by its log, so it stops while the group is down. That is right for sessions and leases,
-//! whose holders could not renew them. TTLs and delays must count that time. They use the *expiry clock*: the group's
-//! clock plus the sum of its outages.
+//! A Raft group's clock resumes from the timestamp of its newest log entry, so it stops while the group is down. That
+//! is right for sessions and leases, whose holders could not renew them. TTLs and delays must include the downtime, so
+//! they use the *expiry clock*: the group's clock plus the sum of its outages.
 //!
 //! # How it works
 //!
 //! 1. Once a second, each leader sends its expiry clock to the other nodes. Each node keeps that [`Reading`] and
-//!    continues it by its own clock.
-//! 2. A node saves its readings in a *stamp*, together with its boot id, boot time and wall clock. It writes the stamp
-//!    again only when the saved one has become wrong, so a steady cluster writes nothing.
-//! 3. After a restart, a node continues its readings from the stamp: by boot time within one boot, else by the wall clock.
+//!    extrapolates it with its own clock.
+//! 2. A node saves its readings to disk in a *stamp*, together with its boot id, time since boot and wall-clock time.
+//!    It writes the stamp again only when extrapolating the saved one would give wrong readings, so a steady cluster
+//!    writes nothing.
+//! 3. After a restart, a node adds the stamp's age to the saved readings. It measures that age by the time since boot,
+//!    or by the wall clock if the host has rebooted.
 //! 4. A new leader whose expiry clock may be behind asks the voters for their readings. Before it serves, it commits
 //!    the latest time that a majority of those readings has reached (`shard/leader/base/outage.rs`).
 //!
@@ -64,7 +66,7 @@ impl Reading {
     }
 }
 
-/// A saved record of an engine's expiry clock readings, with the host's boot time and wall-clock time at the same
+/// A saved record of an engine's expiry clock readings, with the host's time since boot and wall-clock time at the same
 /// moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stamp {

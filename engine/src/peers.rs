@@ -3,11 +3,12 @@
 //! Each engine sends its peers a [`wire::peer::Pulse`] ten times a second, independently of its groups. The arrival
 //! times feed the failure detector ([`Suspicion`]), and the timestamps measure clock drift ([`Drift`]).
 //!
-//! - A peer with another engine count has several linked engines ([`Pairing`]). They share one clock, and count as one.
+//! - If a peer node has a different number of engines, this engine may be linked to several of them ([`Pairing`]). They
+//!   share one clock, and count as one peer.
 //! - Leadership is not transferred to a suspected peer. Suspicion does not shorten election timeouts.
-//! - A peer reports when its client connection slots are almost all taken. It then gets a leadership only if the leader
-//!   must give it up and no other node can take it: the group's clients could not connect, and would lose their
-//!   sessions.
+//! - A peer reports when its client connection slots are almost all taken. If that peer became a group's leader, the
+//!   group's clients could not connect and would lose their sessions. So it is chosen only if the current leader must
+//!   step down and no other node can take over.
 //! - An engine that has run out of those slots transfers its leaderships to peers with room.
 //! - Leases need clocks that run at nearly the same rate (see [`raft`](crate::raft)). Once a peer's drift approaches
 //!   what a lease tolerates, reads use ReadIndex for at least [`DISTRUST`].
@@ -40,8 +41,8 @@ pub const SUSPECTED: f64 = 8.0;
 /// The largest difference between clock rates at which lease reads are still used, in parts per million. A lease lasts
 /// nine tenths of the minimum election timeout, so it is safe up to a difference of one ninth (111,111 ppm).
 const DRIFT_PPM_MAX: u64 = 100_000;
-/// The number of round trips that must fit into the minimum election timeout. An election takes two, and a heartbeat
-/// half of one. With fewer, followers campaign against healthy leaders.
+/// The number of round trips that must fit into the minimum election timeout. An election takes two round trips, and a
+/// heartbeat half of one. If fewer fit, followers campaign against healthy leaders, so the link counts as slow.
 const ROUND_TRIPS_MIN: u32 = 4;
 /// The number of consecutive slow round trips after which a link is reported as slow. Ten round trips are measured per
 /// second.
@@ -167,8 +168,9 @@ impl Peers {
         let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
             return;
         };
-        // All engines of a peer send their pulses at the same moments. Count only the first pulse of each period, or
-        // the short gaps would distort the mean interval.
+        // All engines of a peer send their pulses at the same moments. Measure an interval only for the first pulse of
+        // each period. Otherwise the short gaps between simultaneous pulses would lower the failure detector's mean
+        // interval.
         if peer.heard.is_some_and(|(last, _)| period_of(last) >= period_of(pulse.sent_at)) {
             peer.suspicion.begin(now);
         } else {

@@ -1,7 +1,8 @@
-//! Measures the rate of a peer's clock relative to this node's.
+//! Measures the rate of a peer's clock relative to this node's, so that lease reads can be disabled if the rates differ
+//! too much.
 //!
-//! A peer's pulse echoes our latest timestamp and carries a reading of the peer's clock. That reading was taken at some
-//! moment of the round trip, so it gives the offset between the clocks to within half the round trip.
+//! A peer's `Pulse` (heartbeat) echoes our latest timestamp and carries a reading of the peer's clock. That reading was
+//! taken at some moment of the round trip, so it gives the offset between the clocks to within half the round trip.
 //!
 //! The most accurate sample of each [`WINDOW`] is kept. The change in offset between two consecutive windows gives the
 //! rate. The rate has a strict error bound, so network delay is never reported as drift.
@@ -47,8 +48,8 @@ struct Rate {
 }
 
 impl Drift {
-    /// Adds a sample: the peer's clock read `theirs` within the last `round_trip` nanoseconds. `round_trip` excludes
-    /// the `held` nanoseconds for which the peer held our timestamp.
+    /// Adds a sample: the peer's clock read `theirs` at some moment in the last `round_trip` nanoseconds. `round_trip`
+    /// excludes `held`, the nanoseconds between the peer's receiving our timestamp and echoing it.
     pub fn sample(&mut self, now: Time, theirs: u64, round_trip: u64, held: u64) {
         let error = (round_trip / 2).saturating_add(held / HELD_ERROR_DIVISOR).saturating_add(1);
         let lead = i128::from(theirs) - i128::from(now.0 - round_trip / 2);
@@ -67,8 +68,8 @@ impl Drift {
         (self.base, self.best, self.began) = (self.best, None, Some(now));
     }
 
-    /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement error. Both are in
-    /// parts per million. The drift is positive if the peer's clock is faster.
+    /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement error. The drift and
+    /// `most` are in parts per million. The drift is positive if the peer's clock is faster.
     pub fn exceeds(&self, most: u64) -> Option<i64> {
         let rate = self.rate?;
         (rate.ppm.unsigned_abs() > most.saturating_add(rate.error)).then_some(rate.ppm)

@@ -1,7 +1,8 @@
 //! The links between the engines of two nodes, and the link that each frame takes.
 //!
-//! Shard `s` is on engine `s % a` of a node with `a` engines, and on engine `s % b` of a node with `b`. Those two engine numbers are
-//! equal modulo gcd(a, b), so exactly such pairs are linked. With equal counts, each engine has one link to each peer.
+//! Shard `s` is on engine `s % a` of a node with `a` engines, and on engine `s % b` of a node with `b`. Those two
+//! engine numbers are equal modulo gcd(a, b), so two engines are linked if and only if their numbers are equal modulo
+//! gcd(a, b). If `a == b`, each engine has one link to each peer.
 //!
 //! # Invariants
 //!

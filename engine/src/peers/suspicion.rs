@@ -4,16 +4,16 @@
 //! decimal logarithm of the probability that a live peer stays silent for as long as this peer has. At 1, one suspicion
 //! in ten is wrong, and at 8, one in 10^8.
 //!
-//! The mean and variance of the intervals are moving averages, in which a new interval has a weight of 1 / [`MEMORY`].
-//! The normal distribution's tail is approximated by a logistic one, as in Akka's detector, with an error of at most
-//! 0.00014.
+//! The mean and variance of the intervals between the peer's heartbeats are moving averages, in which a new interval
+//! has a weight of 1 / [`MEMORY`]. The normal distribution's tail is approximated by a logistic one, as in Akka's
+//! detector, with an error of at most 0.00014.
 
 use crate::time::{Duration, Time};
 
 /// The smoothing factor of the moving averages: each new interval has a weight of `1 / MEMORY`.
 const MEMORY: f64 = 64.0;
-/// The minimum standard deviation assumed for the intervals between a peer's pulses, in nanoseconds. It keeps a busy
-/// host from being mistaken for a dead one.
+/// The minimum standard deviation assumed for the intervals between a peer's pulses (heartbeats), in nanoseconds.
+/// Without it, a peer whose pulses had been very regular would be suspected as soon as load delayed one slightly.
 const DEVIATION_MIN: f64 = 50e6;
 /// To limit the effect of outliers, a measured pulse interval is capped at this many standard deviations above the
 /// mean.

@@ -1,8 +1,9 @@
 //! The choice of each group's preferred leader among its voters.
 //!
-//! A single transfer often cannot relieve an engine, because the other voters of its shards are just as loaded. So the search looks for a
-//! chain of transfers, which changes only the loads at its two ends (Harvey, Ladner, Lovász and Tamir, Semi-matchings for bipartite
-//! graphs and load balancing, 2003).
+//! The goal is for all engines to lead about the same number of shards. A single leadership transfer often cannot
+//! relieve an engine, because the other voters of its shards are just as loaded. So the search looks for a chain of
+//! transfers: engine A passes one shard to B, and B passes another to C. That changes only the loads of A and C
+//! (Harvey, Ladner, Lovász and Tamir, Semi-matchings for bipartite graphs and load balancing, 2003).
 //!
 //! A search that fails has visited every engine that it can reach. Later searches skip those engines, so a balanced cluster costs one
 //! visit of each shard, and not one for each engine.
@@ -71,8 +72,9 @@ fn relieve(
 /// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves the balance. Each
 /// transfer is returned as (shard, old engine, new engine).
 ///
-/// `floors[engine]` is a lower bound on the cost at the end of any chain through that engine. A failed search raises
-/// the bound of each engine that it visited, so that later searches can skip them.
+/// Only the last engine of a chain gains a leadership. `floors[engine]` is a lower bound on the `Cost` of that gain,
+/// for any chain through `engine`. A failed search raises the bound of each engine that it visited, so that later
+/// searches can skip those engines.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],

@@ -1,8 +1,9 @@
 //! The load of each engine and node, counted in replicas or in leaders.
 //!
-//! A shard's engine follows from its number, so the unit of capacity is an engine. A move is an improvement if it lowers the sum of the
-//! engines' squared loads. If that sum stays equal, it must lower the sum of the nodes' squared loads, each divided by the node's number
-//! of engines. Both sums are bounded, so every sequence of improvements ends.
+//! Within a node, a shard's number determines which engine hosts it, so load is balanced between engines first. Moving
+//! a shard to another node is an improvement if it lowers the sum of the engines' squared loads. If that sum stays
+//! equal, the move must lower the sum of the nodes' squared loads, each divided by the node's number of engines. Both
+//! sums are bounded, so every sequence of improvements ends.
 
 use super::Candidate;
 use alloc::vec::Vec;

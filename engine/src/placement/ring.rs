@@ -1,13 +1,13 @@
 //! The placement of a new cluster: consistent hashing with bounded load.
 //!
-//! Each node has [`VIRTUAL_NODES`] points on a hash ring. A shard's replicas are the first distinct nodes after its own
-//! point that are not full. A node is full at 1.1 times the mean load, rounded up (Mirrokni, Thorup and Zadimoghaddam,
-//! Consistent Hashing with Bounded Loads, 2016). The same members give the same placement, in whatever order they are
-//! listed.
+//! Each node has [`VIRTUAL_NODES`] points on a hash ring. A shard's replicas are the first distinct nodes that follow
+//! the shard's point on the ring and are not full. A node is full at 1.1 times the mean load, rounded up (Mirrokni,
+//! Thorup and Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016). The same members give the same placement, in
+//! whatever order they are listed.
 //!
 //! From [`Level::META_VOTERS`] on, the meta group has more voters in a larger cluster, because no node can join or
-//! leave without its majority. The additional voters are the next nodes on the ring, full or not, since the group has
-//! almost no load. They do not affect the placement of the shards.
+//! leave while a majority of the meta group is unavailable. The additional voters are the next nodes on the ring, full
+//! or not, since the group has almost no load. They do not affect the placement of the shards.
 
 use super::Replicas;
 use crate::ids::{GroupId, NodeId};

@@ -1,6 +1,6 @@
 //! The choice of each shard's nodes, by zone first and by load second.
 //!
-//! 1. Replicas that break a rule are dropped.
+//! 1. Replicas that break a placement rule (`Rules`), such as the limit per zone, are dropped.
 //! 2. Missing replicas go to the least loaded nodes that the rules allow.
 //! 3. Replicas move from the most loaded engines while that improves the [balance](super::loads).
 
@@ -46,8 +46,8 @@ impl<'a> Rules<'a> {
         2 * self.per_zone < self.count
     }
 
-    /// Reassigns each shard's replicas so that they obey the placement rules and the nodes' loads are balanced. The
-    /// first node in a shard's list is the last to lose its replica.
+    /// Reassigns each shard's replicas so that they obey the placement rules and the nodes' loads are balanced. When
+    /// replicas are dropped for breaking a rule, the first node in a shard's list has priority to keep its replica.
     pub fn spread(&self, shards: &mut [Vec<usize>]) {
         let mut loads = Loads::new(self.nodes);
         for (shard, nodes) in shards.iter().enumerate() {

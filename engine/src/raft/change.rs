@@ -15,7 +15,8 @@
 //!    three voters.
 //! 3. Node 1 leads term 3, elected by 1, 4 and 5, a majority of its five voters. It overwrites the committed entry.
 //!
-//! With the rule, node 2 first commits an entry of term 2 on three of the four nodes. Node 1 lacks that entry, and cannot be elected.
+//! With the second rule, node 2 first commits an entry of term 2 on three of the four nodes. Node 1 lacks that entry,
+//! and cannot be elected.
 //!
 //! A change that would leave no majority of reachable voters is refused, because it could be neither committed nor undone.
 //!
@@ -162,7 +163,8 @@ impl Raft {
     }
 
     /// True if this leader should call `propose_stickiness`: its configuration is committed, but the stickiness period
-    /// in it differs from the leader's minimum election timeout.
+    /// in it differs from the leader's minimum election timeout. That period is the time for which a follower refuses
+    /// votes after a leader's message.
     pub fn needs_stickiness_update(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let agreed = self.configuration().stickiness() == self.election_timeout_min;
@@ -286,8 +288,8 @@ impl Raft {
     /// Handles a query from a replica that has no leader and asks whether it is still a member. If the committed
     /// configuration excludes the replica, the leader sends it `Leave`.
     ///
-    /// An excluded replica with a higher term would ignore `Leave`. In that case this leader adopts the higher term
-    /// instead, so that a later leader can dismiss the replica.
+    /// An excluded replica with a higher term would ignore `Leave`. In that case this leader adopts the higher term and
+    /// steps down instead. The next leader's term is then high enough for the replica to accept its `Leave`.
     pub fn on_membership_query(
         &mut self,
         now: Time,

@@ -1,4 +1,4 @@
-//! One replica's estimate of its group's replicated clock between entries.
+//! One replica's estimate of its group's clock, which is replicated through the timestamps of log entries.
 //!
 //! The clock measures elapsed time, not wall-clock time. A replica extrapolates from the newest entry's time with its own monotonic clock.
 //! So a new leader's clock neither jumps back nor loses time, even if nothing was written for an hour.
@@ -32,8 +32,8 @@ impl Clock {
     /// leader that proposed it. Otherwise:
     ///
     /// 1. Node 1 leads, then is partitioned. Node 2 restarts with its clock 1 s behind, and becomes leader.
-    /// 2. Node 2 confirms a session for one time to live, measured by its clock.
-    /// 3. Node 1 leads again. Having kept its own clock, it expires the session 1 s early.
+    /// 2. Node 2 renews a session, and computes the session's deadline from its own clock.
+    /// 3. Node 1 leads again. Its clock is still 1 s ahead of node 2's, so it expires the session 1 s early.
     pub fn follow(&mut self, now: Time, elapsed: Elapsed) {
         *self = Clock::new(elapsed, now);
     }

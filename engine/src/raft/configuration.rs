@@ -1,7 +1,9 @@
 //! A group's configuration: its voters and learners.
 //!
-//! A configuration is a log entry ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It takes effect when it is appended, committed or not,
-//! and truncating it restores the previous one. So configurations are stored only in the [`Log`](super::Log), beside their entries.
+//! A configuration is a log entry ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It takes effect when it is
+//! appended, committed or not, and truncating it restores the previous one. So configurations are stored only in the
+//! [`Log`](super::Log), beside their entries. The *stickiness period* in the encoding below is the time for which a
+//! replica refuses to vote after hearing from a leader.
 //!
 //! ```text
 //!  at  size  field

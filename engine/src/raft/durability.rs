@@ -5,8 +5,9 @@
 //!
 //! 1. Follower A appends 5..9 at position 70, and the sync of 70 is slow.
 //! 2. A new leader truncates 7..9 and writes another 7 at position 71.
-//! 3. The sync of 70 completes. It does not cover the new entry 7, so the truncation lowered the pair for 70 to index 6. Had A kept "index
-//!    9 is durable after this sync", it would acknowledge an entry 7 that a power failure could still lose.
+//! 3. The sync of 70 completes. It does not cover the new entry 7, so step 2 must lower the pair (70, 9) to (70, 6).
+//!    Had A kept "index 9 is durable after this sync", it would acknowledge an entry 7 that a power failure could still
+//!    lose.
 
 use crate::ids::{Index, Position};
 use alloc::collections::VecDeque;
@@ -87,8 +88,9 @@ impl Durability {
         assert!(self.durable <= self.emitted, "durable entries were emitted");
     }
 
-    /// Reports that the record of a snapshot installed at `index` was emitted. Until that record is durable, the disk is known to match the
-    /// leader only up to `commit`. Later entries on the disk may conflict with the snapshot.
+    /// Notes that the WAL record for a snapshot installed at `index` was handed to the caller for writing. Until that
+    /// record is synced, the log counts as durable only up to `commit` at most, because later entries on disk may
+    /// conflict with the snapshot.
     pub fn on_snapshot(&mut self, index: Index, commit: Index) {
         assert!(commit < index, "a snapshot is installed to get ahead");
         self.marks.clear();

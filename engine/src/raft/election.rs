@@ -68,10 +68,10 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // A candidate that this replica's configuration does not list may still get a vote. It may have been added
-        // while this replica lagged, and may be the only survivor with the full log. Voting for it is safe, because the
-        // candidate's configuration decides which votes count. A vote only promises that this replica grants no other
-        // vote in the term.
+        // `known` is `None` for a candidate outside this replica's configuration, which may still get a vote. It may
+        // have been added while this replica lagged, and may be the only survivor with the full log. Voting for it is
+        // safe, because the candidate's configuration decides which votes count. A vote only promises that this replica
+        // grants no other vote in the term.
         //
         // The stored vote names a node but no incarnation, so it could be granted to two incarnations of one node. Once
         // this replica has voted in a term, it therefore refuses any incarnation but the configured one. This check is
@@ -87,8 +87,9 @@ impl Raft {
             self.refuse_vote(from, m.pre, out);
             return;
         }
-        // Ignore the request while a leader's lease may depend on this node. A transfer is exempt, because the leader has then given up its
-        // lease for the rest of its term.
+        // Ignore the request if a leader was active recently, because its read lease relies on this node not voting. A
+        // request caused by a leadership transfer is exempt: that leader has given up its lease for the rest of its
+        // term.
         if m.transfer == 0 && self.is_sticky() {
             return;
         }
@@ -142,7 +143,7 @@ impl Raft {
     ///
     /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody else gets it.
     /// 2. Node 3 leads term 2. Only node 4 gets its first entry. Then node 3 is lost for good.
-    /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Each is refused by a newer log.
+    /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Both are refused, because the voter has the newer log.
     /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which overwrites the promotion, and steps down.
     ///
     /// This is safe like any election: it takes a majority of the voters in the candidate's own log, and the learner
@@ -153,10 +154,11 @@ impl Raft {
     }
 
     /// True if the entry that added this learner is known to be committed. Until then, the learner must not campaign.
-    /// An earlier incarnation on this node may have won the next term, and since a vote names only the node, both could
-    /// be elected in that term.
+    /// An earlier incarnation of this node may already have won the term in which the learner would campaign. A stored
+    /// vote names only the node, so the same voters could elect the learner too, giving that term two leaders.
     ///
-    /// A configuration is appended only after the previous one is committed. So any of these is proof:
+    /// A configuration is appended only after the previous one is committed. So any of these proves that the entry is
+    /// committed:
     /// - The newest configuration is committed.
     /// - The previous configuration already lists this replica.
     /// - The log of the candidate that sent `m`, which has this learner's promotion, goes past the entry that added the
@@ -247,8 +249,8 @@ impl Raft {
         let Role::Candidate(candidate) = &self.role else { return };
         let votes = candidate.tally.granted.count();
         assert!(votes <= self.configuration().voters().count(), "only voters are counted");
-        // Even with a majority of other votes, wait until the candidate's own vote is durable. A leader must not forget its term in a
-        // crash.
+        // Even with a majority of other votes, wait until the candidate's own term and vote are durable. Otherwise it
+        // could lead, forget the term in a crash, and be elected in the same term again.
         if votes >= self.configuration().majority() && self.durability.vote_is_durable() {
             self.become_leader();
         }
@@ -305,8 +307,9 @@ impl Raft {
         slots
     }
 
-    /// Whether this replica may campaign: it is a voter, or was one before a change that is still uncommitted. The second case is needed
-    /// because it may be the only replica with that change:
+    /// Whether this replica may campaign: it is a voter, or was one before a change that is still uncommitted. The
+    /// second case is needed because it may be the only replica that has the change, and thus the only one that can be
+    /// elected:
     ///
     /// 1. Nodes 1 and 2 are voters. Node 1 leads, appends its own removal, and crashes before node 2 receives the entry.
     /// 2. Node 2 asks node 1 for a vote, and does not get it: node 1's log is longer.

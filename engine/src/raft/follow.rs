@@ -83,8 +83,9 @@ impl Raft {
         follower.echo = follower.echo.max(stamp);
     }
 
-    /// Restarts the stickiness period and the election timer. Called for each message from the leader, and again after appending entries,
-    /// which may have changed the period.
+    /// Restarts the election timer and the stickiness period, during which this replica ignores vote requests. Called
+    /// for each message from the leader. Called again after appending entries, because a new configuration may set
+    /// another stickiness period.
     fn renew_stickiness(&mut self) {
         self.sticky_until = self.now + self.stickiness();
         self.campaign_at = self.now + self.campaign_delay();

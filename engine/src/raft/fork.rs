@@ -1,14 +1,16 @@
 //! A log that begins as a copy of another group's: the Raft side of a shard split.
 //!
-//! The child's replica *adopts* a snapshot and entries that its parent has committed, with their indexes, terms and times. It is not a
-//! member of any configuration in them, so it never campaigns. After the *cut*, the parent's `SPLIT` entry, it appends one entry that names
-//! the child's members.
+//! The shard that splits is the *parent*, and the new shard is the *child*. Each replica of the child *adopts* (copies)
+//! a snapshot and committed entries of the parent, with their indexes, terms and times. No configuration in them lists
+//! the child's replica, so it does not campaign yet. The copy ends at the *cut*, which is the parent's `SPLIT` entry.
+//! The child's replica then appends one entry that names the child's members.
 //!
 //! # Safety
 //!
-//! Every replica of the child builds the same prefix by itself, and treats it as committed. Only a replica with the whole prefix is a
-//! member, so every leader of the child has all of it, and leads a later term. Adopted entries therefore never conflict with a
-//! leader's, and a replica may get the prefix from both sources at once.
+//! Every replica of the child builds this same log prefix independently, and treats it as committed. Only a replica
+//! with the whole prefix is a member, so every leader of the child has all of it, and leads a later term. Adopted
+//! entries therefore never conflict with a leader's, and a replica may get the prefix from the parent and from the
+//! child's leader at the same time.
 
 use super::output::{Install, Output};
 use super::role::Role;
@@ -38,7 +40,8 @@ impl Raft {
         }
     }
 
-    /// Keeps the entries after the index `after` in memory, as long as the in-memory log fits in
+    /// Keeps the entries after the index `after` in memory, so that a shard split can still copy them to the new shard.
+    /// The pin is honoured only while the in-memory log fits in
     /// [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX). `None` removes the pin.
     pub fn pin_log(&mut self, after: Option<Index>) {
         self.pinned = after;

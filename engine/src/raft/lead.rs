@@ -160,8 +160,9 @@ impl Raft {
         out: &mut Output,
     ) {
         if !self.configuration().has_replica(from, Incarnation(m.incarnation)) {
-            // The sender is not a member. If the configuration lists another incarnation on its node, that member no
-            // longer exists, because a node has at most one replica per group. Count the reply as "no such replica".
+            // The sender's incarnation is not a member. A node has at most one replica per group, so if the
+            // configuration lists another incarnation on that node, the listed replica no longer exists. Treat this
+            // reply as a "no such replica" reply about the listed one.
             self.on_absent(from, Time(m.sent_at));
             return self.dismiss(from, Incarnation(m.incarnation), out);
         }
@@ -317,8 +318,8 @@ impl Progress {
     fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
-            // End probing only on a reply to the probe itself. A reply whose echoed send time is below `floor` answers
-            // an earlier message.
+            // Leave the `Probe` state only on a reply to the probe itself. `echo` is the send time of the message being
+            // answered. If it is before `floor`, that message was sent before the probe.
             ProgressState::Probe(_) if echo >= self.floor => self.replicate(),
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);

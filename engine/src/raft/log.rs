@@ -39,8 +39,8 @@ pub struct Log {
     places: VecDeque<Location>,
     base: Mark,
     last: Mark,
-    /// The cumulative size of all entries up to the base, in bytes. `last_end` is the cumulative size up to the last
-    /// entry, so their difference is the size of the entries in memory.
+    /// The cumulative size of all entries before the first one in memory, in bytes. `last_end` is the cumulative size
+    /// up to the last entry, so their difference is the size of the entries in memory.
     base_end: u64,
     last_end: u64,
     spare: Vec<Vec<u8>>,
@@ -113,7 +113,8 @@ impl Log {
         self.last.term
     }
 
-    /// The replicated time of the last entry. After a snapshot is restored, [`Raft::raise_time`](super::Raft::raise_time) supplies it.
+    /// The group clock's time in the last entry. After a snapshot is restored, that entry is not in the log, so the
+    /// caller supplies its time through [`Raft::raise_time`](super::Raft::raise_time).
     pub fn last_time(&self) -> Elapsed {
         self.last.time
     }
@@ -165,8 +166,8 @@ impl Log {
         self.entry(index).map(|e| e.header.term)
     }
 
-    /// The bytes of the entries from `first` to `last`. They must lie in one chunk (see [`Log::run_end`]). Every range
-    /// in an [`Output`](super::Output) does.
+    /// The bytes of the entries from `first` to `last`. They must lie in one of the log's buffers, or chunks (see
+    /// [`Log::run_end`]). Every range in an [`Output`](super::Output) meets that condition.
     pub fn bytes(&self, first: Index, last: Index) -> &[u8] {
         let (Some(a), Some(b)) = (self.place(first), self.place(last)) else {
             panic!("entries {first} to {last} are not in memory");
@@ -178,8 +179,9 @@ impl Log {
         &self.chunk(a.chunk).bytes[start..start + length]
     }
 
-    /// Returns the last index of the longest range of entries that starts at `first`, ends at or before `last`, lies in
-    /// one chunk, and fits in `bytes_max`. The range always has at least one entry.
+    /// Returns the last index of the longest range of entries from `first` that can be read as one slice, because it
+    /// lies in one buffer (chunk). The range is also limited by `last` and `bytes_max`, but always has at least one
+    /// entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a run begins in memory");
         assert!(first <= last && last <= self.last.index, "a run ends in memory");
@@ -234,8 +236,8 @@ impl Log {
         self.drop_to(upto);
     }
 
-    /// The last index up to `index` whose term is at most `term`. Returns `None` if that index would lie before the
-    /// log's base, where terms are no longer known.
+    /// The last index up to `index` whose term is at most `term`. Returns `None` if the result would lie before
+    /// `self.base`, the oldest entry whose term is still known.
     pub(super) fn last_with_term_at_most(&self, index: Index, term: Term) -> Option<Index> {
         let index = index.min(self.last.index);
         if index < self.base.index || self.base.term > term {

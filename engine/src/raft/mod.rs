@@ -10,22 +10,26 @@
 //! [`Raft::flush`], which batches the proposals into one WAL record and one message per follower. The leader writes to its disk in parallel
 //! with the followers, so only the durable part of its own log counts towards a commit.
 //!
-//! *Election.* A follower whose randomized election timeout expires first runs a pre-vote, so that a partitioned node does not depose the
-//! leader when it returns. A replica neither votes nor campaigns during the *stickiness period* after a leader's last message. The same
-//! period follows a restart, because the replica may have forgotten such a message. A leader that does not hear from a majority for the
-//! maximum election timeout steps down. A term and a vote are durable before they are announced.
+//! *Election.* When a follower's randomized election timeout expires, it runs a pre-vote before the real election, so
+//! that a partitioned node does not depose the leader when it returns. A replica neither votes nor campaigns during the
+//! *stickiness period* after a leader's last message. The same period follows a restart, because the replica may have
+//! heard from a leader just before it stopped. A leader that does not hear from a majority for the maximum election
+//! timeout steps down. A term and a vote are durable before they are announced.
 //!
-//! *Replication.* The leader probes each follower, streams entries to it, or sends it a snapshot: see [`progress`]. Messages may be lost,
-//! duplicated and reordered. A heartbeat carries the index before the next entry to send, so the next heartbeat reveals any loss. A
-//! rejection includes an index and a term, which let both sides skip entries that cannot match.
+//! *Replication.* The leader probes each follower, streams entries to it, or sends it a snapshot: see [`progress`].
+//! Messages may be lost, duplicated and reordered. A heartbeat carries the index of the last entry sent. A follower
+//! that lacks that entry rejects the heartbeat, which reveals the loss. A rejection includes an index and a term, which
+//! let both sides skip entries that cannot match.
 //!
 //! *Commit.* A leader commits by counting replicas only for entries of its own term. Earlier entries are committed with them (figure 8 of
 //! the paper), so a new leader starts its term with an empty entry.
 //!
-//! *Membership.* A configuration is a log entry that takes effect when it is appended ([`configuration`]). Each change affects one replica
-//! ([`change`]). A learner receives the log but is not part of any quorum. Every replica answers a candidate, even an unknown one, because
-//! it may lack the change that added the candidate. The candidate decides which votes count, by node and incarnation. A learner campaigns
-//! only when its newer log blocks a candidate that considers it a voter, and leads only until its first entry is committed.
+//! *Membership.* A configuration is a log entry that takes effect when it is appended ([`configuration`]). Each change
+//! affects one replica ([`change`]). A learner receives the log but is not part of any quorum. Every replica answers a
+//! candidate, even an unknown one, because the replica may lack the change that added the candidate. The candidate
+//! decides which votes count, by node and incarnation. A learner campaigns in only one case: a candidate considers it a
+//! voter, and the learner refused the vote because its own log is newer. If elected, the learner leads only until its
+//! first entry is committed.
 //!
 //! *Reads.* A leader's messages carry a timestamp from its own clock, and each reply echoes the newest one. The newest timestamp that a
 //! majority has echoed, [`Raft::confirmed_at`], is the last time at which the leader is known to have led. The lease lasts from then for
@@ -112,8 +116,8 @@ pub struct RaftConfig {
     pub group: GroupId,
     /// This node's id.
     pub node: NodeId,
-    /// This replica's incarnation. It normally equals the data directory's incarnation, but a replica created to join
-    /// an existing group gets a new one.
+    /// The id that distinguishes this replica from earlier replicas of the group on the same node. It normally equals
+    /// the data directory's incarnation, but a replica created to join an existing group gets a new one.
     pub incarnation: Incarnation,
     /// The group's initial members, or [`Configuration::UNKNOWN`] for a replica that joins later.
     pub initial_members: Configuration,
@@ -312,8 +316,9 @@ impl Limits {
 impl Raft {
     /// Creates a replica from its restored state.
     ///
-    /// A group that has never had a leader (term zero, empty log) may elect one immediately. Otherwise the replica grants no vote for one
-    /// stickiness period, because a leader's lease may depend on a reply sent before the restart.
+    /// A replica that has never known a leader (term zero, empty log) may vote immediately. Any other replica first
+    /// refuses votes for one stickiness period, as if it had just heard from a leader. It may have replied to a leader
+    /// just before the restart, and that leader's read lease relies on it not voting.
     pub fn new(config: RaftConfig, restored: PersistentState, now: Time) -> Raft {
         assert!(config.election_timeout_min <= config.election_timeout_max);
         assert!(config.heartbeat > Duration::ZERO);
@@ -366,8 +371,8 @@ impl Raft {
             role: Role::Follower(Follower::new(None, commit)),
             sticky_until: now + silence,
             timeout,
-            // Even a sole voter waits for the stickiness period. The previous leader may have just removed itself, and
-            // may still have a lease.
+            // Even a sole voter waits for `silence` before it campaigns. The previous leader may have just removed
+            // itself from the group, and may still serve reads under its lease.
             campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
             installing: None,
             pinned: None,

@@ -148,8 +148,8 @@ pub enum Body {
     Leave(peer::Leave),
 }
 
-/// An `Append` message that refers to its entries by log index instead of containing them. The entries are one
-/// contiguous run, from `prev_index + 1` through `last`.
+/// An `Append` message that refers to its entries by log index instead of containing them. The entries are contiguous
+/// in memory, from `prev_index + 1` through `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AppendRange {
     /// The leader's term.

@@ -76,7 +76,8 @@ pub enum RestoreError {
 }
 
 impl PersistentState {
-    /// Replays a log entry. An identical duplicate, which was copied into a newer WAL segment, is ignored.
+    /// Replays a log entry. An identical duplicate is ignored, because reclaiming WAL space can copy an entry into a
+    /// newer segment.
     ///
     /// # Errors
     /// - [`RestoreError::Gap`] if earlier entries are missing.

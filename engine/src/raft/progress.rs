@@ -42,8 +42,9 @@ pub struct Progress {
     pub echoed: Option<Time>,
     /// The time of the follower's last reply.
     pub heard_at: Option<Time>,
-    /// The timestamp below which the follower's rejections are ignored. It is raised when the leader changes what it
-    /// sends, for example after a rejection, because replies to earlier messages would repeat the same problem.
+    /// A rejection from the follower is ignored if it answers a message sent before this time. The leader raises
+    /// `floor` when it changes what it sends, for example after a rejection. Messages already in flight will be
+    /// rejected for the same reason, and must not restart the probing.
     pub(super) floor: Time,
     /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
@@ -104,8 +105,9 @@ impl Progress {
         }
     }
 
-    /// The progress of a newly added member, which starts in `Probe`. `stamp` is the leader's newest timestamp. Replies
-    /// that echo it or an older one are stale, because they concern an earlier replica on the same node.
+    /// The progress of a newly added member, which starts in `Probe`. `stamp` is the newest timestamp that the leader
+    /// has put in a message. A reply that echoes `stamp` or an older timestamp is stale: it answers a message sent to
+    /// an earlier replica on the same node.
     pub(super) fn joining(member: &Member, next: Index, stamp: Time) -> Progress {
         let floor = stamp + Duration::from_nanos(1);
         Progress { state: ProgressState::Probe(Due::Now), floor, ..Progress::new(member, next) }
@@ -167,8 +169,9 @@ impl Progress {
     /// timestamp that the leader has issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
-        // Store the request's send time in `echoed`, and not `now`. The follower may have moved on to another leader
-        // while its reply was in transit.
+        // Store the request's send time in `echoed`, and not `now`. The reply proves only that the follower still
+        // followed this leader when the request was sent. It may have moved on to another leader while the reply was in
+        // transit.
         let echo = Time(echo);
         if echo > Time::ZERO && echo <= stamp_last {
             self.echoed = self.echoed.max(Some(echo));

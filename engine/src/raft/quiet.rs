@@ -1,8 +1,8 @@
 //! A fast path for idle replicas, which exchange only heartbeats.
 //!
 //! Visiting 1,000 idle groups 20 times per second each is expensive. So an idle replica is *suspended*, and a small
-//! [`Quiet`] value sends heartbeats, answers them and counts the replies in its place. The values of all groups are
-//! stored next to each other.
+//! [`Quiet`] value sends heartbeats, answers them and counts the replies in its place. The `Quiet` values of all groups
+//! are stored next to each other.
 //!
 //! Before the replica gets any other input, [`Raft::wake`] brings it up to date. A follower learns of the last
 //! heartbeat, and a leader of each follower's last reply. To the replica, that is as if the earlier messages had been

@@ -1,8 +1,9 @@
-//! Reads: the lease, and ReadIndex.
+//! Linearizable reads on the leader, by a lease or by ReadIndex.
 //!
-//! A follower that echoes timestamp `s` received that message at or after the leader's time `s`, and then grants no vote for the stickiness
-//! period. So once a majority has echoed `s`, no other leader is elected before `s + period`, provided that clocks run at
-//! nearly the same rate. The lease is 10 % shorter, to allow for drift.
+//! Each message from the leader carries a timestamp, which the reply echoes. A follower that echoes `s` received the
+//! message at or after the leader's time `s`. It then grants no vote for a fixed time, the *stickiness period*. So once
+//! a majority has echoed `s`, no other leader is elected before `s + period`, provided that clocks run at nearly the
+//! same rate. The lease is 10 % shorter than the period, to allow for drift.
 //!
 //! The leader cannot derive its followers' stickiness period from its own settings:
 //!
@@ -10,11 +11,12 @@
 //! 2. After 0.3 s node 2 is elected, and acknowledges a write.
 //! 3. Going by its own setting, node 1 would serve stale reads for another 2 s.
 //!
-//! So the period is replicated in the log ([`Configuration::stickiness`](super::Configuration)). Each leader sets it to its own minimum
-//! election timeout, if it differs. A follower counts towards the lease only once it has that entry durably, because it then honours the
-//! period even after a restart with other settings. A follower may lack the entry because it lags, is joining, or runs a build without the
-//! feature. Unless a majority has it, there is no lease and reads use ReadIndex. A later leader may safely shorten the period, because it
-//! is elected only after the previous lease has ended.
+//! So the period is replicated in the log ([`Configuration::stickiness`](super::Configuration)). Each leader sets it to
+//! its own minimum election timeout, if it differs. A follower counts towards the lease only once it has that
+//! configuration entry on disk, because it then honours the period even after a restart with other settings. A follower
+//! may lack the entry because it lags, is joining, or runs a build without the feature. Unless a majority has it, there
+//! is no lease and reads use ReadIndex. A later leader may safely shorten the period, because it is elected only after
+//! the previous lease has ended.
 
 use super::Raft;
 use super::quiet::{QuietLeader, quorum_lost_at};
@@ -98,8 +100,8 @@ impl Raft {
         confirmed.map(|at| at + lasts)
     }
 
-    /// Returns the read lease's duration: the leader stickiness period minus a margin for clock drift. Returns `None`
-    /// if the log sets no stickiness period.
+    /// Returns the read lease's duration: the stickiness period (for which followers refuse to vote) minus a margin for
+    /// clock drift. Returns `None` if the log sets no stickiness period.
     fn lease_duration(&self) -> Option<Duration> {
         let stickiness = self.configuration().stickiness();
         let margin = stickiness / LEASE_DRIFT_DIVISOR;
@@ -107,8 +109,9 @@ impl Raft {
         (stickiness > Duration::ZERO).then(|| stickiness - margin)
     }
 
-    /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads` allows it. [`Read::After`] schedules a
-    /// round of heartbeats for the next [`Raft::flush`], which all reads of the loop iteration share.
+    /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads` allows it.
+    /// [`Read::After`] schedules a round of heartbeats for the next [`Raft::flush`], and that one round confirms all
+    /// reads of the loop iteration.
     pub fn read(&mut self, now: Time, reads: ReadMode) -> Read {
         self.advance(now);
         let valid = reads == ReadMode::Lease && self.lease_until().is_some_and(|until| now < until);
@@ -141,8 +144,8 @@ impl Raft {
     /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the lease.
     pub(super) fn confirm(&mut self) {
         if self.is_sole_voter() {
-            // A sole voter needs no replies, so store nothing. The code below would store `Time::MAX`, and the leader
-            // would then stay confirmed even after another voter is added.
+            // A sole voter needs no replies, so leave `leader.confirmed` unchanged. The code below would store
+            // `Time::MAX`, and the leader would then stay confirmed even after another voter is added.
             return;
         }
         let own = self.is_voter().then_some(Some(Time::MAX));

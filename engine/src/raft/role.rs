@@ -99,8 +99,9 @@ pub(super) struct Leader {
     pub since: Time,
     /// The newest leader timestamp that a majority has echoed in its replies.
     pub confirmed: Option<Time>,
-    /// A log index at or after the entry that set the stickiness period. A follower's replies count towards the lease
-    /// only once its match index has reached this index.
+    /// A log index at or after the entry that set the stickiness period, for which followers refuse to vote. A
+    /// follower's replies count towards the lease only once its match index has reached this index, because it may use
+    /// a shorter period until then.
     pub agreed: Index,
     /// Like `confirmed`, but counts only the followers whose match index has reached `agreed`. The leader lease is
     /// based on this time.
@@ -110,8 +111,9 @@ pub(super) struct Leader {
     pub beat_at: Time,
     /// True if the next flush must send a round of heartbeats.
     pub beat: bool,
-    /// True once this leader has sent `TimeoutNow`. The target's vote requests bypass leader stickiness and may arrive at any later time,
-    /// so the lease is unsafe for the rest of the term.
+    /// True once this leader has sent `TimeoutNow`. Voters may then elect the transfer's target even if they have just
+    /// heard from this leader. The messages may be delayed for any length of time, so the lease is unsafe for the rest
+    /// of the term.
     pub lease_given_up: bool,
     pub transfer: Option<Transfer>,
     pub offer: Option<Offer>,

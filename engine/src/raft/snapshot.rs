@@ -105,8 +105,9 @@ impl Raft {
         }
         let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
-        // Do not count this reply as a confirmation of leadership, because it does not name the sender's incarnation.
-        // Heartbeats continue during the transfer, and their replies provide the confirmation.
+        // Unlike an append reply, this reply does not confirm leadership. It does not name the sender's incarnation, so
+        // it could come from a replica that is not a member. Heartbeats continue during the snapshot transfer, and
+        // their replies provide the confirmation.
         let floor = follower.floor;
         let total = leader.offer.map_or(0, |o| o.total);
         if let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
@@ -120,7 +121,8 @@ impl Raft {
                 *moved_at = now;
             } else if m.received < *sent && Time(m.sent_at) >= floor {
                 // A piece was lost, or the follower discarded its pieces, so resume from the offset that it reports.
-                // Replies to pieces still in flight will report the same offset. Raise `floor` to ignore them.
+                // Replies to pieces still in flight will report the same offset. Raise `floor` so that those replies
+                // are ignored and do not rewind the transfer again.
                 *received = m.received;
                 *sent = m.received;
                 follower.floor = stamp + core::time::Duration::from_nanos(1);
@@ -189,7 +191,7 @@ impl Raft {
         assert!(!self.is_leader(), "a leader installs no snapshot");
         if index < self.log.last_index() {
             // Remove the entries after `index` too. A snapshot is installed only if the log does not match it at
-            // `index`, so they follow a conflicting entry.
+            // `index`, so those entries come after a conflicting entry and cannot be in the leader's log.
             self.truncate(index.next(), out);
         }
         self.durability.on_snapshot(index, self.commit);

@@ -1,6 +1,8 @@
 //! Rebuilds one shard of a lost cluster from several surviving nodes: the newest state, with message bodies from any node that has them.
 //!
-//! A survivor's state includes entries that were never committed. So two survivors can have different pages with the same number:
+//! A *survivor* is one node's copy of the shard. The bodies of its queue messages are stored in numbered page files.
+//! Its state may include entries that were never committed, so two survivors can have different pages with the same
+//! number:
 //!
 //! 1. Node 1 leads, is partitioned away, and accepts pushes that fill page 7. No other node receives them.
 //! 2. Node 2 is elected, and fills page 7 with other messages.
@@ -8,8 +10,9 @@
 //!
 //! A body is therefore taken from another survivor only if the entry that wrote it is certain to be in both logs.
 //!
-//! A shard's log continues that of its parent. So a parent's state that still has the shard's names is a survivor too, and may be
-//! the newest: the child's replica on the same node can be behind.
+//! A shard that a split created (the child) continues the log of the shard that was split (the parent). So a copy of
+//! the parent that still has the child's data counts as a survivor too. It may even be the newest, because the child's
+//! replica on the same node can lag behind it.
 
 use crate::ids::{GroupId, Index, Term};
 use crate::level::Level;
@@ -45,8 +48,8 @@ pub struct Merged {
     pub lost: Vec<LostMessages>,
 }
 
-/// Reads a page file, given the survivor's index and the page number. Returns `None` if the file is missing or
-/// unreadable.
+/// Reads a page file of message bodies, given the survivor's index and the page number. Returns `None` if the file is
+/// missing or unreadable.
 pub type LoadPage<'a> = dyn FnMut(usize, u64) -> Option<Vec<u8>> + 'a;
 
 /// A survivor with an older state, which may supply message bodies that the newest survivor lacks.
@@ -71,7 +74,8 @@ impl Donor {
     }
 }
 
-/// Chooses the newest of a group's states (the first, on a tie), and passes its page files to `each`, one at a time.
+/// Chooses the newest of a group's surviving states (the first, on a tie), and passes its page files of message bodies
+/// to `each`, one at a time. Bodies that it lacks are taken from the other survivors where that is safe.
 ///
 /// # Errors
 /// [`Corrupt`] when a snapshot can't be read.

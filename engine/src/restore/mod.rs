@@ -1,8 +1,9 @@
 //! Restores a backup as a new cluster, by converting each shard's snapshot.
 //!
-//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new shard takes its names from the
-//! snapshot of the one old shard that had them, and continues at that snapshot's index and term, with the new node as its only voter.
-//! [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
+//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new shard takes its locks,
+//! queues and cache keys from the snapshot of the one old shard that had them. Its log continues at that snapshot's
+//! index and term, with the new node as its only voter. [`crate::machine`] and [`crate::machine::meta`] convert the
+//! state itself.
 
 pub mod merge;
 
@@ -114,7 +115,7 @@ impl BackupPages {
     /// incomplete.
     ///
     /// # Errors
-    /// [`Corrupt`] when it is damaged, or of a later version.
+    /// [`Corrupt`] if the file is damaged, or has a newer format version.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Corrupt> {
         let Some(file) = BodyPage::file_bytes(bytes).and_then(|length| bytes.get(..length)) else {
             return Ok(None);

@@ -10,8 +10,8 @@ use wire::{Header, Kind};
 #[derive(Default)]
 pub struct Envelopes {
     frames: Vec<u8>,
-    /// Frames addressed to a group's replica on this node, whatever its role. No budget applies here, so senders must
-    /// limit how many they queue.
+    /// Frames addressed to a group's replica on this node, whatever its role. Unlike `frames`, this list has no byte
+    /// limit, so senders must limit how many they queue.
     local: Vec<(GroupId, Vec<u8>)>,
 }
 

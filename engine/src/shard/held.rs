@@ -1,5 +1,5 @@
-//! Peer messages that may be sent only after a WAL sync, such as votes. They are added to the engine's output only once
-//! the sync has completed, so the node cannot send them early.
+//! Peer messages, such as votes, that may be sent only after a WAL sync. They are added to the engine's output only
+//! once the sync has completed, so the node cannot send them early.
 
 use crate::effects::PeerOutbox;
 use crate::ids::{NodeId, Position};

@@ -40,7 +40,7 @@ impl Shard {
     }
 
     /// Returns the staged calls, which the leader has not proposed yet. They are grouped by the condition that they
-    /// wait for, in the order in which they will be released.
+    /// wait for, and each group is in arrival order.
     pub fn staged(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.leader.iter().flat_map(|leader| leader.base.stage.calls())
     }

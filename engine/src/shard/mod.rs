@@ -4,9 +4,10 @@
 //!
 //! Every input runs one step of Raft. The shard then carries out Raft's output, and creates or drops the leader state
 //! if the role has changed. Writes are proposed as they arrive. At the end of a loop iteration, [`Shard::end_turn`]
-//! flushes them as one batch, applies the committed entries, and answers.
+//! flushes them as one batch, applies the committed entries, and answers their callers.
 //!
-//! Imports go one way: [`leader`] uses [`replica`], and both use [`step`] and [`clients`], which an engine's shards share.
+//! Imports go one way: [`leader`] uses [`replica`], and both use [`step`] and [`clients`], which have the state that
+//! all shards of an engine share.
 //!
 //! # Invariants
 //!
@@ -301,8 +302,8 @@ impl Shard {
         assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
     }
 
-    /// Removes the replica from this node. Returns its snapshot's index and its page numbers, so that the caller can
-    /// delete their files.
+    /// Removes the replica from this node. Returns its snapshot's index and the numbers of its pages of message bodies,
+    /// so that the caller can delete their files.
     pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         self.depose(step);
         self.replica.end(step)
@@ -333,8 +334,8 @@ impl Shard {
         }
     }
 
-    /// Proposes a log entry for a report that the meta shard has received. A refused proposal is ignored, because the
-    /// sender repeats its report.
+    /// Proposes a meta shard entry that records a node's profile, a finished split, or a redirected replica move. A
+    /// refused proposal is ignored, because the report that caused it is repeated.
     pub(crate) fn propose_report(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
         self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
     }

@@ -1,4 +1,5 @@
-//! Golden scripts. Each tests one behaviour, which its file name states, and records the replies to its calls.
+//! Golden-file tests of the state machine. Each script tests one behaviour, which its file name states, and records the
+//! replies to its calls.
 //!
 //! `acquire 2 l wait=500` is a call by session 2. Its outcome, immediate or later, is labelled with the session and the
 //! call number, as in `2/1`. Every script runs a second time with a snapshot and restore after each command, and must

@@ -1,4 +1,5 @@
-//! A few replicas, their disks, their clocks and the network between them, in virtual time.
+//! A simulated cluster for the Raft tests: a few replicas, their disks, their clocks and the network between them, in
+//! virtual time.
 //!
 //! Time advances only through a queue of events, ordered by (time, sequence number). [`Checker`] verifies the safety
 //! properties as the events happen.

@@ -146,8 +146,9 @@ impl Simulation {
             8 => self.cluster.node(a).stalled ^= true,
             9 => self.cluster.snapshot(a),
             10 if a != b => self.cluster.step(a, |raft, now, out| raft.transfer(now, b, out)),
-            // Isolate the leader while it may still trust its lease. First, either start a leadership transfer, or
-            // restart the other nodes so that they forget the leader's last heartbeat.
+            // Try to provoke a stale lease read: isolate the leader while its lease may still be valid. To tempt the
+            // other nodes into an early election, first either start a leadership transfer, or restart them so that
+            // they forget the leader's last heartbeat.
             12 | 13 => {
                 let leads = |r: &Raft| r.is_leader();
                 let led = self.cluster.nodes.iter().find(|n| n.raft.as_ref().is_some_and(leads));

@@ -1,7 +1,8 @@
 //! The principals of an engine's connections, with their rights and rate quotas.
 //!
-//! A credential is authenticated when its connection opens, and again when the policy changes or the credential's time is up. Each
-//! connection refers to a [`Tenant`], which all connections of a principal share, so a request needs no search of the policy.
+//! A credential is authenticated when its connection opens, and again when the access policy changes or the credential
+//! is due to expire. Each connection refers to a [`Tenant`], which caches one principal's rights and quotas for all of
+//! its connections. So a request needs no search of the policy.
 //!
 //! # Invariants
 //!
@@ -29,8 +30,8 @@ use wire::{Code, Request};
 /// so that a client can reconnect while the server has not yet noticed that the old connection is broken.
 const SESSION_CONNECTIONS: usize = 2;
 /// Limits how long a starting engine rejects credentials while it waits for the current access policy. After the node
-/// has reported the wall clock this many times, the engine uses its stored policy. Five reports take 3 s, because two
-/// of them are made at startup.
+/// has reported the wall clock this many times, the engine uses its stored policy. The node reports twice at startup
+/// and then once a second, so five reports take 3 s.
 const POLICY_WAIT_READINGS: u32 = 5;
 
 /// An index into an engine's table of tenants.
@@ -268,8 +269,8 @@ impl Access {
             .is_some_and(|id| self.tenant(*id).standing() == Standing::Tenant)
     }
 
-    /// Handles a client's announcement of its label. If the connection has no credential, adds the label to the list of
-    /// anonymous clients.
+    /// Handles a client's announcement of its label (its name and host). If the connection has no credential, adds the
+    /// label to the list of anonymous clients.
     pub(super) fn on_named(&mut self, conn: ConnId, label: Label) {
         if !self.logins.contains_key(&conn) && self.anonymous.open(&label) {
             self.labels.insert(conn, label);
@@ -374,7 +375,7 @@ impl Access {
     }
 
     /// Applies a new access policy, and returns the connections to close. The caller must close them before it opens
-    /// any new connection.
+    /// any new connection, because a removed principal's `TenantId` may be reused.
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
         // Check each credential against only its own principal's part of the policy, because there may be thousands of
         // credentials and principals.

@@ -2,7 +2,7 @@
 //!
 //! *Credit* limits the number and total size of a connection's unanswered requests. A request takes credit, and its
 //! reply returns it. Requests that may wait for a long time have separate credit. Requests that release a resource,
-//! such as a lock, may also use a reserve.
+//! such as a lock, may also use reserved credit, so they are accepted when the ordinary credit is used up.
 //!
 //! A large reply is sent only while its client keeps reading and the engine's output budgets allow it.
 
@@ -32,8 +32,9 @@ use wire::request::Facts;
 const DETAILS_FROM: u8 = 2;
 /// The minimum interval at which a session's calls to a shard count as heartbeats, and so renew the session.
 const TOUCH_EVERY: Duration = Duration::from_millis(200);
-/// The size of each connection's hash table of `Touch` records. If two sessions collide in a slot, their calls count as
-/// heartbeats more often than necessary, which is harmless.
+/// The size of each connection's hash table of `Touch` records, which limit how often a session's calls count as
+/// heartbeats. Two sessions that collide overwrite each other's record. They are then renewed more often than
+/// necessary, which is harmless.
 const TOUCHES: usize = 1 << TOUCHES_BITS;
 const TOUCHES_BITS: u32 = 3;
 
@@ -185,8 +186,8 @@ impl Conns {
         }
     }
 
-    /// True if a connection's principal may add a row to a table without exceeding its share. `rows` gives the number
-    /// of rows that each connection has in the table.
+    /// True if a connection's principal may add a row to a table that all principals use, without exceeding its share
+    /// of the table's capacity. `rows` gives the number of rows that each connection has in the table.
     pub fn is_within_share(
         &self,
         id: ConnId,
@@ -229,8 +230,8 @@ impl Conns {
 
     /// Takes credit for a request. False if the credit is used up; the request must then be answered with an error.
     ///
-    /// Requests that release something have a reserve. Otherwise a client could deadlock, with all of its credit taken
-    /// by acquires that wait for its own release.
+    /// Requests that release something may also use reserved credit. Otherwise a client could deadlock, with all of its
+    /// credit taken by acquires that wait for its own release.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
         self.admit_for(from, facts).0
     }

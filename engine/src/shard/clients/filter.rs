@@ -110,8 +110,9 @@ impl Filter<'_> {
         match all {
             // No filtering is needed: the request named this lock, so the caller's rights to it have been checked.
             Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
-            // The lock names in these rows may be truncated. That is safe, because rights are granted by prefix: a
-            // caller that may see the truncated name may also see the full name.
+            // The lock names in these rows may be truncated. Filtering by a truncated name reveals nothing forbidden,
+            // because rights are granted by prefix: a caller that may see the truncated name may also see the full
+            // name.
             Rows::Busy(all) => {
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
             }

@@ -47,8 +47,9 @@ impl Followers {
         }
     }
 
-    /// Notes that a connection has sent an ordinary request. A client that supports splits sends `LayoutFollow` first.
-    /// If this client has not, it can now be reported as having a fixed shard count.
+    /// Notes that a connection has sent an ordinary request. A client that supports splits sends `LayoutFollow` before
+    /// any ordinary request. So if this client has not sent it, the client can be reported at once as unable to follow
+    /// splits.
     pub fn on_used(&mut self, conn: ConnId) {
         if let Some(Client::Fixed { listed_from, .. }) = self.get_mut(conn) {
             *listed_from = Time::ZERO;

@@ -1,7 +1,7 @@
 //! The responder, through which every frame to a client is sent.
 //!
-//! A reply is one frame. It returns the credit of its request, and is dropped if the connection has closed. A
-//! notification answers no request, and is sent within the credit of its subscription.
+//! A reply is one frame. It returns the flow-control credit of its request, and is dropped if the connection has
+//! closed. A notification answers no request, and is sent within the credit of its subscription.
 
 use super::caller::{Caller, CallerFlags};
 use super::connections::Conns;

@@ -1,4 +1,4 @@
-//! Finds the requests that are traced or slow, and records where their time is spent.
+//! Records where requests spend their time, for tracing and for reports of slow requests.
 //!
 //! # How it works
 //!
@@ -9,7 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - A row exists only while its request is unanswered, so the connections' credit bounds the number of rows.
+//! - A row exists only while its request is unanswered, so the connections' limit on unanswered requests bounds the
+//!   number of rows.
 //! - No reply, proposal or message depends on what is recorded here.
 //!
 //! # Limitations

@@ -5,11 +5,11 @@
 //! 1. The sending shard's leader sends the oldest messages of its outbox ([`Mail`]) to the receiving shard's leader. It
 //!    sends them again every [`SEND_AGAIN`] until they are acknowledged.
 //! 2. The receiving leader proposes them as an entry of its own log. Once that entry is applied, it acknowledges the
-//!    highest number that it has accepted ([`MailTaken`]).
+//!    highest message sequence number that it has accepted ([`MailTaken`]).
 //! 3. The sending leader proposes an entry that removes the acknowledged messages. The next batch can then be sent.
 //!
-//! Any of these steps may be lost, duplicated or delayed, and either leader may change between any two. Exactly-once
-//! delivery rests on the two state machines alone (`machine/outbox`); the state here lasts for one term.
+//! Any of these steps may be lost, duplicated or delayed, and either leader may change between any two steps.
+//! Exactly-once delivery rests on the two state machines alone (`machine/outbox`); the state here lasts for one term.
 //!
 //! Topic control messages (create, grow, delete) are added to the outbox by a separate log entry, which the leader
 //! proposes when such a message is due.
@@ -18,8 +18,9 @@
 //!
 //! - Only applied messages are sent, and only applied messages are acknowledged.
 //! - One batch per receiving shard is in flight at a time.
-//! - Nothing is sent below [`Level::OUTBOX`], so an older build never receives a cross-shard message.
-//! - Messages of topics are not accepted below [`Level::TOPIC_INCARNATIONS`], where they would have no effect.
+//! - Nothing is sent while the feature level is below [`Level::OUTBOX`], so an older build never receives a cross-shard
+//!   message.
+//! - Topic control messages are not accepted below [`Level::TOPIC_INCARNATIONS`], where they would have no effect.
 
 use super::base::Context;
 use crate::entry::kind;
@@ -77,7 +78,7 @@ impl Outbox {
     }
 
     /// Acknowledges the messages that this shard has accepted from other shards, and sends the messages in its own
-    /// outbox. When due, also proposes the entry that writes the topics' messages to the outbox.
+    /// outbox. When due, also proposes the entry that adds topic control messages (create, grow, delete) to the outbox.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let Outbox { sent, accepting, to_acknowledge, .. } = &*self;
@@ -133,7 +134,8 @@ impl Outbox {
         groups.dedup();
         for from in groups {
             // Take the acknowledged sequence number from the state machine, not from the proposed batch. The state
-            // machine accepts fewer messages than were proposed if the shard is paused, or has no room to forward them.
+            // machine accepts fewer messages than were proposed if the shard is paused, or if it must forward them to
+            // another shard and has no room for that.
             let upto = cx.replica.state.last_accepted_from(from);
             let taken = MailTaken { by: cx.replica.group.0, upto };
             // Ignore a failure to send: the sender then repeats its batch, which is acknowledged again.
@@ -175,10 +177,11 @@ impl Outbox {
     /// Proposes the messages that another shard sent. The sending shard resends any that cannot be accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        // Ignore topic control messages for now if the feature level is too low, or if a split created their sender and
-        // this shard does not know its hash range yet. Replies are normally routed through the shard that owned the
-        // name at bootstrap, which needs the range. Without it, a reply would go straight to the sender, and could be
-        // reordered with messages that take the normal route.
+        // Ignore a batch with topic control messages in two cases. The sender will repeat it.
+        // - The feature level is too low for them.
+        // - A split created the sender, and this shard does not know its own hash range yet. It needs the range to
+        //   route its reply through the shard that owned the name at bootstrap. Without the range, the reply would go
+        //   straight to the sender, and could be reordered with messages that take the normal route.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
         let is_early = (!cx.replica.is_at(Level::TOPIC_INCARNATIONS)
             || (mail.from > step.shared.bootstrap_shards && lacks_range()))
@@ -230,8 +233,8 @@ impl Outbox {
     }
 }
 
-/// The count and size in bytes of the longest prefix of a batch that fits. `None` if no message fits, or if the batch
-/// is malformed or over a limit.
+/// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts. `None` if no message
+/// fits, or if the batch is malformed or over a limit.
 fn fitting_prefix(messages: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize)> {
     let (mut rest, mut count, mut first) = (Reader::new(messages), 0, None);
     while !rest.is_empty() {

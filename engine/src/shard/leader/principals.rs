@@ -7,9 +7,10 @@
 //! 2. Principal B sends a call in S. The state has no S, so nothing forbids it.
 //! 3. Both entries are applied, and B's call acts in A's session.
 //!
-//! An entry that may create a session or a lease therefore *claims* its id until it is applied. A new leader rebuilds the claims
-//! from its log. A write whose id is neither in the state nor claimed passes the check, and the state machine decides
-//! whether the session exists. So the check never reports a live session as unknown.
+//! An entry that may create a session or a lease therefore *claims* that id for its principal until the entry is
+//! applied, so that step 2 is refused. A new leader rebuilds the claims from its log. A write whose session or lease id
+//! is neither in the state nor claimed passes the check, and the state machine decides whether the session exists. So
+//! the check never reports a live session as unknown.
 
 use super::base::stage::Proposal;
 use crate::entry::Entry;
@@ -151,8 +152,9 @@ impl Principals {
         if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
-    /// Records an authenticated write that was proposed at `index`. Cache requests need not be recorded, because they
-    /// claim no session id and use no lock or waiter quota.
+    /// Records an authenticated write that was proposed at `index`, so that checks of later writes can take it into
+    /// account before it is applied. Cache requests need not be recorded, because they claim no session id and use no
+    /// lock or waiter quota.
     #[inline]
     pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
         if is_limited(sender) || claim_of(request).is_some() {
@@ -233,7 +235,7 @@ fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
 }
 
 /// The id of the session or lease that a write may create. The id is returned even if the lease already exists, because
-/// the lease may expire before the write is applied.
+/// the lease may expire before the write is applied, and the write would then create it again.
 #[inline(always)]
 fn claim_of(request: &Request<'_>) -> Option<SessionId> {
     let id = match request {
@@ -271,8 +273,8 @@ fn may_ack_or_nack(kind: Kind) -> bool {
 /// permission check has already limited how deeply the request nests.
 ///
 /// An unknown delivery gives `Undecided` until the leader has applied an entry of its own term, because an earlier
-/// leader may have made that delivery. After that, an unknown delivery passes this check, and is left to the state
-/// machine.
+/// leader's entry that is not applied yet may make that delivery. After that, an unknown delivery passes this check,
+/// and is left to the state machine.
 fn check_deliveries(
     replica: &Replica,
     request: &Request<'_>,

@@ -1,6 +1,7 @@
-//! The read path, which is the same for all services: pass the read barrier, then answer from the applied state.
+//! The read path, which is the same for all services: wait for the *read barrier*, then answer from the applied state.
+//! The barrier ensures that this replica still leads and that its state is recent enough.
 //!
-//! A read whose answer is not there yet becomes a [watch](super::watches). A large answer to a slow client is
+//! A read that asks to wait for a change becomes a [watch](super::watches). A large answer to a slow client is
 //! [deferred](super::base::deferred).
 
 use super::Leader;
@@ -73,8 +74,8 @@ impl Leader {
         replica.warm = warm;
     }
 
-    /// Answers the oldest read from the applied state. A read that cannot be answered yet becomes a watch, waits for an
-    /// expiry to be logged, or is deferred until there is room for its reply.
+    /// Answers the oldest read from the applied state. The read may instead have to wait: for a change that it watches
+    /// for, for the log entry that removes an expired item that it reads, or for room for its reply.
     fn serve_first(
         &mut self,
         replica: &mut Replica,

@@ -122,8 +122,8 @@ impl Services {
         self.near_caches.note_written(request, index);
     }
 
-    /// Returns the next near-cache invalidation that has completed, if any. The caller must at once propose the staged
-    /// writes that waited for it.
+    /// Returns the next near-cache invalidation that has completed, if any. The caller must immediately propose the
+    /// writes that waited for it, before near caches can cache the key again.
     #[inline]
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         let directory = &mut self.near_caches.directory;
@@ -144,8 +144,8 @@ impl Services {
         self.evictions.is_crowded = replica.state.is_crowded();
     }
 
-    /// Replies with queue messages. The reply is delayed if their pages must be loaded, or if the client must first
-    /// read its pending output.
+    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk, or if the client
+    /// must first read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -228,8 +228,8 @@ impl Services {
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
         let replica = &*cx.replica;
-        // Reply `Busy` if the state machine cannot serve this read now. `CacheGet` is exempt, because the state machine
-        // does the same check when it reads the key.
+        // Reply `Busy` if a split has paused the shard, or has moved the read's name to another shard. `CacheGet` skips
+        // this check, because the state machine does the same check when it reads the key.
         if ask.kind != CacheGet::KIND
             && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
         {
@@ -310,8 +310,8 @@ impl Services {
     }
 }
 
-/// True if a read names another principal's session. The check runs after the read barrier, against the same state that
-/// answers the read.
+/// True if a read names another principal's session. The check runs when the read is served and not when it arrives, so
+/// that it sees the same state that answers the read.
 #[inline(never)]
 fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
     assert!(matches!(ask.kind, LockWatch::KIND | LockListOwned::KIND), "it names a session");

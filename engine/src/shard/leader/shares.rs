@@ -1,4 +1,6 @@
-//! Limits each tenant to its [share](crate::share) of the shard's tables. Writes are checked before they are proposed.
+//! Stops one tenant (an authenticated principal that is not an administrator) from filling the shard's tables of
+//! sessions, locks, queues and so on. Its [share](crate::share) of a table is three quarters of the capacity that other
+//! principals are not using. Writes are checked before they are proposed.
 //!
 //! No tenant can exceed its share of a table that is at most three quarters full, so usually no rows are counted. In a
 //! fuller table, the leader counts a tenant's rows when that tenant wants to add one. After the count, it assumes that
@@ -20,7 +22,8 @@ use wire::Request;
 use wire::auth::PrincipalId;
 
 /// Limits the CPU time spent on recounting a tenant's rows. Once a count shows that the tenant has used up its share,
-/// its writes are refused without a recount for this duration times the number of steps that the count took.
+/// its writes are refused without a recount for this duration times the number of steps that the count took. So a more
+/// expensive count is repeated less often.
 const REFUSAL_PER_STEP: Duration = Duration::from_millis(2);
 
 /// A tenant's write.
@@ -51,8 +54,8 @@ struct Account {
     tally: Tally,
     /// The table's total usage when `tally` was last advanced.
     used_before: u64,
-    /// The table space that unapplied writes had reserved when the row count began, plus the space that the tenant's
-    /// writes have reserved since.
+    /// The space that `tally` may have missed: what unapplied writes had reserved when the count began, plus what the
+    /// tenant's writes have reserved since.
     added: u64,
     /// While the tenant is at its share: the time until which its writes are refused without counting its rows again.
     refused_until: Option<Time>,

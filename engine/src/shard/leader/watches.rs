@@ -9,8 +9,8 @@
 //! watches at the marked places are evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No
 //! other watch is evaluated.
 //!
-//! All cache watches share one place. Each cache watch has a cursor, which advances past the changes that the watch has
-//! already been checked against.
+//! All cache watches are indexed under a single `Place`. Each cache watch has a cursor, which advances past the changes
+//! that the watch has already been checked against.
 //!
 //! A watch that times out gets an empty reply, and its client may ask again.
 //!
@@ -22,8 +22,8 @@
 //!
 //! # Limitations
 //!
-//! A grant that ends without an entry about its lock, as when the holder's session expires, causes no notification.
-//! The holder detects that by its own clock.
+//! A grant that ends without a log entry about its lock, as when the holder's session expires, causes no notification.
+//! The holder instead detects the expiry with its own clock.
 
 use super::base::Context;
 use super::base::deferred::Item;

@@ -57,7 +57,7 @@ impl Leader {
     }
 
     /// Refuses an authenticated write that refers to another principal's object, or that exceeds the principal's quota
-    /// or share of a limit. Returns true if the write was refused.
+    /// or its share of a table's capacity. Returns true if the write was refused.
     #[inline(never)]
     fn refuses(
         &mut self,
@@ -98,9 +98,9 @@ impl Leader {
         let (conns, sender) = (&step.shared.conns, proposal.sender);
         let rights = &conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: sender.principal, rights };
-        // Let a gateway open its own session even if the principal has used up its share. Without that session, the
-        // gateway could not renew or release anything. The exemption is bounded, because each gateway thread has only
-        // one such session per principal.
+        // Let a gateway (the server's client for HTTP and Redis callers) open its own session even if the principal has
+        // used up its share of the session table. Without that session, the gateway could not renew or release
+        // anything. The exemption is bounded, because each gateway thread has only one such session per principal.
         if proposal.kind == SessionOpenFor::KIND
             && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
         {
@@ -180,8 +180,8 @@ impl Leader {
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
             let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
-            // Check the write again. While it was staged, another principal may have opened a session with the same id,
-            // or the sender may have used up its quota.
+            // Check the write again. While it was staged, another principal may have opened a session with the session
+            // id that this write uses, or the sender may have used up its quota.
             if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
             {
                 continue;

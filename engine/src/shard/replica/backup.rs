@@ -3,13 +3,14 @@
 //!
 //! # How it works
 //!
-//! 1. The client asks the leader, which passes a read barrier. The applied state then includes everything that was
-//!    committed when the request arrived.
-//! 2. A snapshot of the applied state is made in slices, as soon as no other snapshot is being made.
+//! 1. The client asks the leader, which waits as it does for a linearizable read (a read barrier). The applied state
+//!    then includes everything that was committed when the request arrived.
+//! 2. A snapshot of the applied state is made incrementally, as soon as no other snapshot is being made.
 //! 3. The client reads the backup piece by piece. It is dropped after the last piece, or after [`IDLE_MAX`] without a
 //!    request.
 //!
-//! The backup begins with the files of the pages that the snapshot refers to. They are read from disk one at a time.
+//! Queue message bodies are stored in page files, outside the snapshot. The backup begins with the page files that the
+//! snapshot refers to. They are read from disk one at a time.
 //!
 //! From step 2 on, leadership does not matter, because a snapshot's content never changes. A backup has an id, so that
 //! a client can resume it after its connection breaks.
@@ -62,8 +63,8 @@ impl BackupFiles {
         self.ends.last().map_or(0, |(_, end)| *end)
     }
 
-    /// Returns the page whose file contains this backup offset, and the number of bytes from the offset to the end of
-    /// that file.
+    /// A backup begins with page files, back to back. Returns the page whose file contains byte `offset` of the backup,
+    /// and the number of bytes from the offset to the end of that file.
     fn at(&self, offset: u64) -> Option<(u64, usize)> {
         let (page, end) = self.ends.get(self.ends.partition_point(|(_, end)| *end <= offset))?;
         Some((*page, (end - offset) as usize))

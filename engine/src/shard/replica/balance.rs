@@ -1,9 +1,9 @@
 //! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled disk.
 //!
-//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead equally many.
-//! After a failure other replicas lead. A leader that is not the preferred replica transfers leadership as soon as the
-//! preferred one has kept up for a while; there is no coordinator. A leader whose own disk stalls while the others make
-//! progress transfers leadership to the follower with the longest log.
+//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead equally many. After a
+//! failure other replicas lead. A leader that is not the preferred replica transfers leadership as soon as the
+//! preferred one has kept up for a while; there is no coordinator. A leader whose own disk stalls while its followers
+//! make progress transfers leadership to the follower with the longest log.
 //!
 //! # How it works
 //!
@@ -15,12 +15,13 @@
 //!   its entries are requested again.
 //! - Balancing never transfers to a node that is at its connection limit. A leader that must transfer chooses such a
 //!   node only as a last resort.
-//! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps leading.
-//!   The clients may fill that node in turn, so the pause between such transfers doubles from [`OFFLOAD_PAUSE_MIN`] to [`OFFLOAD_PAUSE_MAX`].
-//! - The delay doubles each time that this replica transfers the shard, up to 8 times the initial delay, so that a
-//!   flapping node does not take the shard with it each time.
+//! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps
+//!   leading. The clients may fill that node too, and make leadership bounce between nodes. So the pause between such
+//!   transfers doubles from [`OFFLOAD_PAUSE_MIN`] to [`OFFLOAD_PAUSE_MAX`].
+//! - The `after` delay doubles each time that this replica transfers leadership, up to 8 times its initial value. So a
+//!   preferred node that keeps failing gets the leadership back less often, and causes fewer elections.
 //! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
-//!   request is accepted only [`REQUEST_INTERVAL`] after the election and after the last accepted request.
+//!   request is refused within [`REQUEST_INTERVAL`] of the election or of the last accepted request.
 //!
 //! # Invariants
 //!
@@ -36,8 +37,8 @@ use alloc::collections::BTreeSet;
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
 /// The maximum replication lag of a leadership transfer's target, in bytes of log entries.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// If the preferred replica is unable to lead for longer than this, the delay before transferring leadership to it
-/// restarts.
+/// The longest time for which the preferred replica may fall behind or be silent, and still count as keeping up. After
+/// a longer lapse, the delay before leadership is transferred to it starts again.
 const LAPSE: Duration = Duration::from_millis(500);
 /// The extra balancing delay for each successive shard number, so that shards do not all transfer leadership at once.
 const STAGGER: Duration = Duration::from_millis(50);

@@ -1,8 +1,8 @@
 //! State checks: the replicas of a shard compare a hash of their state, to detect one that has diverged.
 //!
 //! The leader proposes a [`STATE_CHECK`](kind::STATE_CHECK) entry periodically. Each replica incrementally hashes its
-//! state at that index, and sends the hash to the other members. A replica that is making a snapshot skips the check,
-//! and a lost hash is not sent again. In both cases, a divergence is found by the next check.
+//! state as of that entry, and sends the hash to the other members. A replica that is making a snapshot skips the
+//! check, and a lost hash is not sent again. In both cases, a divergence is found by the next check.
 //!
 //! A mismatch is only reported. The replica that differs may be the one that is right, so an operator decides whether
 //! to replace it.

@@ -14,9 +14,9 @@ impl Replica {
 
     /// True if this replica's log shows that no leader after `term` has served requests.
     ///
-    /// Only then is it safe to advance the expiry clock by a reading from `term`. Suppose that the reading implies an
-    /// outage of 60 s, but a later leader counted only 10 s and then set TTLs. Adding the other 50 s now would make
-    /// those TTLs expire 50 s early.
+    /// Only then is it safe to advance the expiry clock (which times TTLs) to a reading that was extrapolated from the
+    /// leader of `term`. Suppose that the reading implies an outage of 60 s, but a later leader counted only 10 s and
+    /// then set TTLs. Adding the other 50 s now would make those TTLs expire 50 s early.
     pub(crate) fn was_last_served_in(&self, term: Term) -> bool {
         let log = self.raft.log();
         for index in (0..=log.last_index().0).rev().map(Index) {

@@ -23,8 +23,9 @@ impl Replica {
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
             return step.responder().level_too_low(caller, level, self.state.level());
         }
-        // Reply `Busy` instead of refusing for good, because this leader has not applied all entries of earlier terms.
-        // Those entries may raise the level, and may even include this call.
+        // The request needs a higher feature level than the applied one. Reply `Busy` instead of refusing for good,
+        // because this leader has not applied all entries of earlier terms. Those entries may raise the level, and may
+        // even include an earlier attempt at this call.
         step.responder().error(caller, Code::Busy, Hint::retry(5));
     }
 }

@@ -125,8 +125,9 @@ fn numbers_go_on_above_all_that_can_have_been_issued_meanwhile() {
     let behind = Times { now_us: 5, ..TIMES };
     let first = issued(&mut kit.restored_from_backup(behind));
     assert!(first > TIMES.taken_us + TOKENS_SKIPPED, "a clock that went back counts for nothing");
-    // The counter of `ahead` is far above the times in `late`, so the restore continues from the counter. It allows for
-    // one token in each of the 10 microseconds since the backup, and then adds `TOKENS_SKIPPED`.
+    // Restore a backup whose token counter is far above both Unix times in `late`. The new counter must then start from
+    // the old counter instead of the time. The restore adds one token for each of the 10 microseconds since the backup,
+    // and then `TOKENS_SKIPPED`.
     let mut ahead = kit.restored_from_backup(TIMES);
     let bytes = ahead.snapshot();
     let before = issued(&mut ahead);

@@ -43,8 +43,8 @@ impl Kit {
         Kit { machine, wakes: Vec::new(), sequences: self.sequences.clone(), ..*self }
     }
 
-    /// Freezes the shard for a split, and returns the child shard. Parent and child have each taken their half of the
-    /// range.
+    /// Starts splitting this shard, and returns the new child shard. It freezes this shard, copies its state to the
+    /// child, and makes each of the two take its half of the hash range. The later phases are left to the caller.
     fn cut(&mut self) -> Kit {
         let range = self.machine.range().unwrap();
         self.propose_split(range);

@@ -17,8 +17,9 @@ fn group_of(kit: &Kit) -> GroupId {
 }
 
 impl Shards {
-    /// Makes the shard at index `at` put its due control messages into its outbox. Then delivers up to three messages
-    /// to each receiver, and acknowledges those that the receiver accepted.
+    /// Delivers messages from the shard at index `at` to other shards, as their leaders would. The shard first queues
+    /// its due topic control messages in its outbox. Each receiver then gets up to three messages, and those that it
+    /// accepts are acknowledged to the sender.
     fn carry(&mut self, at: usize) {
         if self.0[at].machine.topics_due().is_some_and(|due| due <= self.0[at].now) {
             self.0[at].apply(kind::TOPICS, &1_u32.to_le_bytes());

@@ -46,8 +46,9 @@ impl Draw<'_> {
         let (is_counted, by) = (u32::from(mode == LockMode::Counted), self.rng.u32(..3));
         LockAcquireFor {
             call: Call::NONE,
-            // Derive the transaction from the name, so that it uses only one lock. A deadlock across two shards would
-            // need the leaders' deadlock detector, which this test does not run.
+            // Derive the transaction id from the lock's name, so that each transaction uses only one lock and cannot
+            // deadlock across shards. Resolving such a deadlock would need the leaders' deadlock detector, which this
+            // test does not run.
             transaction: u64::from(self.name[2]) * 4 + u64::from(by),
             begun_ms: by.into(),
             wait_ms: self.time(),
@@ -232,8 +233,8 @@ impl World {
         }
     }
 
-    /// Returns sorted lines that describe the waiting calls that ended since the last observation, and the locks, keys
-    /// and queues that the shards list.
+    /// Returns the state on which the two clusters are compared, as sorted lines. There is a line for each waiting call
+    /// that ended since the previous `observe`, and for each lock, key and queue.
     fn observe(&mut self) -> Vec<String> {
         self.shards.0.iter_mut().for_each(|kit| kit.tick(0));
         let mut wakes: Vec<_> = self.shards.0.iter_mut().flat_map(Kit::wakes).collect();

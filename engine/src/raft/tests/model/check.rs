@@ -121,7 +121,8 @@ fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     }
 }
 
-/// Checks that a node which lacks a committed entry cannot be elected, because too many of its voters have newer logs.
+/// Checks that the node at index `slot` cannot be elected if it lacks a committed entry. The voters whose logs are no
+/// newer than its own, and that could thus vote for it, must not be a majority.
 fn cannot_win(history: &History, slot: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     if nodes[slot].log.starts_with(history.committed_log()) {
         return Ok(());

@@ -3,9 +3,9 @@
 //! State A *covers* state B if they have the same nodes and history, and A has all of B's messages in flight. Any
 //! message may be lost, so A can reach everything that B can. The search therefore skips covered states.
 //!
-//! To find the covering states early, the search takes states in the order of their progress score, and among equals
-//! the one with the most messages first. If the `Scope` limits the number of steps, the search is breadth-first
-//! instead.
+//! To find the covering states early, the search takes states in ascending order of their progress score, which
+//! estimates how far their nodes have advanced. Among equal scores, it takes the state with the most messages first. If
+//! the `Scope` limits the number of steps, the search is breadth-first instead.
 
 use super::check::{self, History};
 use super::key::{MEMBERS, RENAMINGS, mix};
@@ -16,7 +16,8 @@ use super::{Beats, Scope};
 use std::collections::BTreeMap;
 
 /// The amount that a crash adds to a state's progress score. The search expands states with lower scores first. A crash
-/// loses unsynced state, which lowers the score, so this amount is large enough to outweigh any loss.
+/// loses unsynced state, which would lower the score. This amount outweighs any such loss, so the state after a crash
+/// is ordered after the state before it.
 const CRASH_PROGRESS: u32 = 1 << 12;
 
 /// A state of the whole cluster.
@@ -183,8 +184,9 @@ impl Explorer {
     }
 
     fn expand(&mut self, state: &State) -> Result<(), Violation> {
-        // Skip this state if another covers it, that is, differs only by having more messages in flight. With a step
-        // limit, skip nothing, because the covering state may have fewer steps left.
+        // Skip this state if another covers it, that is, differs only by having more messages in flight. If the `Scope`
+        // limits the number of steps, skip nothing: the covering state may have fewer steps left, and so reach fewer
+        // states.
         let is_covered =
             |it: &Explorer| it.covered[state.number as usize] && !it.scope.is_limited();
         if is_covered(self) {
@@ -210,9 +212,9 @@ impl Explorer {
         Ok(())
     }
 
-    /// Returns all possible next actions, starting with those that leave their node unchanged. Such an action can only
-    /// add messages, so the resulting state can reach everything that `state` can. `expand` can then skip the remaining
-    /// actions.
+    /// Returns all possible next actions, starting with those that leave their node unchanged. If one of those sends a
+    /// new message, the resulting state can reach everything that `state` can. `expand` then skips the remaining
+    /// actions of `state`.
     fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(state.net.len() + 12);
         for (slot, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {

@@ -1,4 +1,5 @@
-//! Keys that identify equivalent nodes and messages. A key contains everything that affects future behaviour.
+//! Keys by which the model checker recognizes equivalent node states and messages. A key contains everything that
+//! affects future behaviour.
 //!
 //! The initial voters are symmetric, so permuting their ids gives an equivalent state. Each key is computed under all
 //! [`RENAMINGS`], and the explorer takes the smallest.

@@ -1,11 +1,11 @@
-//! A model checker that runs the production code through every state that three voters and a learner can reach within a
-//! small scope.
+//! A model checker that runs the production code through every state that three voters and a learner can reach within
+//! small limits on terms, commands and crashes (a `Scope`).
 //!
 //! # How it works
 //!
 //! *A state* consists of the nodes (each with its replica, its durable records and its unsynced ones), all messages
-//! ever sent, and a history of elections and commits. [`explore`] visits every state, except those covered by one with
-//! the same nodes and more messages.
+//! ever sent, and a history of elections and commits. [`explore`] visits every state, but skips a state if another has
+//! the same nodes and history and a superset of its messages.
 //!
 //! *The network* keeps every message. Each may arrive at any later time, any number of times, or never. That models
 //! loss, duplication and reordering.
@@ -23,10 +23,11 @@
 //! after the loss of any one node ([`survivors`]).
 //!
 //! *Reductions.* Node states and messages are interned, and each step of a replica is computed once ([`space`]). States
-//! that differ only in node ids are merged ([`key`]). A reply that can never affect its receiver again is dropped: a
-//! durable term never falls, and a node campaigns once per term. A request from a term that its receiver has durably
-//! left is dropped too, if the replica ignores it. A scope may limit the number of steps. States are compared by a
-//! 64-bit hash. Among ten million, the probability of any collision is about 1 in 400,000.
+//! that differ only in node ids are merged ([`key`]). A reply that can never affect its receiver again is dropped. For
+//! example, a vote for a campaign that has ended is useless, because a node campaigns once per term and its durable
+//! term never falls. A request is dropped too if its term is below the receiver's durable term and the receiver ignores
+//! it. A scope may limit the number of steps. States are compared by a 64-bit hash. Among ten million, the probability
+//! of any collision is about 1 in 400,000.
 //!
 //! # Not modelled
 //!

@@ -243,8 +243,9 @@ impl Node {
         }
     }
 
-    /// Resets all clock-dependent state, so that no vote is withheld for leader stickiness and no rejection is ignored
-    /// as stale. Randomness needs no reset: it affects only timing, and the model allows any timing.
+    /// Resets all clock-dependent state, so that no vote is withheld because a leader was heard recently, and no
+    /// rejection is ignored as stale. Randomness needs no reset: it affects only timing, and the model allows any
+    /// timing.
     fn forget_time(&mut self) {
         let raft = &mut self.raft;
         raft.now = Time::ZERO;

@@ -278,8 +278,8 @@ fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
             let m = peer::AppendReply::decode(body).expect("an answer");
             let (term, durable) = (m.term, u64::from(view.durable_term));
             let leads = view.leads() && u64::from(view.term) == term;
-            // An acknowledgement below the match index is redundant, because the reply that acknowledged more is still
-            // in the network.
+            // An acknowledgement below the leader's match index is redundant. The reply that raised the match index is
+            // still in the model's network, and can be delivered again in place of this one.
             let surpassed = m.reject == 0 && m.index < view.matched[from];
             term <= durable && (!leads || surpassed)
         }

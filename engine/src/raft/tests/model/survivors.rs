@@ -1,4 +1,4 @@
-//! A liveness check: after the loss of any one node, the surviving nodes elect a leader that commits.
+//! The model checker's liveness check: after the loss of any one node, the surviving nodes elect a leader that commits.
 //!
 //! The survivors run on a lossless network, with real pre-votes, and time out one at a time. The check is skipped if
 //! survivors with the same roles, terms, votes and logs have already passed it.
@@ -9,8 +9,9 @@ use super::space::Space;
 use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 
-/// The number of election timeouts that each surviving node is given. In the worst case, one round spreads the highest
-/// term, one elects the learner, and one elects a voter.
+/// The number of election timeouts that each surviving node is given, one per round. The worst case needs three rounds.
+/// In the first, all nodes learn the highest term. The second elects the learner, which has the newest log, and steps
+/// down after its first commit. The third elects a voter.
 const ROUNDS: usize = 3;
 
 /// A cache of the sets of surviving nodes that are already known to elect a leader.

@@ -1,5 +1,5 @@
-//! The callers that wait for the log or the state machine: those whose proposal is not applied yet, and those whose
-//! acquire or pop is applied and waits in the state machine.
+//! Tracks the client calls that the leader has proposed but not answered. A call waits either for its log entry to be
+//! applied, or, after that, for the lock or queue message that it asked for.
 
 use crate::ids::Index;
 use crate::secret::Secret;

@@ -3,9 +3,9 @@
 //! A reply is deferred until its client has read what was sent before, until the unsent output of all connections has
 //! shrunk, or until the next loop iteration if this one has used up its output budget.
 //!
-//! The request is stored instead of the reply. A deferred read has passed its read barrier, so answering it from a
-//! later state is still linearizable. Queue messages are looked up again when their reply is sent. Each stored `Item`
-//! is therefore small, and the connections' flow-control credit bounds the number of items.
+//! The request is stored instead of the reply. A deferred read has already waited for leadership to be confirmed, so
+//! answering it from a later state is still linearizable. Queue messages are looked up again when their reply is sent.
+//! Each stored `Item` is therefore small, and the connections' flow-control credit bounds the number of items.
 
 use crate::ids::ConnId;
 use crate::machine::Receipts;

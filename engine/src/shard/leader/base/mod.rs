@@ -123,8 +123,8 @@ impl Base {
 }
 
 impl Context<'_> {
-    /// Delays proposing a write until the event `awaited` occurs. Refuses the write as busy if there is no room to
-    /// stage it.
+    /// Delays proposing a write until the event `awaited` occurs. Refuses the write as busy if there is no room in
+    /// `Stage`, the buffer of delayed writes.
     pub fn hold_back(&mut self, step: &mut Step<'_>, awaited: Awaited, proposal: &Proposal<'_>) {
         assert!(
             awaited != Awaited::Transfer || self.replica.raft.is_transferring(),
@@ -141,8 +141,8 @@ impl Context<'_> {
         self.allows_cross_shard() && step.shared.envelopes.put(to, Probe::KIND, |b| probe.encode(b))
     }
 
-    /// True if this replica may send and accept cross-shard messages. That requires a data shard at `Level::OUTBOX` or
-    /// above, whose leader is not still adding an outage to the expiry clock.
+    /// True if this replica may send and accept cross-shard messages. It must belong to a data shard at `Level::OUTBOX`
+    /// or above. As a new leader, it must also have finished adding any downtime of the shard to the expiry clock.
     pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()

@@ -1,5 +1,6 @@
-//! Entries that a leader proposes by itself: session renewals, clock ticks, the agreed period of leader stickiness, the
-//! meta shard's bootstrap entries, and feature level changes. The services propose theirs by [`Context::propose_own`].
+//! Entries that a leader proposes by itself: session renewals, clock ticks, the stickiness period (for which followers
+//! refuse votes), the meta shard's bootstrap entries, and feature level changes. Locks, queues and the cache propose
+//! their internal entries through [`Context::propose_own`].
 //!
 //! An entry that is refused remains due, and is proposed again shortly afterwards.
 

@@ -1,4 +1,4 @@
-//! The queue of held reads, and [`read`], which answers one from the applied state.
+//! The leader's queue of reads that wait to be answered, and [`read`], which answers one from the applied state.
 //!
 //! A read is held until the end of the loop iteration. It is held longer if the leader lease has run out, if every read
 //! must be confirmed by a majority, or if the item that it reads has expired and the expiry is not applied yet.

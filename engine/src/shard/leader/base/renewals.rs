@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //!
-//! - A client is answered `Alive` only while the applied deadline leaves it a whole TTL. So no session expires early,
-//!   even if the leader fails before the renewal that this heartbeat caused is committed.
+//! - A heartbeat is answered `Alive` only if the session's deadline in the applied state is at least a whole TTL away.
+//!   So no session expires early, even if the leader fails before the renewal that this heartbeat caused is committed.
 
 use super::Context;
 use crate::ids::SessionId;
@@ -91,7 +91,8 @@ impl Context<'_> {
     ///
     /// That needs a late enough deadline in the applied state, and a clock that the next leader will share. Otherwise:
     ///
-    /// 1. Node 1 restarts and is elected. Its clock is 1 s behind those of the others, which have not heard from it yet.
+    /// 1. Node 1 restarts and is elected. Its clock is 1 s behind those of the other nodes, which have not heard from
+    ///    it yet.
     /// 2. By that clock a session has a whole TTL left. Node 1 confirms that, and fails.
     /// 3. Node 2 is elected, and expires the session 1 s early.
     ///
@@ -105,8 +106,8 @@ impl Context<'_> {
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
         let deadline = self.replica.state.session_deadline(session);
         let lasts = deadline.is_some_and(|deadline| deadline >= self.replica.raft.clock(now) + ttl);
-        // Also require a committed entry in this term. Only then do all later leaders inherit this leader's clock, by
-        // which `lasts` was computed.
+        // `is_confirmed` requires, among other things, a committed entry in this term. Only then do all later leaders
+        // inherit this leader's clock, by which `lasts` was computed.
         lasts && self.replica.raft.is_confirmed(now)
     }
 

@@ -1,4 +1,4 @@
-//! The stage: writes that wait in the leader, before they are proposed, for a condition that is not in the log.
+//! The stage: the leader's buffer for writes that cannot be proposed yet.
 //!
 //! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make room, or for a
 //! leadership transfer to end. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller
@@ -14,8 +14,8 @@
 //!
 //! - Writes that wait for the same condition leave in their order of arrival. Writes that wait for different conditions
 //!   may overtake each other.
-//! - A write is proposed in the term in which it arrived, or not at all, because its condition is known to be met only
-//!   in that term.
+//! - A write is proposed in the term in which it arrived, or not at all, because its condition concerns leader state,
+//!   which is dropped when the term ends.
 //! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release a resource, such as a
 //!   lock, may use [`STAGED_RESERVED`] more slots. This mirrors their reserve of flow-control credit on a connection.
 
@@ -37,7 +37,7 @@ pub enum Awaited {
     /// The write waits until near caches have dropped a key. The field is the ticket that identifies the invalidation.
     /// Ticket 0 means all keys cached under earlier leaders. See [`near`](crate::shard::leader::cache::near).
     Invalidation(u64),
-    /// Free space in the cache: eviction has caught up with the writes. See
+    /// The write waits until eviction has freed enough space in the cache. See
     /// [`evictions`](crate::shard::leader::cache::evictions).
     Room,
 }

@@ -1,8 +1,8 @@
 //! Cache eviction. Only the leader sees reads, so the leader chooses the keys to evict and lists them in a log entry.
 //!
-//! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction frees it, they wait in
-//! the [stage](crate::shard::leader::base::stage), in their order of arrival. So the eviction policy applies at any
-//! write rate. Memory use exceeds a budget by at most 1/16 of it, plus the writes that were already proposed.
+//! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction frees it, the leader
+//! delays them in its [stage](crate::shard::leader::base::stage), in their order of arrival. So writes cannot outrun
+//! the eviction policy. Memory use exceeds a budget by at most 1/16 of it, plus the writes that were already proposed.
 
 use super::keys::keys_written;
 use super::near::Directory;
@@ -22,9 +22,9 @@ use wire::{Kind, Request};
 
 /// The pause after an eviction round that found nothing to evict, or whose log entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
-/// The time for which eviction waits for reads that show which keys are in use. The wait starts at the leader's
-/// election. It starts again whenever eviction invalidates keys in near caches, to test whether clients still read
-/// them.
+/// The time for which eviction waits to see which keys are read, so that it does not evict keys in use. The wait starts
+/// at the election, because a new leader has seen no reads. The leader does not see reads from near caches either, so
+/// eviction invalidates cached keys to test whether clients fetch them again. That restarts the wait.
 const READERS_GRACE: Duration = Duration::from_secs(1);
 /// The size of the first field of an eviction log entry, which is the leader's last applied index.
 const APPLIED_BYTES: usize = size_of::<u64>();
@@ -62,8 +62,8 @@ impl Evictions {
         self.is_crowded | self.has_waiters
     }
 
-    /// Returns true if a write must wait for eviction. In that case the write has been staged, or refused because the
-    /// stage is full.
+    /// Returns true if a write must wait for eviction. In that case the write has been queued in the leader's `Stage`,
+    /// or refused because the `Stage` is full.
     #[inline]
     pub fn awaits_room(
         &mut self,
@@ -165,8 +165,8 @@ impl Evictions {
         self.propose_round(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
-    /// Runs one round of adoption, which moves keys into their namespace's memory budget. Returns true if the next
-    /// round may start immediately.
+    /// Runs one round of adoption, which moves keys from the common memory budget to their namespace's own budget.
+    /// Returns true if the next round may start immediately.
     fn adopt(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         let mut payload = self.begin_payload(cx.replica, step);
         let adopts = cx.replica.state.machine_mut().choose_adopted(&mut payload);

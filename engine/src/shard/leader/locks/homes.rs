@@ -1,7 +1,8 @@
-//! The home shard's record of where transactions wait. Each record expires unless it is refreshed.
+//! Records in which shards each transaction waits for a lock, for cross-shard deadlock detection.
 //!
-//! A transaction's *home* is a shard that is derived from its id. A search for a transaction therefore knows which
-//! leader to ask, in whichever shards the transaction waits.
+//! A deadlock search must find out where a lock's holder is itself waiting, which could be in any shard. So each
+//! transaction has a *home*: a shard that is derived from the transaction's id. Leaders report the transaction's waits
+//! to its home, and a search asks only there. A report expires unless it is repeated.
 
 use crate::ids::GroupId;
 use crate::limits::CYCLE_WAITS_MAX;
@@ -13,13 +14,15 @@ use wire::layout::Layout;
 
 /// Returns a transaction's home: the shard that records where the transaction waits.
 ///
-/// The home is chosen by hash, so a split can change it. While leaders disagree about the layout, a search may ask the
-/// wrong shard and fail. That only delays detection, because leaders periodically report their waits and search again.
+/// The home is chosen by hash, so a split can change it. While leaders disagree about the layout, a deadlock search may
+/// ask the wrong shard and fail. That only delays detection, because leaders periodically report their waits and search
+/// again.
 pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
     GroupId::of_shard(layout.shard_of_hash(detail::owner(of.session.0).wrapping_add(of.number)))
 }
 
-/// The waits of the transactions whose home is this shard. A transaction may wait in several calls and several shards.
+/// The reported lock waits of the transactions that the function `home` assigns to this shard. A transaction may wait
+/// in several calls and several shards.
 #[derive(Default)]
 pub struct Homes {
     /// Maps (wait, shard in which it waits) to the time at which the record expires.

@@ -1,22 +1,24 @@
 //! Detection of deadlock cycles that span shards, so that no single shard sees the whole cycle.
 //!
-//! A cycle within one shard is broken by the entry that closes it (`machine/locks/deadlocks.rs`). Leaders find the other
-//! cycles by edge chasing, followed by a confirmation round. They use *probes*: messages between leaders that are
-//! neither logged nor retransmitted.
+//! A cycle within one shard is broken by the log entry that completes it (`machine/locks/deadlocks.rs`). Leaders find
+//! the other cycles by edge chasing, followed by a confirmation round. They use *probes*: messages between leaders that
+//! are neither logged nor retransmitted.
 //!
 //! # How it works
 //!
-//! 1. A transaction waits in shard A for a lock that has had the same holder for [`SAME_HOLDER_MS`]. A's leader reports the
-//!    wait to the transaction's *home*, a shard that is derived from its id ([`homes`]). It checks the wait again at
-//!    growing intervals ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
+//! 1. A transaction waits in shard A for a lock that has had the same holder for [`SAME_HOLDER_MS`]. A's leader reports
+//!    the wait to the transaction's *home*, a shard that is derived from its id ([`homes`]). A's leader checks the wait
+//!    again at growing intervals ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
 //! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder waits, and the search
 //!    continues there. Each shard adds an edge to the search's path: a wait, and the grant that blocks it.
 //! 3. The search reaches a lock that a transaction on the path holds. That cycle may never have existed as a whole,
-//!    because its edges were observed at different times. So it is sent to the shard in which its youngest member
-//!    waits, and from there around the cycle once more.
-//! 4. Each leader on the way confirms its edges after passing a read barrier. An edge that has gone never returns, so
-//!    all confirmed edges existed at the moment at which the confirmation round began.
-//! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that wait if it is unchanged.
+//!    because its edges were observed at different times. So the path is sent to the shard in which the cycle's
+//!    youngest transaction waits, and from there around the cycle once more. This is the confirmation round.
+//! 4. Each leader on the way verifies that it still leads (a read barrier), and then that the edges in its shard still
+//!    exist. An edge that has gone never returns, so all confirmed edges existed at the moment at which the
+//!    confirmation round began.
+//! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that member's wait if it is
+//!    unchanged.
 //!
 //! Any probe may be lost, duplicated or delayed, and leaders may change: the next search finds what the last one
 //! missed. Several searches may find the same cycle. They all choose the same wait of the same transaction, and that
@@ -68,11 +70,12 @@ use wire::Detail;
 use wire::detail::{self, Member};
 use wire::limits::DETAIL_BYTES_MAX;
 
-/// The delay before each check of a wait, from its start or its previous check, in milliseconds. The last delay
-/// repeats.
+/// The delay before each deadlock check of a lock wait, counted from the wait's start or its previous check, in
+/// milliseconds. The last delay repeats.
 const CHECK_DELAYS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
-/// The number of deadlock checks after which a wait is reported to its transaction's home shard, even if the lock keeps
-/// changing hands. A deadlock search that starts elsewhere may need the report to find this wait.
+/// The number of deadlock checks after which a wait is reported to the shard that tracks its transaction (see `homes`),
+/// even if the lock keeps changing hands. A deadlock search that starts elsewhere may need the report to find this
+/// wait.
 const CHECKS_UNREPORTED: usize = 4;
 /// The time for which a lock must have had the same holder before the leader searches for deadlocks among its waits, in
 /// milliseconds.
@@ -84,8 +87,8 @@ const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
 /// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the counters are kept.
 pub struct Deadlocks {
-    /// The ticket (arrival number) of the last lock wait that was added to `waits`. Most waits end before they are old
-    /// enough to be added.
+    /// The ticket (arrival number) of the last lock wait that was added to `waits`. The next scan for new waits starts
+    /// after it. A wait is added only once it has lasted `CHECK_DELAYS_MS[0]`, and most end sooner.
     noticed: u64,
     /// The time of the next scan for new waits, or [`Time::MAX`].
     notice_at: Time,
@@ -142,8 +145,8 @@ impl Deadlocks {
         !self.to_confirm.is_empty()
     }
 
-    /// Confirms the deadlock cycles whose read barrier has been passed, queues new lock waits for checking, and starts
-    /// the searches that are due.
+    /// Runs deadlock detection. Confirms the suspected cycles for which leadership has been verified, queues new lock
+    /// waits for checking, and starts the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Keep these checks cheap, because usually no transaction waits.
@@ -279,8 +282,8 @@ impl Deadlocks {
         }
     }
 
-    /// Continues a search at a wait in this shard. Either the path closes a cycle, or the search goes on to the lock's
-    /// holders.
+    /// Continues a deadlock search at a lock wait in this shard. If a transaction on the search's path holds the
+    /// awaited lock, a cycle is found. Otherwise the search goes on to the lock's holders.
     fn follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, wait: WaitId, search: Search) {
         let Search { probes, mut path } = search;
         assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
@@ -334,7 +337,8 @@ impl Deadlocks {
     // ---- Confirmation ----
 
     /// Queues a deadlock cycle whose next unconfirmed edges are in this shard, or whose edges are all confirmed. The
-    /// cycle waits for a read barrier, because a deposed leader could otherwise confirm stale edges.
+    /// cycle waits until leadership is verified (a read barrier), because a deposed leader could otherwise confirm
+    /// stale edges.
     fn on_cycle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: Confirmation) {
         let Some(until) = cx.replica.read_barrier(step) else { return };
         if self.to_confirm.len() < CYCLES_UNCONFIRMED_MAX {

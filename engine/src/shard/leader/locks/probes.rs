@@ -1,4 +1,5 @@
-//! The encoding of the probes that leaders exchange to detect deadlocks. A probe arrives once, twice, or not at all.
+//! The encoding of the probes that leaders exchange to detect deadlocks. A probe arrives once, twice, or not at all. A
+//! transaction's *home* is the shard that records where the transaction waits (see `homes.rs`).
 //!
 //! ```text
 //! u8 tag, then
@@ -7,7 +8,7 @@
 //! 3  follow:   probes u16 | wait | path                      to the shard where it waits: for whom?
 //! 4  confirm:  confirmed u8 | term u64 | began u64 | edges u8 | path | the locks' names: u16 length, bytes
 //!
-//! path:        edges, each  group u32 | wait | fence u64     each edge's waiter is blocked by the next edge's
+//! path:        edges, each  group u32 | wait | fence u64     each edge's waiter is blocked by the next edge's waiter
 //! wait:        transaction | sequence u64
 //! transaction: begun u64 in ms | session 16 | number u64
 //! ```

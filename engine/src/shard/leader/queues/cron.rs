@@ -1,9 +1,10 @@
-//! Computes when a schedule ticks: at multiples of an interval, or by a five-field cron expression in a time zone.
+//! Computes when a queue's schedule ticks (pushes its next message): at multiples of an interval, or by a five-field
+//! cron expression in a time zone.
 //!
 //! The fields are those of crontab(5): minute, hour, day of the month, month, and day of the week. Each is a list of
 //! `*`, numbers, names and ranges, with optional steps. If both day fields are restricted, a day matches if either
-//! does. If a clock change skips a local time, its tick is delayed by the length of the gap: 02:30 becomes 03:30. A
-//! local time that occurs twice ticks once, unless the schedule names every hour.
+//! does. If a clock change, such as the start of summer time, skips a local time, its tick is delayed by the length of
+//! the gap: 02:30 becomes 03:30. A local time that occurs twice ticks once, unless the schedule names every hour.
 //!
 //! From [`Level::PAGE_SALVAGE`] on, a schedule may also use a nickname such as `@daily`, an interval with a unit, a range of
 //! weekdays that ends with Sunday, and the name of a zone. A leader with an older build could not parse those, and
@@ -99,8 +100,8 @@ impl Cron {
         let now = self.zone.to_datetime(after);
         let days = core::iter::successors(Some(now.date()), |day| day.tomorrow().ok());
         days.take(DAYS_AHEAD).filter(|day| self.names(*day)).find_map(|day| {
-            // Around a clock change, neighbouring local hours may be out of order in real time. So examine several
-            // hours, including some before the current one, and take the earliest tick.
+            // Around a daylight-saving change, the ticks of neighbouring local hours may be out of order in real time.
+            // So examine several hours, including some before the current one, and take the earliest tick.
             let from = if day == now.date() { (now.hour() - CHANGE_HOURS_MAX).max(0) } else { 0 };
             let hours = (from..24)
                 .filter(|hour| has(self.hours, *hour))
@@ -152,7 +153,7 @@ fn interval_ms(text: &str, level: Level) -> Option<u64> {
 }
 
 /// Parses a cron field into a bit set. `names` lists aliases for the numbers starting at `min`. If `wraps` is true,
-/// `min` and `max` are equivalent, and a range may end with either.
+/// `min` and `max` are equivalent (as 0 and 7 both mean Sunday), and a range may end with either.
 fn field(text: &str, min: usize, max: usize, names: &str, wraps: bool) -> Option<u64> {
     assert!(max < u64::BITS as usize, "each has a bit");
     let number = |word: &str| {

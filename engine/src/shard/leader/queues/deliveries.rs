@@ -1,8 +1,9 @@
 //! Replies that carry queue messages.
 //!
-//! A reply whose bodies are not in memory waits here until their pages are loaded, so the engine's thread never waits
-//! for the disk. Only the message ids are stored, and they are looked up again when the reply is sent. The pages of the
-//! oldest few replies are pinned in memory, so every reply makes progress however small the memory budget is.
+//! Message bodies are stored in *pages*, which may be only on disk. A reply waits here until the pages that it needs
+//! are loaded, so the engine's thread never waits for the disk. Only the message ids are stored, and they are looked up
+//! again when the reply is sent. The pages of the oldest few replies are pinned in memory, so every reply makes
+//! progress however small the memory budget is.
 
 use crate::limits::{ANSWER_PAGES_MAX, PAGE_WAIT_MS_MAX};
 use crate::machine::MessageView;
@@ -56,8 +57,8 @@ impl Deliveries {
             .for_each(|cold| step.responder().error(cold.caller, Code::Unavailable, hint));
     }
 
-    /// Replies with queue messages. The reply is delayed if their pages must be loaded, or if the client must first
-    /// read its pending output.
+    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk, or if the client
+    /// must first read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -97,8 +98,8 @@ impl Deliveries {
         let (mut responder, mut served) = (step.responder(), Served::Yes);
         match (cursor, wanted) {
             // All pages are loaded, yet one lacks a body that the state refers to. The body must have been removed by
-            // log entries that this replica has not applied, which means that a newer leader exists. Tell the client to
-            // retry.
+            // log entries that this replica has not applied. A newer leader must have committed those entries. Tell the
+            // client to retry.
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }

@@ -1,13 +1,13 @@
 //! Handles a page of message bodies that no replica can read, by removing only the messages that are stored in it.
 //!
-//! Until then, such a page blocks the queues whose next messages are in it, every backup, and every snapshot for a new
-//! replica.
+//! Until those messages are removed, the page blocks the queues whose next messages are in it, every backup, and every
+//! snapshot for a new replica.
 //!
 //! 1. A replica counts a page as unreadable if it has no file of it, or if several reads in a row found the file
 //!    damaged (`replica/pages/unreadable.rs`).
 //! 2. A leader with such a page asks every other member, learners included, whether the page is unreadable there.
 //! 3. As long as it has a recent confirmation from every member, the leader proposes entries that remove the page's
-//!    messages, and logs each removal.
+//!    messages, and reports each removal to the operator.
 //! 4. The page is then unused, and is freed like any other. A damaged file is kept under another name.
 //!
 //! A member that is down may have the only good copy, so nothing is removed without its answer.
@@ -69,8 +69,8 @@ impl Inquiry {
         others.all(|node| self.missing.get(&node).is_some_and(is_recent))
     }
 
-    /// Begins or continues asking the other members about the first page that this replica cannot read. Returns `None`
-    /// if there is no such page, or if the leader may not give up pages now.
+    /// Begins or continues asking the other members whether they can read the first page of message bodies that this
+    /// replica cannot. Returns `None` if there is no such page, or if `may_give_up_pages` is false.
     pub fn advance(
         before: Option<Inquiry>,
         cx: &mut Context<'_>,

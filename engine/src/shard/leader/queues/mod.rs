@@ -35,8 +35,8 @@ impl Queues {
         Queues { deliveries: Deliveries::default(), duties: QueueDuties::NONE, inquiry: None }
     }
 
-    /// Refuses an invalid schedule. Also refuses any request that may add messages while too many pages are waiting to
-    /// be written to disk. Returns true if it refused the request.
+    /// Refuses an invalid schedule. Also refuses any request that may add messages while too many pages of message
+    /// bodies are waiting to be written to disk. Returns true if it refused the request.
     #[inline]
     pub fn refuses(
         replica: &Replica,

@@ -139,7 +139,7 @@ pub fn refuses_schedule(
 }
 
 /// Returns the queue budget to propose, given the shard's `share` of the node's resources, or `None` if no update is
-/// needed. A changed limit is not proposed while usage is far below both its old and its new value.
+/// needed. A changed limit alone causes no proposal while usage is far below both the old and the new limit.
 fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
     let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
@@ -154,8 +154,8 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
             bodies_bytes,
             current.bodies_bytes,
         );
-    // Do not lower the budget during a split. The shard may still store the messages that move to the other shard, and
-    // they would count against the lower budget.
+    // Do not change the budget during a split. With more shards, each gets a smaller share. But this shard may still
+    // store the messages that move to the other shard, and they would count against that smaller budget.
     let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }

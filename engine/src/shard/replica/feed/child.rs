@@ -11,9 +11,9 @@ use crate::time::Time;
 use alloc::boxed::Box;
 use wire::peer::{FeedAsk, FeedEntries, FeedPiece};
 
-/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in bytes. A replica
-/// that reported itself ready for the split may still lag a little. The child's first leader can then send it entries
-/// from this tail, instead of a snapshot.
+/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in bytes. Another
+/// node's replica of the child that reported itself ready for the split may still lag a little. The child's first
+/// leader can then send it entries from this tail, instead of a snapshot.
 const LOG_TAIL_BYTES: usize = 4 * FEED_READY_BYTES_MAX;
 
 /// The state of a replica of a split's child shard, before the replica becomes a member of the child's Raft group.
@@ -91,8 +91,9 @@ impl Replica {
             && Index(cut.index) == self.raft.last_index()
             && !self.raft.is_installing()
         {
-            // Each replica builds this entry itself, and all copies must be identical. So take its time from the state
-            // machine's clock, which is frozen at the same value on every replica.
+            // Append the entry that names the child's members. Each replica builds this entry itself, and all copies
+            // must be identical. So take its time from the state machine's clock, which is frozen at the same value on
+            // every replica.
             self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
             assert!(self.raft.last_index() == Index(cut.index).next(), "members follow the cut");
             self.process_output(step);

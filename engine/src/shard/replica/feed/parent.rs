@@ -17,8 +17,8 @@ use wire::peer::{FeedAsk, FeedEntries, FeedOffer, FeedPiece, PageGive, SplitRead
 
 /// The interval between `FeedOffer`s to the child, and between readiness reports to the leader.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// The time without a request after which the child counts as gone. Long enough to tolerate a pause of the child's
-/// engine.
+/// The time without a `FeedAsk` after which a splitting shard considers the new shard's replica (the child) gone, and
+/// stops retaining its log for that replica. Long enough to tolerate a pause of the child's engine.
 const CHILD_SILENT: Duration = Duration::from_secs(5);
 /// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half of the split. It is
 /// shorter because the parent accepts writes again, so the log that it retains for the child keeps growing. By then the
@@ -36,7 +36,7 @@ pub(in crate::shard) struct Feeder {
     /// The last time at which the meta shard's state called for this split.
     wanted_at: Time,
     /// The child's position in the last `FeedAsk` that was answered, as `[last, seed, received]`, and the time of the
-    /// answer.
+    /// answer. The three numbers are the fields of `FeedAsk` with those names.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
     /// The time since which the child has needed only log entries, and no snapshot.
@@ -153,7 +153,7 @@ impl Replica {
         }
     }
 
-    /// Answers the child's request, and reports the child's readiness to the leader. Ends the feed if the child has
+    /// Answers the child's request, and reports the child's readiness to the leader. Stops copying if the child has
     /// gone silent and the meta shard no longer calls for the split.
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
@@ -217,8 +217,9 @@ impl Replica {
         feeder.answered = Some((position, step.now));
     }
 
-    /// Tells the leader whether the child is ready, or sends a `FeedOffer` if there is no child yet. Neither is sent
-    /// once the `SPLIT` entry is applied.
+    /// Tells the parent's leader whether this node's replica of the child is ready for the split. If that replica has
+    /// not asked for data yet, sends a `FeedOffer` instead, which creates it. Neither is sent once the `SPLIT` entry is
+    /// applied.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
@@ -286,8 +287,8 @@ impl Replica {
     }
 
     /// Notes that a snapshot for the child is being made from the state at `applied`. Returns the snapshot's index and
-    /// term. For a frozen shard these are the index and term of the `SPLIT` entry, because the state has not changed
-    /// since that entry.
+    /// term. If the split has already frozen the shard, these are the index and term of the `SPLIT` entry, because the
+    /// state has not changed since that entry.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
         assert!(applied.0 == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;

@@ -1,8 +1,9 @@
-//! The lease holders: the near caches that may have cached entries, as the log lists them.
+//! The lease holders: the near caches (caches in clients' memory) that may be serving entries under a lease. The leader
+//! records their list in the Raft log.
 //!
-//! A new leader waits for the lease holders of its predecessors, in a *roll call*. Each near cache learns of the new
-//! leader, drops all of its entries of the shard, and announces that it has done so. Writes resume after the last
-//! announcement, so only a near cache that has failed delays them for a whole lease.
+//! A new leader does not know which keys they have, so it delays cache writes during a *roll call*. Each near cache
+//! learns of the new leader, drops all of its entries of the shard, and announces that it has done so. Writes resume
+//! after the last announcement, so only a near cache that has failed delays writes for a whole lease.
 //!
 //! An empty list means that any client may hold a lease: there are too many to list, or the feature level is too low.
 //! The new leader then waits until all leases have expired. The list that names only [`NOBODY`] means that no client
@@ -11,10 +12,10 @@
 //!
 //! # Invariants
 //!
-//! - A near cache with a lease is on the applied list and on the proposed list. So the next leader finds it on the
-//!   newest list in its log, whether or not the proposed list was committed.
-//! - A near cache that has not announced itself yet stays on the list, because the leader may change again before its
-//!   lease expires.
+//! - A near cache with a lease is both on the last list that was applied and on the last list that was proposed. So the
+//!   next leader finds it on the newest list in its log, whether or not the proposed list was committed.
+//! - A near cache that has not answered the roll call yet stays on the list, because the leader may change again before
+//!   its lease expires.
 
 use super::Directory;
 use crate::ids::{Index, SessionId};
@@ -27,8 +28,8 @@ use wire::cache::EPOCH_CLOSED;
 /// A near cache's id, as it appears in a log entry.
 type NearCacheId = [u8; 16];
 
-/// A placeholder id that is the only entry in the list of lease holders when there are none. A near cache with this id
-/// gets no lease.
+/// A placeholder id that is the only entry in the list of lease holders when there are none. An empty list cannot say
+/// that, because it means that any client may hold a lease. A near cache with this id gets no lease.
 pub(super) const NOBODY: NearCacheId = *b"no lease holders";
 
 /// The leader's copy of the list of lease holders, and its [`RollCall`] if one is in progress.
@@ -88,14 +89,14 @@ impl LeaseHolders {
         near_cache.0 != NOBODY && names(applied) && names(&self.newest)
     }
 
-    /// True if the leader is waiting for this near cache, and has not yet told it of the leader change. Marks the near
-    /// cache as told.
+    /// True if this near cache held an earlier leader's lease, and must still be told of the leader change so that it
+    /// drops its entries. Marks the near cache as told.
     pub fn must_notify(&mut self, near_cache: SessionId) -> bool {
         self.call.as_mut().is_some_and(|call| call.unnotified.remove(&near_cache.0))
     }
 
-    /// The last log index that an earlier leader may have written. `None` unless the leader is waiting for earlier
-    /// lease holders.
+    /// The last log index that an earlier leader may have written. `None` unless this leader is still waiting for near
+    /// caches to drop the entries that earlier leaders granted.
     pub fn inherited(&self) -> Option<Index> {
         Some(self.call.as_ref()?.inherited)
     }

@@ -6,21 +6,22 @@
 //!
 //! - A near cache *follows* the shard with a long poll ([`CacheFollow`]), which the leader holds until there are
 //!   invalidations or a short timeout passes. The reply is one lease on all of its cached entries. The next poll
-//!   acknowledges the invalidations that it has carried out.
+//!   acknowledges the invalidations that the near cache has carried out.
 //! - A near cache gets an entry by [`CacheFill`]. The leader's [`Directory`] records which near caches have which key.
 //! - With [`CacheLookup`](wire::message::CacheLookup) it may also cache that a key is missing. The directory records that
 //!   like any other entry, so the write that creates the key invalidates it.
-//! - A write of such a key waits in the [stage](crate::shard::leader::base::stage), and every holder is sent an
+//! - A write of a cached key waits in the [stage](crate::shard::leader::base::stage), and every holder is sent an
 //!   invalidation. The write is proposed once each holder has acknowledged, or its lease has expired. Until the write
 //!   is applied, the key can be read but not cached.
 //! - The directory exists only in the leader's memory. A new leader therefore writes no key until all entries cached
-//!   under earlier leaders are void. A near cache is recorded in the log before it gets a lease ([`lease_holders`]).
+//!   under earlier leaders have been dropped or their leases have expired. A near cache is recorded in the log before
+//!   it gets a lease ([`lease_holders`]).
 //! - A near cache that closes drops its entries and polls once more, with [`EPOCH_CLOSED`]. No write waits for it after
-//!   that, and it is removed from the log's list.
-//! - Ownership of a key by a near cache is replicated state. The directory only tells the owner that another client
-//!   wants the key.
-//! - The directory does not learn of entries that a near cache expires or evicts. So when it is near a limit, it
-//!   invalidates an older entry for each new one, round-robin.
+//!   that, and it is removed from the log's list of lease holders.
+//! - A near cache may *own* a key, and then writes it in its own memory. Ownership is recorded in the state machine.
+//!   The directory only tells the owner that another client wants the key.
+//! - The directory does not learn of entries that a near cache expires or evicts. So when the directory is almost full,
+//!   it invalidates an older entry for each new one, round-robin.
 //! - A key that is written more often than it is read is not cached ([`write_hot`]).
 //!
 //! This file is the directory. [`serve`] connects it to the leader's request paths.
@@ -28,7 +29,7 @@
 //! # Invariants
 //!
 //! - Every cached entry that may be served is in the directory under its near cache's epoch, or was granted by an
-//!   earlier leader.
+//!   earlier leader. The *epoch* is a number that a near cache raises whenever it drops all of its entries.
 //! - Only applied values are cached, and never those of a key with a write in progress.
 //! - A lease expires on the leader after it has expired in the client: the client counts from when it sent the poll,
 //!   and the leader from when the poll arrived.
@@ -89,8 +90,8 @@ pub struct Directory {
     keys: BTreeMap<CacheKey, CachedKey>,
     /// The number of cached entries in all near caches.
     count: usize,
-    /// The last key invalidated to keep the total number of cached entries within its limit. Such keys are chosen
-    /// round-robin.
+    /// The last key that was invalidated to keep the total number of cached entries within its limit. The next key to
+    /// invalidate for that reason is the one after it, so that all keys take turns.
     cursor: Option<CacheKey>,
     /// Each near cache's timer, for the timeout of its poll or the expiry of its lease.
     timers: BTreeSet<(Time, SessionId)>,
@@ -102,8 +103,8 @@ pub struct Directory {
     orphaned_polls: Vec<Caller>,
     /// The last ticket issued. A ticket identifies the invalidation that staged writes wait for.
     ticket: u64,
-    /// For each key hash slot, the log index of the last write to any of its keys. Empty until the first near cache
-    /// polls.
+    /// The log index of the last proposed write, in a table indexed by key hash. A key may not be cached until the
+    /// index in its slot is applied. Empty until the first near cache polls.
     written: Vec<Index>,
     /// No key may be cached until the log is applied up to this index, because entries up to it may affect keys that
     /// `written` does not record. Set when the first near cache registers, and by `cut_all_off`.
@@ -334,8 +335,8 @@ impl Directory {
     }
 
     /// Handles a log entry, proposed at `index`, that forbids near caching in a namespace. Finding the affected keys
-    /// would need a full scan, so the leader stops renewing all current leases instead. No key may be cached until the
-    /// log entry is applied.
+    /// would need a full scan, so the leader stops renewing all current leases instead, which makes every near cache
+    /// drop its entries. No key may be cached until the log entry is applied.
     fn cut_all_off(&mut self, index: Index) {
         assert!(index > self.unseen, "it is the newest entry");
         self.unseen = index;
@@ -360,8 +361,8 @@ impl Directory {
         }
     }
 
-    /// Returns the next invalidation that has completed, if any. The caller must propose the staged writes that waited
-    /// for it at once, because near caches may cache the key again from now on.
+    /// Returns the next invalidation that has completed, if any. The caller must immediately propose the writes that
+    /// waited for it, because near caches may cache the key again from now on.
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
@@ -419,7 +420,8 @@ impl Directory {
     }
 
     /// Handles a near cache's poll. `last` is the last index of the log. Returns false if the poll is rejected, because
-    /// it is from an earlier epoch or there are too many near caches.
+    /// there are too many near caches or the poll's epoch is outdated. A near cache starts a new epoch whenever it
+    /// drops all of its entries.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
         let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(poll.agent), poll);
         let until = now + LEASE;
@@ -486,8 +488,8 @@ impl Directory {
         true
     }
 
-    /// Allows a near cache to cache a key's applied state, and records it as a holder of the key. Returns false if
-    /// caching is unsafe or would exceed a limit.
+    /// Allows a near cache to cache a key's value (or its absence) from the applied state, and records it as a holder
+    /// of the key. Returns false if caching is unsafe or would exceed a limit.
     fn grant(
         &mut self,
         now: Time,

@@ -31,8 +31,8 @@ use wire::message::{
 };
 use wire::{Code, Request};
 
-/// The maximum time that a lookup waits for a write of its key. Long enough for an ordinary write, but not for a write
-/// that a failed near cache delays.
+/// The maximum time for which a near cache's lookup is delayed until a pending write of its key is applied. That is
+/// long enough for an ordinary write. It is too short for a write that waits for a failed near cache's lease to expire.
 const PARKED_FOR_MAX: Duration = Duration::from_millis(5);
 /// The maximum number of lookups that wait for a write of their key. Each loop iteration checks all of them.
 const PARKED_MAX: usize = 256;
@@ -46,7 +46,8 @@ pub struct NearCaches {
 }
 
 /// A lookup that is delayed until a write of its key is applied, so that its result can be cached. An immediate answer
-/// could not be cached, and the near cache would repeat the lookup for every read.
+/// could not be cached, because the write is about to make it stale. The near cache would then repeat the lookup for
+/// every read.
 struct Parked {
     caller: Caller,
     deadline: Time,
@@ -94,7 +95,7 @@ impl NearCaches {
     }
 
     /// Returns true if a write must wait for invalidations, or for a near cache that owns one of its keys. In that case
-    /// the write has been staged or refused.
+    /// the write has been queued in the leader's `Stage` or refused.
     #[inline]
     pub fn awaits_invalidation(
         &mut self,
@@ -107,7 +108,8 @@ impl NearCaches {
     }
 
     /// Like `awaits_invalidation`, for a write that has already waited for invalidations. If the write must wait again,
-    /// near caches may cache no new keys for one lease period, so that the write cannot starve.
+    /// near caches may cache no new keys for one lease period, so that the write cannot starve. Otherwise each of its
+    /// keys could be cached again while it waits for another.
     pub fn awaits_invalidation_again(
         &mut self,
         cx: &mut Context<'_>,
@@ -179,9 +181,9 @@ impl NearCaches {
         is_owned
     }
 
-    /// True if it is too early for `is_uncacheable` to exempt this write from waiting. One of its keys is in a
-    /// namespace that forbids near caching, but unapplied log entries of earlier leaders could still change that
-    /// setting.
+    /// True if a new leader cannot tell yet whether this write must wait for near caches (see `is_uncacheable`). One of
+    /// the write's keys is in a namespace that forbids near caching, but unapplied log entries of earlier leaders could
+    /// still change that setting.
     ///
     /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take much longer, because
     /// it would wait for the leases of any failed near caches to expire.
@@ -231,7 +233,7 @@ impl NearCaches {
     }
 
     /// Handles a near cache's poll on arrival. The acknowledgements in the poll take effect at once, but the reply
-    /// waits for the read barrier.
+    /// renews a lease, so it waits until leadership is confirmed, as a read does.
     pub fn on_follow(
         &mut self,
         cx: &mut Context<'_>,
@@ -454,8 +456,8 @@ impl NearCaches {
         parks
     }
 
-    /// Answers the delayed lookups whose key's write has been applied, or that have waited long enough. They have
-    /// already passed the read barrier.
+    /// Answers the delayed lookups whose key's write has been applied, or that have waited long enough. Leadership was
+    /// confirmed for them before they were delayed, and need not be confirmed again.
     #[cold]
     fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let mut parked = core::mem::take(&mut self.parked);
@@ -542,8 +544,8 @@ fn answer_follow(
     step.responder().reply(caller, CacheNews::KIND, |b| reply.encode(b));
 }
 
-/// True if a read would report a key as missing while a near cache may still serve its value. The read must then not be
-/// answered yet, and the key is invalidated in those near caches.
+/// True if a read would report a key as missing while a near cache may still serve its value, as can happen after an
+/// eviction. The read must then not be answered yet, and the key is invalidated in those near caches.
 ///
 /// If a near cache owns one of the keys, this also asks it to release the key, because the state machine does not
 /// return owned keys.

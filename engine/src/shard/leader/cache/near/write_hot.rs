@@ -1,9 +1,9 @@
 //! Detects write-hot keys: those that are written more often than near caches request them. Caching such a key would
-//! cost its next writer a round trip, and save no read.
+//! cost its next writer a round trip to invalidate it, and save no read.
 //!
-//! The leader does not see the reads that near caches serve locally. Once it stops letting them cache a key, those
-//! reads reach the leader again. So a key that is in fact read often stops being write-hot after a few reads, and no
-//! clock is needed.
+//! The leader does not see the reads that near caches serve locally, so it may mistake a frequently read key for a
+//! write-hot one. The mistake corrects itself without a timer: once the key may not be cached, its reads reach the
+//! leader again, and after a few of them it is no longer write-hot.
 
 use crate::secret::Secret;
 use alloc::vec::Vec;
@@ -17,8 +17,8 @@ const EXCESS_MAX: u8 = 10;
 
 /// A fixed-size table of recently written keys. For each key it counts the writes minus the reads by near caches.
 pub struct WriteHot {
-    /// For each slot: 16 bits of the key's hash, and its count of writes minus reads. Empty until a key is written
-    /// while near caches exist.
+    /// A table indexed by key hash. Each slot has 16 bits of the hash of the key that uses it, and that key's count of
+    /// writes minus reads. Empty until a key is written while near caches exist.
     slots: Vec<(u16, u8)>,
     secret: Secret,
 }

@@ -63,7 +63,7 @@ pub struct Seen {
     /// The number of states in which a near cache may serve an entry after some key was written.
     pub newer: u64,
     /// The number of states in which a near cache may use a key that it owns, while a different key may be served from
-    /// an ordinary cached entry.
+    /// a cached entry without ownership.
     pub mixed: u64,
     pub pairs: Pairs,
     pub owner_views: QuickSet<OwnerView>,
@@ -125,8 +125,9 @@ impl<'a> Explorer<'a> {
                 first.remove();
                 continue;
             };
-            // Skip the state if its `Place` has since been reached with a superset of its messages. A reference count
-            // of 1 shows this, because `visited` drops each message set that is superseded.
+            // Skip the state if its `Place` (the state without its messages) has since been reached with a superset of
+            // its messages. In that case `visited` has dropped its reference to `state.net`, so the reference count is
+            // 1.
             if self.order == Order::Fullest && Rc::strong_count(&state.net) == 1 {
                 continue;
             }

@@ -84,8 +84,8 @@ pub struct View {
 #[derive(Clone)]
 pub struct Leader {
     directory: Directory,
-    /// The values of the two slots in `Directory::written` that the model's keys hash to. Only these are stored between
-    /// steps, because the whole table would take 8 KiB per state.
+    /// The values of the two slots in `Directory::written` that the model's keys hash to. Only these two are stored
+    /// between steps, because the whole table would take 8 KiB per state.
     written: Option<[Index; KEY_COUNT]>,
     term: u8,
     applied: Index,
@@ -307,10 +307,10 @@ impl Leader {
     }
 
     /// Handles a request from a near cache. As in `NearCaches::on_follow`, a poll's acknowledgements take effect on
-    /// arrival, although the poll is served only after the read barrier.
+    /// arrival, although the poll is served only once leadership is confirmed.
     ///
-    /// A fill or announcement is ignored until the term's first entry is applied. The network can deliver it again
-    /// later, which is equivalent to making it wait.
+    /// A request to cache a key, or an announcement that all entries were dropped, is ignored until the term's first
+    /// entry is applied. The network can deliver it again later, which is equivalent to making it wait.
     fn receive(&mut self, now: Time, number: u16, message: &Message) {
         match message {
             Message::Call(write) => {
@@ -563,8 +563,8 @@ impl Leader {
     }
 }
 
-/// The bit mask for a list of lease holders that contains only [`NOBODY`]. Other lists use one of the lower bits for
-/// each near cache.
+/// The model stores a list of lease holders as a bit mask, with one low bit for each near cache. This mask stands for
+/// the list that contains only [`NOBODY`].
 const HOLDERS_NOBODY: u8 = 1 << 7;
 
 /// Decodes a list of lease holders.

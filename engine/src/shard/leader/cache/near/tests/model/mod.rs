@@ -1,21 +1,22 @@
-//! Model checking of near caches. It explores every state that a shard's leaders and their near caches can
-//! reach within a small scope, and runs the production code of both sides.
+//! Model checking of near caches. It explores every state that a shard's leaders and their near caches can reach within
+//! small limits on keys, writes, terms and time (a `Scope`), and runs the production code of both sides.
 //!
 //! # Properties
 //!
 //! No near cache may serve an entry once any client may have seen a newer version of the key, or seen that the key is
 //! gone. No write waits forever.
 //!
-//! At most one near cache may use a key as its owner. While one does, no cached entry of the key may be served, and the
-//! shard does not return the key. Every read of a key returns its last write, including a write that was made in an
-//! owner's memory, unless the key was removed as lost.
+//! At most one near cache may use a key as its owner, which lets it write the key in its own memory. While one does, no
+//! cached entry of the key may be served, and the shard does not return the key. Every read of a key returns its last
+//! write, including a write that was made in an owner's memory. The exception is a key that the shard removed because
+//! its owner's lease expired.
 //!
 //! # How it works
 //!
 //! *A state* consists of a leader (its [`Directory`](crate::shard::leader::cache::near::Directory), the tail of its
 //! log, its waiting requests and its [`store`]), some near caches (each with its [`Copies`](client::core::Copies), and
-//! as an [`owner`]), the messages between them, and the time. [`explore`] visits all states. After a violation it
-//! searches again, breadth first, for a shortest trace.
+//! its state as an [`owner`] of keys), the messages between them, and the time. [`explore`] visits all states. After a
+//! violation it searches again, breadth first, for a shortest trace.
 //!
 //! *The network* keeps every message, and may deliver it at any later time, any number of times, or never.
 //! That models loss, duplication and reordering at once.
@@ -34,10 +35,10 @@
 //!
 //! # Limitations
 //!
-//! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] restates it, in a few lines
-//! for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and no
-//! lease record in the log that is older than 30 s. Namespace policies never change, no owned key is evicted, and the
-//! shard's clock loses no time when the leader changes. The simulator covers these.
+//! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] reimplements it, in a few
+//! lines for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and
+//! no lease record in the log that is older than 30 s. Namespace policies never change, no owned key is evicted, and
+//! the shard's clock loses no time when the leader changes. The simulator covers these.
 
 mod near_cache;
 mod explore;
@@ -289,8 +290,8 @@ const LARGE: &[&str] = &[
     "1100 1000 0010: 2 2 0 0 1 2000",
 ];
 
-/// Explores the scopes, and panics on a violation. Prints the abstract states that were reached, so that
-/// `engine/models/check` can compare them with those of the Murphi models.
+/// Explores the scopes, and panics on a violation. Prints the abstract states (see `pair.rs`) that were reached, so
+/// that `engine/models/check` can compare them with those of the Murphi models.
 fn prove(scopes: &[&str], states_max: usize) -> Seen {
     let mut seen = Seen::default();
     for scope in scopes {

@@ -97,8 +97,9 @@ impl NearCache {
                     self.cache
                         .on_invalidations(moment(now), asked, &invalidations)
                         .expect("it can be read");
-                    // Announce this near cache only to later leaders. The first leader inherits no leases, so it waits
-                    // for no announcements.
+                    // Tell a new leader that this near cache has dropped the entries that earlier leaders granted. Skip
+                    // that for the first leader (`tenure` is the leader's term), which has no predecessor and so waits
+                    // for no announcement.
                     if let Some(it) = self.cache.take_announcement(SHARD).filter(|it| it.tenure > 1)
                     {
                         effects.sent.push(Message::Announce { from, tenure: it.tenure as u8 });
@@ -112,7 +113,7 @@ impl NearCache {
     }
 
     /// The version of each key that the near cache may serve at `now`; 0 = none. No lease has expired at time 0, so
-    /// passing that time returns all stored entries.
+    /// calling this with time 0 returns all stored entries.
     pub fn usable(&self, now: Moment) -> [u8; KEY_COUNT] {
         KEYS.map(|key| self.cache.get(now, key).map_or(0, |(version, _)| version as u8))
     }
@@ -132,8 +133,9 @@ impl NearCache {
         }
     }
 
-    /// Returns the cache's epoch and the number of its last acknowledged invalidation. To obtain them, a clone of the
-    /// cache builds a poll request at time 0, when no lease has expired yet.
+    /// Returns the cache's epoch (which rises whenever it drops all entries) and the number of its last acknowledged
+    /// invalidation. To obtain them, a clone of the cache builds a poll request at time 0, when no lease has expired
+    /// yet.
     fn position(&self) -> (u8, u8) {
         let CacheFollow { epoch, dropped, .. } = self.cache.clone().follow(Moment(0), SHARD);
         (epoch as u8, dropped as u8)
@@ -149,8 +151,8 @@ impl NearCache {
             .hash(&mut key);
         (0..=ticks).find(|at| !self.cache.has_lease(moment(*at), SHARD)).hash(&mut key);
         for (fill, (id, key_index)) in &self.fills {
-            // Hash whether this fill was invalidated. To find out, complete it on a clone: an invalidated fill's reply
-            // is not cached.
+            // Hash whether this fill (a pending request to cache a key) was invalidated. To find out, complete it on a
+            // clone: an invalidated fill's reply is not cached.
             let mut cache = self.cache.clone();
             cache.on_filled(*id, u64::MAX, u64::MAX, []);
             let kept = cache.get(Moment(0), KEYS[usize::from(*key_index)]);

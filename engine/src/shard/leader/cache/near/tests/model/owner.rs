@@ -44,8 +44,9 @@ impl Owner {
         }
     }
 
-    /// Returns the inputs that the owner can take next for the first `keys` keys. A write-through is modelled as an
-    /// ordinary client's write plus an `Input::Want`.
+    /// Returns the inputs that the owner can take next for the first `keys` keys. There is no input for a write that
+    /// bypasses the owner's memory (a write-through), because it equals an ordinary client's write plus an
+    /// `Input::Want`.
     pub fn inputs(&self, now: Moment, role: Role, keys: u8) -> Vec<Input> {
         let mut inputs = Vec::from_iter((self.owned.wake_at() <= now).then_some(Input::Turn));
         for (key_index, key) in (0..keys).zip(KEYS) {
@@ -126,8 +127,9 @@ impl Owner {
 
     fn send(&mut self, now: Moment, effects: &mut Effects) {
         let before = KEYS.map(|key| self.owned.state(key));
-        // Infer which event causes the write-backs, to record the coverage of `TRANSITIONS`. The inference is exact
-        // only with a single key, so coverage is counted only in single-key scopes.
+        // Infer which event causes the write-backs, to record which rows of the ownership state table `TRANSITIONS` the
+        // search has exercised. The inference is exact only with a single key, so coverage is counted only in
+        // single-key scopes.
         let event = if self.owned.is_flushed() { Event::Due } else { Event::Wanted };
         for send in self.owned.take_sends(now) {
             let key_index =

@@ -1,5 +1,5 @@
-//! The abstract state of one near cache and one key. It is coarse enough to compare this model with the Murphi models
-//! that the model checker rumur verifies.
+//! A coarse summary of the state of one near cache and one key. It serves to compare the states that this model reaches
+//! with those that the Murphi models in `engine/models` reach.
 
 use super::ClientIndex;
 use super::store::{GONE, Stored};

@@ -1,5 +1,5 @@
-//! Runs the production `Machine` for scopes in which near caches own keys. A state is stored as the machine's snapshot.
-//! The result of applying an entry to a state is memoized.
+//! Runs the production `Machine` for the model checker's runs in which near caches own keys. A state is stored as the
+//! machine's snapshot. The result of applying an entry to a state is memoized.
 //!
 //! In each new state, this module retries every completed call, and asserts that the retry gets the same reply and
 //! changes nothing. The model therefore need not explore logs that contain a call twice.
@@ -106,8 +106,8 @@ impl Store {
     fn run(&self, at: Elapsed, write: Option<Write>) -> Stepped {
         let machine = &mut Machine::restore(config(), &self.snapshot).expect("a machine wrote it");
         let (mut values, mut newest) = (self.keys.map(|stored| stored.value), Newest::default());
-        // Every entry first fires the due timers. Fire them with a separate tick, to see which keys are lost because
-        // their owner's lease expired.
+        // Applying the write would first fire the due timers. Fire them beforehand with a separate tick, to see which
+        // keys are removed because their owner's lease expired.
         apply(machine, at, kind::TICK, |_| {});
         for (key_index, key) in KEYS.iter().enumerate() {
             let has_lapsed =
