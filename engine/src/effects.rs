@@ -44,7 +44,8 @@ pub struct Effects {
     /// as peers from now on.
     pub nodes: Option<Vec<u8>>,
     /// The engine's latest clock readings, from which it measures its downtime after a restart. Save them in place of
-    /// the previous ones, and pass them to the restarted engine in `Input::Started`. Losing them is tolerated.
+    /// the previous ones, and pass them to the restarted engine in `Input::Started`. The engine can also restart
+    /// without them.
     pub stamp: Option<Vec<u8>>,
     /// Set if the cluster is at a feature level that this node does not support. The node must then stop.
     pub outdated: Option<Outdated>,
@@ -398,8 +399,8 @@ impl Outbox {
             self.buffers.resize_with(at + 1, Vec::new);
         }
         let buffer = &mut self.buffers[at];
-        // Add `to` to `dirty` when its buffer is still empty. This creates no duplicates, because the caller appends at
-        // least one byte before the next call.
+        // Add `to` to `dirty` if its buffer is still empty. Every caller appends at least one byte to the returned
+        // buffer, so a later call finds it non-empty and does not add `to` again.
         if buffer.is_empty() {
             self.dirty.push(to);
         }

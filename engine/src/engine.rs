@@ -79,8 +79,8 @@ pub struct EngineConfig {
     pub shards: u32,
     /// The number of replicas per group, capped by the number of nodes. The cluster's settings override it.
     pub replication: usize,
-    /// The zone, capacity and voting status that this node announces to the meta shard. The announced engine count is
-    /// taken from [`EngineConfig::engines`] instead.
+    /// The zone, capacity and voting status that this node announces to the meta shard. The engine count in this
+    /// profile is ignored: the node announces [`EngineConfig::engines`].
     pub profile: wire::cluster::Profile,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
@@ -101,7 +101,9 @@ pub struct EngineConfig {
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
     /// The time for which a group's preferred leader must keep up with the log before leadership is transferred to it.
-    /// Also, a replica move gets a new target node once its current target has been down for twice this time.
+    ///
+    /// It also sets a timeout for moving a replica: if the destination node has been down for twice this time, another
+    /// node is chosen.
     pub balance_after: Duration,
     /// The time between two checks in which the replicas of a shard compare their state.
     pub check_every: Duration,
@@ -135,14 +137,16 @@ pub struct InitialMember {
 }
 
 impl EngineConfig {
-    /// Returns this data directory's incarnation, if it is one of [`EngineConfig::initial_members`]. Returns `None` for
-    /// a node that joined later or lost its directory, and for a rebuilt engine: none of them may bootstrap a group.
+    /// Returns this data directory's incarnation (its random id), if [`EngineConfig::initial_members`] lists it. Only
+    /// then may the engine create its initial Raft groups. Returns `None` for a node that joined later or lost its
+    /// directory, and for an engine that was rebuilt after damage.
     pub fn initial_member_incarnation(&self) -> Option<Incarnation> {
         self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation)
     }
 
-    /// Returns this node's incarnation at bootstrap, if it was an initial member. The replicas of that incarnation may
-    /// no longer exist.
+    /// Returns the incarnation that this node had when the cluster was founded, or `None` if it was not an initial
+    /// member. The node may since have lost that data directory and its replicas, so this can differ from
+    /// `self.incarnation`.
     pub fn bootstrap_incarnation(&self) -> Option<Incarnation> {
         self.initial_members.iter().find(|m| m.node == self.node).map(|m| m.incarnation)
     }
@@ -419,8 +423,9 @@ impl Engine {
             if known.leader != leader && shard.raft().is_leader() {
                 self.broadcast_at = now;
             }
-            // Record the leader that the local replica knows. The exception is a split's child that is still copying
-            // its parent and knows no leader: it must not erase the leader that a peer announced with `Leads`.
+            // Record the leader that the local replica knows. During a split, the new shard's replica may know no
+            // leader while it is still copying the parent shard (`is_forming`). Keep `known.leader` in that case,
+            // because a peer may have announced it with `Leads`.
             if leader.is_some() || !shard.is_forming() {
                 (known.leader, known.term) = (leader, shard.raft().term());
             }
@@ -563,8 +568,9 @@ impl Engine {
 
     /// True if the WAL has room for these entries from a leader.
     ///
-    /// Internal entries may also use the WAL's reserved space. Otherwise a full WAL could stay full for ever: only
-    /// committed entries can be freed, and a new leader commits nothing until its `NOOP` entry is written.
+    /// Internal entries, which the leader proposes itself and not for a client, may also use the WAL's reserved space.
+    /// Otherwise a full WAL could stay full for ever: only committed entries can be freed, and a new leader commits
+    /// nothing until its internal `NOOP` entry is written.
     fn has_room(&self, entries: &[u8]) -> bool {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()
@@ -576,8 +582,8 @@ impl Engine {
     /// pages.
     #[inline]
     fn has_page_backlog(&self, at: usize, entries: &[u8]) -> bool {
-        // The limit is twice the shard's page budget. The leader throttles clients at a lower backlog, so a follower
-        // rarely has to drop entries.
+        // `pages_bytes` is the shard's budget for queue pages. The leader throttles its clients before its own unsaved
+        // pages reach twice that budget, so a follower rarely hits this limit and has to drop entries.
         self.shards[at].replica.is_backlogged(2 * self.shared.queue_share.pages_bytes)
             && !entry::are_internal(entries)
     }
@@ -590,8 +596,9 @@ impl Engine {
         self.shards.touch_awaiting().for_each(|shard| shard.on_synced(step, position));
     }
 
-    /// Frees old WAL segments. Each group that pins the oldest segment makes a snapshot, or rewrites the entries that
-    /// no snapshot can cover. At most one snapshot starts per iteration, and at most [`SNAPSHOTS_MAX`] run at a time.
+    /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a snapshot, or copies
+    /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
+    /// and at most [`SNAPSHOTS_MAX`] run at a time.
     fn reclaim(&mut self, now: Time, effects: &mut Effects) {
         let full = if self.shared.wal.has_room(0) { WalFull::No } else { WalFull::Reported };
         if full == WalFull::Reported && self.full == WalFull::No {
@@ -622,8 +629,9 @@ impl Engine {
         }
     }
 
-    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. It proves that the previous batch was
-    /// synced, so that recovery does not mistake damage to that batch for a torn write.
+    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. A batch is written only after the previous
+    /// one is synced, so the empty batch proves that the last batch with data was synced. If that data is damaged
+    /// later, recovery reports the damage instead of discarding the batch as a torn write.
     fn mark_idle_wal(&mut self, now: Time, effects: &mut Effects) {
         if effects.write.is_some() || self.shared.wal.appended() > self.shared.wal.synced() {
             self.mark_at = now + MARK_AFTER;

@@ -43,16 +43,16 @@ pub mod kind {
     /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each
     /// message as a u32 length and its bytes.
     ///
-    /// Other shards determine how many of these entries there are. To keep them from using up the log space reserved
-    /// for internal entries, they are limited like client entries.
+    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`). Other shards can cause
+    /// any number of them, which must not use up the log space reserved for internal entries.
     pub const OUTBOX_DELIVER: Kind = Kind(0x7f00);
     /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const OUTBOX_SEND: Kind = Kind(0x7f01);
     /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock).
     ///
-    /// Clients determine how many of these entries there are. To keep them from using up the log space reserved for
-    /// internal entries, they are limited like client entries.
+    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`). Clients can cause any
+    /// number of them, which must not use up the log space reserved for internal entries.
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
     pub const OUTBOX_ACK: Kind = Kind(0x8005);
@@ -62,15 +62,16 @@ pub mod kind {
     /// Evicts the cache entries that the leader chose. Payload: u64 applied index of the leader, then for each cache entry u64 version, u16
     /// key length, key.
     pub const EVICT: Kind = Kind(0x8007);
-    /// Moves cache entries into their namespace's budget. Payload: u64 applied index of the leader, then an
-    /// [`Adoption`](crate::machine::Adoption): u64 version, u16 namespace length, namespace, cache entries as in [`EVICT`].
+    /// Moves existing cache entries from the common memory budget to their namespace's new budget. Payload: u64 applied
+    /// index of the leader, then an [`Adoption`](crate::machine::Adoption): u64 version, u16 namespace length,
+    /// namespace, cache entries as in [`EVICT`].
     pub const ADOPT: Kind = Kind(0x800e);
     /// Sets the memory and disk budgets of the shard's queues: [`QueueRoom`](crate::machine::QueueRoom).
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
     /// Fires a schedule that is due: [`ScheduleTick`](crate::machine::ScheduleTick).
     pub const SCHEDULE_FIRE: Kind = Kind(0x8009);
-    /// Advances the group's expiry clock ([`outage`](crate::outage)) after downtime. Payload: u64 time that the clock
-    /// must at least reach.
+    /// Advances the group's expiry clock, so that TTLs and delays include the time for which the group was down
+    /// ([`outage`](crate::outage)). Payload: u64 time that the clock must at least reach.
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
     pub const PAGE_LOST: Kind = Kind(0x800d);

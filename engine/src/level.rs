@@ -35,9 +35,10 @@
 //! the level with `--level-max` until the new build has proved itself.
 //!
 //! Each kind of request and of entry declares the level that introduced it ([`Kinds`]), and so does each option of a
-//! request's field ([`Request::level`]). A leader proposes a request only once its state has reached that level. Until
-//! then it replies [`Code::LevelTooLow`](wire::Code::LevelTooLow), which explains how to raise it. So a build never
-//! finds an unknown kind in its log, where it would refuse an entry that the other replicas apply.
+//! request's field ([`Request::level`]). A leader proposes a request only once its group has reached that level. Until
+//! then it replies [`Code::LevelTooLow`](wire::Code::LevelTooLow), which explains how to raise the level. So a replica
+//! never finds an unknown kind in its log. If it did, it would refuse an entry that replicas with a newer build apply,
+//! and their states would diverge.
 //!
 //! # Invariants
 //!
@@ -67,8 +68,8 @@ impl Level {
     /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
     /// a fixed time.
     pub const BOUNDED_WORK: Level = Level(3);
-    /// From this level on, the meta group has more voters in a large cluster. A leader of an older build would remove
-    /// the additional ones.
+    /// From this level on, the meta group has more voters in a large cluster. This needs a feature level because a
+    /// leader that runs an older build would remove the additional voters.
     pub const META_VOTERS: Level = Level(3);
 
     /// From this level on, the log records the stickiness period: how long a replica refuses to vote after it hears
@@ -110,8 +111,8 @@ impl Level {
     pub const TOPIC_INCARNATIONS: Level = Level(14);
     /// From this level on, a lock that is unavailable because of its minimum hold time can be released by force.
     pub const MINIMUM_HOLDS: Level = Level(14);
-    /// From this level on, losing a page loses only the messages stored in it, page files have a version, and schedules
-    /// can name a time zone.
+    /// From this level on, losing a queue page (a file of message bodies) loses only the messages stored in it. Also,
+    /// page files have a format version, and schedules can name a time zone.
     pub const PAGE_SALVAGE: Level = Level(14);
     /// From this level on, the meta shard refuses a new node whose id equals a member's modulo `NODE_ID_SPAN`.
     pub const NODE_IDS: Level = Level(14);
@@ -132,7 +133,8 @@ impl Level {
 
     /// From this level on:
     ///
-    /// - A lock that is granted between two polls of its caller is provisional until the caller polls again.
+    /// - If a caller waits for a lock by polling through a gateway, a grant that is made between two polls is
+    ///   provisional: it lapses unless the caller claims it with another poll.
     /// - An acquire with an idempotency key is granted only once, and can be cancelled.
     /// - The state machine refuses an ack or nack of a message that was delivered to another principal.
     pub const PROVISIONAL_GRANTS: Level = Level(19);

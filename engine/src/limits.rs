@@ -12,8 +12,8 @@ pub const UNCOMMITTED_INTERNAL_BYTES_MAX: usize = 1 << 20;
 pub const STAGED_MAX: usize = 4096;
 /// The maximum total size of the requests that wait in a group's leader to be proposed, in bytes.
 pub const STAGED_BYTES_MAX: usize = 4 << 20;
-/// The number of slots beyond `STAGED_MAX` that are reserved for requests that free resources: release, ack, nack,
-/// close.
+/// The number of requests that may wait in a leader beyond `STAGED_MAX`. This extra room is only for requests that free
+/// resources: release, ack, nack, close.
 pub const STAGED_RESERVED: usize = 256;
 /// The bytes of log that a group keeps in memory for followers that lag a little. A follower that lags further gets a
 /// snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
@@ -25,8 +25,8 @@ pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
 pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;
 /// The maximum bytes of entries in one frame from the parent of a split to its child.
 pub const FEED_BYTES_MAX: usize = 2 << 20;
-/// The maximum bytes of entries by which a split's child may lag and still count as ready to take over. The child
-/// applies those entries while writes are paused.
+/// The maximum bytes of log entries by which a split's child shard may lag behind its parent, and still count as ready
+/// to take over its names. The child applies those entries while writes are paused, so this limits the pause.
 pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
 /// The step by which the parent of a split is throttled when its child lags. The parent's write rate halves each time
 /// the log that it keeps for the child grows by this many bytes.
@@ -50,8 +50,8 @@ pub const LEARNER_LAG_ENTRIES_MAX: u64 = 256;
 /// The idle timeout of snapshots, in milliseconds. After this time, a leader drops an unused snapshot, and a follower
 /// abandons a stalled snapshot transfer.
 pub const SNAPSHOT_IDLE_MS_MAX: u64 = 10_000;
-/// The maximum number of rows that one slice of snapshot work visits, restores or frees. Each row costs a few CPU cache
-/// misses.
+/// The maximum number of rows that one slice of snapshot work visits, restores or frees. A slice runs between two event
+/// loop iterations and delays requests, and each row costs a few CPU cache misses.
 pub const SLICE_ROWS_MAX: usize = 128;
 /// The maximum number of bytes that one slice of snapshot work writes or reads. The slice's last row may exceed the
 /// limit.
@@ -73,17 +73,17 @@ pub const CREDIT_BYTES: u32 = 4 << 20;
 pub const NEAR_CACHES_MAX: usize = 4096;
 /// The maximum number of one shard's entries in all near caches together.
 pub const NEAR_CACHE_ENTRIES_TOTAL_MAX: usize = 1 << 20;
-/// The maximum number of one shard's entries in one near cache. They are all dropped in one iteration when the near
-/// cache goes away.
+/// The maximum number of one shard's entries in one near cache. When a near cache goes away, the leader stops tracking
+/// all of its entries in one loop iteration, so this bounds that work.
 pub const NEAR_CACHE_ENTRIES_MAX: usize = 1 << 16;
-/// The time for which a near cache's entries stay valid after its poll, in milliseconds. A dead near cache delays a
-/// write by little more than this.
+/// The time for which a near cache's entries stay valid after it polls the leader for invalidations, in milliseconds.
+/// If a near cache dies, a write to a key that it has cached waits little longer than this.
 pub const NEAR_CACHE_LEASE_MS: u32 = 500;
 /// The period that one `NEAR_CACHE_LEASE` entry covers, in milliseconds. The entry records that near caches may hold
 /// leases until that period ends.
 pub const NEAR_CACHE_HORIZON_MS: u32 = 30_000;
-/// The maximum number of near caches that the log lists as lease holders. If there are more, a new leader waits until
-/// all leases have expired.
+/// The maximum number of near caches that the log lists as lease holders. If there are more, none is listed. A new
+/// leader then does not know which near caches to wait for, and waits until all earlier leases have expired.
 pub const LEASE_HOLDERS_MAX: usize = 2048;
 /// The maximum number of one shard's cache entries that near caches own. Beyond it, a near cache gets no ownership and
 /// sends its writes to the shard.
@@ -118,8 +118,9 @@ pub const SUBSCRIPTIONS_CLIENT_MAX: usize = 16;
 pub const CREDIT_FRAMES_RESERVED: u32 = 64;
 /// The bytes beyond `CREDIT_BYTES` that are reserved for requests that free resources.
 pub const CREDIT_BYTES_RESERVED: u32 = 64 << 10;
-/// The maximum size of the value in a reply that counts as small, in bytes. Small replies are never deferred, because
-/// the connection's credit bounds their total.
+/// The maximum size of the value in a reply that counts as small, in bytes. Small replies are never deferred when a
+/// client's output buffer is full. Flow control limits a connection's outstanding requests, which bounds the total size
+/// of its small replies.
 pub const ANSWER_SMALL_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of an error with its text and detail, in bytes. No reply to an acquire is longer.
 pub const REFUSAL_BYTES_MAX: usize =
@@ -145,8 +146,9 @@ pub const PEER_OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of timers that one log entry fires, in a group whose feature level is below
 /// [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK).
 pub const TIMERS_PER_ENTRY_MAX: usize = 256;
-/// The maximum number of steps that an entry spends on due timers and unfinished work, from feature level 3 on. A step
-/// fires a timer, returns a grant or a message, makes a grant, or ends a wait.
+/// The maximum number of steps that applying one log entry spends on due timers and on work left over from earlier
+/// entries, from feature level 3 on. A step fires a timer, releases a lock, requeues a message, grants a lock, or ends
+/// a wait.
 pub const STEPS_PER_ENTRY_MAX: u32 = 256;
 /// The maximum number of steps that a tick entry spends on due timers and unfinished work. A tick entry does nothing
 /// else.
@@ -157,7 +159,8 @@ pub const STEPS_PER_TIMER_MAX: u32 = 64;
 pub const STEPS_PER_CALL_MAX: u32 = 256;
 /// The maximum number of lock holders that one entry visits in its search for a deadlock cycle.
 pub const CYCLE_VISITS_MAX: u32 = 1024;
-/// The maximum number of unfinished work items that one entry continues, each with an equal share of the entry's steps.
+/// The maximum number of unfinished jobs, such as releasing an ended session's locks, that applying one log entry
+/// continues. Each job gets an equal share of the entry's step budget.
 pub const UNFINISHED_AT_ONCE: usize = 16;
 /// The maximum number of live sessions in one group.
 pub const SESSIONS_MAX: usize = 100_000;
@@ -237,8 +240,9 @@ pub const QUEUES_MAX: usize = 100_000;
 pub const SHARD_PARTITIONS_MAX: usize = 200_000;
 /// The maximum number of topic changes (creating, adding partitions or deleting) that one group coordinates at a time.
 pub const TOPIC_CHANGES_MAX: usize = 256;
-/// The timeout of a topic change, in milliseconds. The change is aborted if it waits this long for a partition's vote
-/// or for its caller's retry.
+/// The timeout for creating, growing or deleting a topic, in milliseconds. Such a change is a two-phase commit: the
+/// partitions vote, and the client's retried call then commits it. The change is aborted if it waits this long for a
+/// vote or for the retry.
 pub const TOPIC_CHANGE_MS_MAX: u32 = 3_000;
 /// The interval at which a partition asks whether it still belongs to its topic, in milliseconds.
 pub const TOPIC_INQUIRY_MS: u32 = 1_000;
@@ -247,8 +251,9 @@ pub const TOPIC_INQUIRY_MS: u32 = 1_000;
 pub const ORPHAN_INQUIRY_MS: u32 = 10_000;
 /// The maximum number of topics and partitions for which one entry sends cross-shard messages.
 pub const TOPICS_PER_ENTRY_MAX: usize = 256;
-/// The maximum number of message groups whose dead letters are checked for migration after a topic gains partitions. A
-/// partition with more groups skips the check, and reports that some group still has to move.
+/// After a topic gains partitions, each partition checks whether it has dead letters of a message group that now
+/// belongs in another partition. This is the maximum number of groups that it checks. With more groups, it assumes that
+/// the answer is yes.
 pub const DEAD_GROUPS_SCANNED_MAX: usize = 4_096;
 /// The maximum total size of one shard's queue messages, including overhead, in bytes. It applies while the shard's
 /// feature level is below [`Level::TOPICS`](crate::level::Level::TOPICS).
@@ -318,15 +323,15 @@ pub const PROBE_BYTES_MAX: usize = 4 << 10;
 pub const CYCLE_MEMBERS_MAX: usize = 32;
 /// The maximum number of probes that one search for a cross-shard deadlock causes.
 pub const CYCLE_PROBES_MAX: u16 = 1024;
-/// The maximum number of one lock's holders that a deadlock search follows. If there are more, the next search follows
-/// others.
+/// The maximum number of one lock's holders whose waits a deadlock search follows. If the lock has more holders, the
+/// next search follows a different subset of them.
 pub const CYCLE_HOLDERS_MAX: usize = 64;
 /// The maximum number of deadlock searches that a leader starts in one iteration.
 pub const CYCLE_SEARCHES_TURN_MAX: usize = 256;
 /// The maximum number of suspected deadlock cycles that await confirmation in a leader.
 pub const CYCLES_UNCONFIRMED_MAX: usize = 256;
-/// The maximum number of lock waits that a leader tracks for cross-shard deadlock detection. Each transaction's waits
-/// are reported to one shard, called its home shard.
+/// The maximum number of reported lock waits that a leader stores for cross-shard deadlock detection. All waits of a
+/// transaction are reported to the same shard's leader, so that a search can look them up there.
 pub const CYCLE_WAITS_MAX: usize = 65_536;
 /// The maximum age of the evidence for a deadlock cycle, in milliseconds. Older evidence is not used to abort a wait.
 pub const CYCLE_AGE_MS_MAX: u32 = 1_000;
@@ -349,8 +354,8 @@ pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;
 /// state is resent less often.
 pub const META_REPEATED_BYTES_PER_SECOND: usize = 8 << 10;
 
-// The output buffer must fit the most that a client can request within its credit, so that such a client is never
-// disconnected.
+// A client's output buffer must fit all the replies that the client can request within its flow-control credit. A
+// client that respects its credit is then never disconnected for a full buffer.
 const _: () = assert!(
     CLIENT_FULL_BYTES
         + ANSWERS_CLIENT_BYTES_MAX
@@ -374,13 +379,13 @@ const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
 const _: () = assert!(LOG_KEPT_BYTES_MAX <= LOG_PINNED_BYTES_MAX);
 const _: () = assert!(VOTERS_MAX + OBSERVERS_MAX < MEMBERS_MAX);
 const _: () = assert!(OUTBOX_MESSAGE_BYTES_MAX <= OUTBOX_BATCH_BYTES_MAX);
-// A topic sends its control messages as soon as half of the outbox is free. So half an outbox must fit one message, of
-// under 1 KiB, for each partition.
+// A topic change sends one control message, of under 1 KiB, to each partition. Before sending them all, it checks only
+// that half of the cross-shard outbox is free. So half an outbox must fit one such message per partition.
 const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= OUTBOX_MESSAGES_MAX / 2);
 const _: () = assert!((wire::limits::PARTITIONS_MAX as usize) << 10 <= OUTBOX_BYTES_MAX / 2);
-// A partition periodically asks whether it still belongs to its topic. If it does not but has messages, its inquiry
-// starts a topic change to add it back, and its next inquiry commits that change. So a topic change must not time out
-// between two inquiries.
+// A partition periodically asks partition 0 whether it still belongs to the topic. If it was removed
+// but has messages, one inquiry starts a topic change that adds it back, and the next inquiry commits the change. So a
+// topic change must not time out between two inquiries.
 const _: () = assert!(2 * TOPIC_INQUIRY_MS < TOPIC_CHANGE_MS_MAX);
 const _: () = assert!(OUTBOX_BATCH_BYTES_MAX + OUTBOX_MESSAGE_BYTES_MAX <= ENTRY_PAYLOAD_BYTES_MAX);
 const _: () =
@@ -398,7 +403,7 @@ const _: () = assert!(ENTRY_PAYLOAD_BYTES_MAX + 1024 < wire::limits::PEER_FRAME_
 const _: () = assert!(RENEWALS_PER_ENTRY_MAX * 16 <= ENTRY_PAYLOAD_BYTES_MAX);
 
 /// The time after the `Welcome` message within which a client must send `LayoutFollow`, to declare that it can reroute
-/// its requests after a shard split.
+/// its requests after a shard split. A client that has not done so by then is listed as unable to follow splits.
 pub const FOLLOWS_WITHIN: crate::time::Duration = crate::time::Duration::from_secs(1);
 /// The maximum number of clients that an engine's status lists as unable to follow a split.
 pub const FIXED_CLIENTS_LISTED_MAX: usize = 64;

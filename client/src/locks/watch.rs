@@ -261,9 +261,9 @@ impl Task for Notices {
             CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
                 if !watch.held.note_loss(&error) && key.1 == LockEvent::Loss {
-                    // This refusal does not mean that the lock is lost, so retry later. A cluster that is too old for
-                    // watches is asked only rarely, but the watch stays so that it reports expiry by the client's
-                    // clock.
+                    // This refusal does not mean that the lock is lost, so poll again later. Use a long delay if the
+                    // cluster is too old to support watches. Even then the watch is useful, because it detects the
+                    // expiry of the session or the lease by the client's clock.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
                     return self.delay(cx.now, key, delay);

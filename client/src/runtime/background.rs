@@ -1,14 +1,13 @@
 //! Background futures, which run without a thread of their own.
 //!
-//! A future that is passed to [`spawn`] is polled by whoever wakes it: usually the thread that has
-//! read a reply or run a timer. If it is woken while it is being polled, the polling thread polls it
-//! again, so a waker never waits.
+//! A future that is passed to [`spawn`] is polled by whoever wakes it: usually the thread that has read a reply or run
+//! a timer. If it is woken while it is being polled, the polling thread polls it again, so a waker never waits.
 //!
 //! # Invariants
 //! - A background future does not block.
-//! - A service holds none of its mutexes while it spawns a future, wakes one or makes a call. Each of these may poll a
-//!   background future on the current thread, and that future may need the same mutex. Making a call does so when it
-//!   completes other calls.
+//! - The lock, queue and cache code holds none of its mutexes while it spawns a future, wakes one or makes a call. Each
+//!   of these actions may poll a background future on the current thread, which would deadlock if that future needed
+//!   the same mutex. Making a call is included because it can complete other calls, which wakes their futures.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};

@@ -133,14 +133,14 @@ impl Config {
         self
     }
 
-    /// Continues a session that another process left open with
-    /// [`Client::detach`](crate::Client::detach), instead of opening a new one.
+    /// Continues a session that another process left open with [`Client::detach`](crate::Client::detach), instead of
+    /// opening a new one.
     ///
-    /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only
-    /// one process at a time may use a session.
+    /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only one process at a
+    /// time may use a session.
     ///
-    /// The client renews the session in a shard only after its first write to that shard. To keep a lock across a
-    /// restart, use [`Lock::resume`](crate::Lock::resume).
+    /// The new client renews the session in a shard only after it has written to that shard, so locks that the earlier
+    /// process acquired can still expire. To keep a lock across a restart, use [`Lock::resume`](crate::Lock::resume).
     #[must_use]
     pub fn resume(mut self, session: [u8; 16]) -> Config {
         self.resume = Some(session);

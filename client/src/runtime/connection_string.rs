@@ -56,8 +56,9 @@ pub struct ConnectionString {
     origin: Origin,
 }
 
-/// The path of the `@FILE` from which a connection string is reloaded. It is cleared when the string's CAs or
-/// credentials are replaced. Equality ignores it.
+/// The path of the `@FILE` from which a connection string is reloaded. Methods such as `with_token` clear it, so that a
+/// reload does not undo their change to the CAs or credentials. All `Origin` values compare equal, so the path does not
+/// affect the equality of connection strings.
 #[derive(Clone, Default)]
 struct Origin(Option<PathBuf>);
 
@@ -200,8 +201,8 @@ impl ConnectionString {
 
     /// Checks that a running client may take its CAs and credentials from `new`.
     fn check_successor(&self, new: &ConnectionString) -> Result<(), &'static str> {
-        // Refuse to drop TLS or the credential. The client would become anonymous, and so have every right on a node
-        // whose security is optional.
+        // Refuse to drop TLS or the credential, because that could increase the client's rights. The client would
+        // become anonymous, and a node on which security is optional gives anonymous clients every right.
         if !new.is_tls || (self.has_credential() && !new.has_credential()) {
             return Err("no longer has TLS or a credential, which a running client never drops");
         }

@@ -29,8 +29,9 @@ pub(crate) struct Grants {
 
 type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
 
-/// Maps a shard to the expiry time and result of the latest permission lookup at its leader. Lookups are per shard, so
-/// that a call depends only on its own shard being available.
+/// The cached lookups of the client's permissions. Maps a shard to the latest lookup at its leader, with the time at
+/// which that lookup expires. Each shard has its own lookup, so that a call to one shard does not fail because another
+/// shard is unavailable.
 #[derive(Default)]
 struct Lookups(BTreeMap<u32, (Moment, Lookup)>);
 
@@ -106,8 +107,8 @@ impl Grants {
     }
 
     fn read(outcome: Outcome) -> Result<Arc<Grants>, Error> {
-        // Treat the client as anonymous if the node's release predates authentication. Such a node can still be reached
-        // over TLS, through a proxy.
+        // `UnknownKind` means that the node's release predates authentication, so treat the client as anonymous. This
+        // can happen even on a TLS connection, if a proxy in front of the node terminates TLS.
         if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             return Ok(Grants::anonymous());
         }

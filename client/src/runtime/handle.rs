@@ -1,8 +1,9 @@
 //! `Handle`, the reference to a client that locks, queues and caches hold. Its methods that make calls are in
 //! `submit.rs`.
 //!
-//! A `Handle` pairs the client's shared state with the session in which to make calls. Only values that the application
-//! holds refer to it, so dropping the last of them stops the client.
+//! A `Handle` pairs the client's shared state with the session in which to make calls. Only objects that the
+//! application holds, such as guards and queues, refer to the `Handle`. Dropping the last of those objects stops the
+//! client.
 
 use super::background::may_block;
 use super::clock::Moment;
@@ -33,8 +34,9 @@ pub(crate) struct Handle {
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// True once an acquire has fallen back to the legacy request, because the cluster's feature level was too low.
-    /// Later acquires then fall back without first waiting for the level to rise.
+    /// True once a lock acquire has fallen back to the legacy lock request, because the cluster's feature level was too
+    /// low for the current one. The first acquire waits for the level to rise before it falls back. This flag lets
+    /// later acquires skip that wait.
     pub has_fallen_back: AtomicBool,
 }
 

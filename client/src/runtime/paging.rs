@@ -23,11 +23,11 @@ pub struct Cursor {
     pub place: u64,
 }
 
-/// The progress of a listing. An item that exists throughout the listing appears once, even if leaders change or shards
-/// split.
+/// The progress of a paged listing across shards. An item that exists throughout the listing appears once, even if
+/// leaders change or shards split.
 ///
 /// Shards are read in ascending order, and the shard count is checked again after each one. A split moves names only to
-/// a new shard with a higher number, so no name is missed.
+/// a new shard with a higher number, which the listing has yet to read, so no name is missed.
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub handle: Arc<Handle>,
@@ -144,8 +144,9 @@ pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
 /// 2. Another client lists shard 0, and hands out a cursor into shard 1.
 /// 3. This client knows only shards 0 and 1, so it would end the listing after shard 1.
 ///
-/// So before it reads its last known shard, this client queries the shard that is next to split. If that shard has
-/// split, its node sends the new layout ahead of the reply.
+/// Shards split in a fixed order. So before it reads its last known shard, this client queries the shard that is next
+/// to split in its own layout, shard 0 in the example. If that shard has already split, its node sends the new layout
+/// ahead of the reply, and the listing goes on to the new shard.
 pub(crate) fn ask_resumed<T: Send + 'static>(
     handle: Arc<Handle>,
     op: Op,

@@ -74,8 +74,8 @@ impl<T> Pending<T> {
         if let Some(Stage::Call { call, .. }) = &self.stage { *call } else { None }
     }
 
-    /// Cancels the call's wait in its shard. The call still gets a reply, which may grant the lock or message that it
-    /// waited for.
+    /// Asks the shard to stop waiting for a lock or a message on this call's behalf. The call still gets a reply, which
+    /// grants the lock or message if that became available before the cancellation arrived.
     pub(crate) fn cancel_wait(&self) {
         if let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage {
             handle.shared().with(|inner, now| inner.core.cancel(now, *call));

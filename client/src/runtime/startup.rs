@@ -50,8 +50,8 @@ fn whoami() -> String {
 }
 
 fn settings(config: &Config, seed: [u8; 16]) -> Settings {
-    // Start a resumed session's sequence numbers at the Unix time in microseconds, which exceeds every number that the
-    // previous process used.
+    // A resumed session must not reuse a call sequence number, or the cluster would take a new call for a retry. Start
+    // at the Unix time in microseconds, which exceeds every number that the previous process used.
     let resume = config.resume.map(|session| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);

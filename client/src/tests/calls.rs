@@ -118,8 +118,8 @@ fn a_refused_write_was_certainly_not_applied() {
     fake.rule(|s| if s.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let error = client.cache().get("k").wait().unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
-    // `Unavailable` leaves the outcome unknown, because a deposed leader also returns it for calls that it had already
-    // begun.
+    // A put that is refused with `Unavailable` must report an unknown outcome. A deposed leader returns that code even
+    // for calls that it had already begun, and those may still be applied.
     fake.rule(|s| if s.kind == CachePut::KIND { refuse(Code::Unavailable) } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
@@ -202,8 +202,8 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
     }
     assert!(fake.seen(CachePut::KIND).last().unwrap().answered_below > 256);
     client.queue("q").push("x").wait().unwrap();
-    // Force a reconnect, so that the pop is resent. It gave up its sequence number to make room for the puts, so it
-    // must now get a new one.
+    // Force a reconnect, so that the pop is resent. The client retired the pop's sequence number so that the session's
+    // window of sequence numbers could advance for the puts. The resent pop must therefore have a new number.
     fake.once(CacheGet::KIND, Act::Close);
     client.cache().get("k").wait().unwrap();
     assert_eq!(pop.wait().unwrap().unwrap().payload, "x");

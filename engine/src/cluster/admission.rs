@@ -1,10 +1,12 @@
-//! Admission of peers: a running member checks each peer's hello against the cluster's member list.
+//! Admission of peers: a running member checks each connecting peer's hello against the cluster's member list.
 //!
-//! A node whose disk was wiped has a new incarnation (the random id of its data directory). It is refused, because it
-//! has forgotten its votes. A member that does not know its cluster yet is sent the announcement, which describes the
-//! cluster. That member was just added, or missed the first announcement.
+//! A peer whose disk was wiped has a new incarnation (the random id of its data directory). It is refused, because it
+//! has forgotten its Raft votes and could vote twice in one term.
 //!
-//! A member with a different engine count is admitted, even if the feature level known to this node requires equal
+//! A listed peer may not know its cluster yet, because it was just added or missed the first announcement (the message
+//! that describes the cluster). It is sent the announcement.
+//!
+//! A listed peer with a different engine count is admitted, even if the feature level known to this node requires equal
 //! counts. The level may have risen while this node was down, and this node can learn that only from a peer that it has
 //! admitted.
 
@@ -87,9 +89,9 @@ impl Identity {
         self.write_hello_to(engine, engine, self.engines, out);
     }
 
-    /// Appends the hello for the link from this node's `engine` to a peer's `peer_engine`. `peer_engines` is the peer's
-    /// assumed engine count. If it differs from this node's count, the header's `shard` and `epoch` fields carry
-    /// `peer_engine` and `peer_engines`.
+    /// Appends to `out` the hello for the link from this node's `engine` to a peer's `peer_engine`. `peer_engines` is
+    /// the number of engines that this node believes the peer to have. If that differs from this node's own count, the
+    /// frame header carries `peer_engine` in its `shard` field and `peer_engines` in its `epoch` field.
     pub fn write_hello_to(
         &self,
         engine: u32,

@@ -1,11 +1,12 @@
 //! Bootstrap: a starting node founds a cluster, joins one, or checks that its peers still belong to its cluster.
 //!
-//! [`Bootstrap`] runs before any engine. Its driver passes it the messages from peers, and performs its
-//! [`BootstrapAction`]s in order.
+//! [`Bootstrap`] runs before any engine. It does no I/O: the caller passes it the messages from peers, and performs
+//! its [`BootstrapAction`]s in order.
 //!
 //! **Founding** (`discovery`):
 //!
-//! 1. Every initial member starts with an empty data directory: no cluster, and a random incarnation.
+//! 1. Every initial member starts with an empty data directory, which has a random id (its *incarnation*) and belongs
+//!    to no cluster.
 //! 2. The member with the lowest id queries the others. Once all have answered that they are empty, it saves a record
 //!    with a new cluster id and each member's incarnation. That write is the commit point.
 //! 3. It then announces the cluster to the others. A member that misses the announcement gets it from any running
@@ -28,7 +29,8 @@
 //! - A node accepts an announcement only while it has no cluster, and only if the announcement lists the node's own
 //!   incarnation.
 //! - A node that has just received a roll call from an existing cluster does not found a cluster.
-//! - A node with a saved [`Halt`] does not start, unless it is empty and `--peers` now names another node.
+//! - A node with a saved [`Halt`] (a reason why it must not serve) does not start, unless it has no cluster and
+//!   `--peers` now names another node.
 //!
 //! Bootstrap does not authenticate nodes: anybody who reaches an empty node's port can found a cluster with it, or halt
 //! it.
@@ -194,8 +196,9 @@ impl Bootstrap {
             is_finished: false,
         };
         if let Some(halt) = halt {
-            // Clear the saved `Halt` only if the node belongs to no cluster and `--peers` now names another node. That
-            // is safe, because the node can no longer found a second cluster on its own.
+            // An earlier run halted this node. It stays halted unless it belongs to no cluster and `--peers` now names
+            // another node. In that case it is safe to start, because a node with peers cannot found a second cluster
+            // on its own.
             if bootstrap.record.has_cluster() || bootstrap.is_lone() {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;

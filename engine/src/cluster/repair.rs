@@ -2,17 +2,19 @@
 //!
 //! An engine's data is trusted as a whole or not at all, because the damage may have destroyed a vote or an
 //! acknowledged entry. So nothing is salvaged from the damaged directory. The engine restarts with an empty directory
-//! and **founds no Raft group**: to the groups it is a node without replicas. Their leaders remove the lost replicas
-//! and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so nothing is removed
-//! from it.
+//! and **does not create its initial Raft groups again**, so it has no replicas. The groups' leaders remove the lost
+//! replicas and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so none of
+//! its replicas is removed.
 //!
 //! [`plan`] gives the steps, and a crash may follow any of them:
 //!
-//! 1. [`RepairStep::SaveRecord`]. After a crash the damage is found again. If the damage has disappeared, the engine
-//!    continues with all its data, since the saved `NodeRecord` only forbids it to found groups.
-//! 2. [`RepairStep::RemoveHighWaterMark`]. This removes the copy of the WAL's high-water mark that is outside the
-//!    engine's directory. After a crash, the copy inside still shows that the directory was written to.
-//! 3. [`RepairStep::MoveAside`]. After a crash there is no directory, and the engine opens an empty one.
+//! 1. [`RepairStep::SaveRecord`]. This saves a `NodeRecord` that forbids the engine to create its initial groups.
+//!    After a crash, the next start finds the damage again and repeats the repair. If the damage was transient, the
+//!    engine continues with all its data.
+//! 2. [`RepairStep::RemoveHighWaterMark`]. The high-water mark, a WAL position that recovery must reach, is stored both
+//!    inside and outside the engine's directory. This removes the outside copy. After a crash, the inside copy still
+//!    shows that the directory was written to, so it is not mistaken for a new one.
+//! 3. [`RepairStep::MoveAside`]. This renames the damaged directory. After a crash, the engine opens an empty one.
 
 use super::NodeRecord;
 use crate::machine::meta::Meta;

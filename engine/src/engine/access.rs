@@ -154,8 +154,8 @@ impl Engine {
         self.close_lapsed(lapsed, effects);
     }
 
-    /// Closes connections whose credential or rights have lapsed. Their sessions are left to expire. Ending a session
-    /// now would release its locks while the client may still be using what they protect.
+    /// Closes connections whose credential or rights are no longer valid. Their sessions are left to expire. Ending a
+    /// session now would release its locks while the client may still be using the resources that the locks protect.
     fn close_lapsed(&mut self, lapsed: Vec<Lapsed>, effects: &mut Effects) {
         for Lapsed { conn, code } in lapsed {
             if let Some(code) = code {

@@ -335,8 +335,9 @@ impl Engine {
                 self.shared.scratch.put_u32(id);
             }
         }
-        // Deny the heartbeat only if the caller owns the session in no shard. Otherwise another principal could block
-        // renewals by opening the same session id in one shard.
+        // Deny the heartbeat only if the session belongs to another principal in some shard, and to the caller in none.
+        // If one such shard were enough, another principal could block the caller's renewals by opening the same
+        // session id there.
         if is_foreign && !is_own {
             return self.shared.responder(effects).deny_foreign(caller);
         }
@@ -544,9 +545,9 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
             open.encode(&mut body);
             return shard.on_write(step, &Proposal { kind, body: &body, ..proposal }, &open.into());
         }
-        // This shard's feature level cannot record session owners yet, so a session opened now would never have one.
-        // Allow that only for the initial admin, the only principal that exists at such a level. Other principals must
-        // retry until the shard reaches the cluster's level.
+        // This shard's feature level cannot record which principal owns a session, so a session opened now would never
+        // have an owner. Allow that only for the initial admin, the only principal while the whole cluster is at such a
+        // level. If another principal exists, the cluster's level has risen, so it retries until this shard catches up.
         if sender.principal != PrincipalId::ADMIN {
             return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
         }

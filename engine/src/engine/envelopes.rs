@@ -1,14 +1,17 @@
-//! Routes envelopes: frames from the leader of one group to the leader of another, across engines and nodes.
+//! Routes envelopes: frames from the leader of one Raft group to the leader of another, across engines and nodes. They
+//! carry cross-shard messages, deadlock probes and the coordination of splits.
 //!
 //! 1. A leader queues a frame that names the destination group ([`Envelopes`](crate::shard::envelopes::Envelopes)).
 //! 2. If that group belongs to another engine, the frame goes to that engine on this node
 //!    ([`Input::Across`](super::Input)).
 //! 3. The group's engine delivers the frame to its replica if that is the leader, and otherwise forwards it to the
 //!    known leader's node.
-//! 4. An envelope from another node is never forwarded.
+//! 4. An envelope from another node is never forwarded, so it cannot loop.
 //!
-//! Delivery is best effort: an undeliverable envelope is dropped. So an envelope takes at most three hops and cannot
-//! loop. The frames of a split's feed take the same route up to step 2, and end at this node's replica.
+//! Delivery is best effort: an undeliverable envelope is dropped.
+//!
+//! The frames that copy a splitting shard's data to its child shard (`is_feed`) also take steps 1 and 2. They are then
+//! delivered to this node's replica, whether or not it is the leader.
 
 use super::Engine;
 use super::splits::is_feed;
@@ -56,7 +59,8 @@ impl Engine {
         }
     }
 
-    /// Delivers or forwards a cross-shard message that was sent on this node to one of this engine's Raft groups.
+    /// Handles a cross-shard message that originated on this node, and whose destination group belongs to this engine.
+    /// Delivers it to the local replica, or forwards it to the node that leads the group.
     #[cold]
     pub(super) fn on_across(
         &mut self,

@@ -67,8 +67,8 @@ impl Engine {
     }
 }
 
-/// A group's placement. A group that the meta shard's state does not list yet is placed like the initial shard that it
-/// descends from.
+/// Returns the nodes on which `group` should have replicas. A shard that a split has created may not be in `placement`
+/// yet. It is then placed like the initial shard that it descends from.
 pub(super) fn wanted_for(placement: &[Replicas], bootstrap_shards: u32, group: usize) -> &Replicas {
     placement.get(group).unwrap_or_else(|| &placement[(group - 1) % bootstrap_shards as usize + 1])
 }

@@ -82,8 +82,8 @@ impl Engine {
         self.shards.touch(at).write_to_outbox(step, to, message)
     }
 
-    /// Sends a probe from a group that this engine leads. Probes are neither logged nor retried. Returns false if the
-    /// probe was not sent.
+    /// Sends a probe to the leader of `to` from the group `from`, which this engine must lead. A probe is a best-effort
+    /// message between leaders, which is neither written to the log nor retried. Returns false if it was not sent.
     pub fn probe(
         &mut self,
         now: Time,

@@ -9,12 +9,12 @@
 //!    only in s.
 //! 3. If s now confirmed C's session, C would rely on L while its session expires in s + N.
 //!
-//! So a session that existed during a split is confirmed only on connections that follow splits, however new the
-//! connection is.
+//! So a session that existed during a split is confirmed only on connections that follow splits. This applies even to
+//! connections that were opened after the split.
 //!
-//! An outdated client's requests that name no lock, queue or key are refused too, because a listing, a watch or a
-//! policy would silently cover only half of the names. The epoch in the request's header shows which shard count the
-//! client assumes.
+//! A client that assumes an outdated shard count is also refused requests that name no lock, queue or key, such as a
+//! listing, a watch or a policy. It would send them only to the shards that it knows, and silently miss the names that
+//! have moved. The epoch in the request's header shows which shard count the client assumes (see `Engine::epoch`).
 
 use super::Engine;
 use crate::effects::Effects;
@@ -26,8 +26,9 @@ use wire::message::{SessionRequest, ShardLayout};
 use wire::{Code, Header, Request};
 
 impl Engine {
-    /// The placement epoch. It rises whenever the cluster's nodes change, and by `EPOCH_STRIDE` with each doubling of
-    /// the shards.
+    /// Returns the placement epoch, a version number of the topology that clients repeat in their requests. It rises
+    /// whenever the cluster's nodes change. It also rises by `EPOCH_STRIDE` each time the shard count doubles, so a
+    /// request's epoch shows how many shards its client assumes.
     pub(super) fn epoch(&self) -> u64 {
         let doublings = (self.shared.layout.base() / self.shared.bootstrap_shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE

@@ -1,8 +1,9 @@
 //! This engine's copy of the member list, and the peer messages that are not part of Raft.
 //!
-//! The meta group's state is authoritative. An engine that applies it passes it to the other nodes and to the other
-//! engines of its own node, and the copy with the higher epoch wins. The state determines the placement, which each
-//! group's leader carries out ([`moves`](crate::shard::moves)).
+//! The authoritative member list is in the meta group's state. An engine that applies a change to that state sends the
+//! new state to the other nodes, and to the other engines of its own node. A receiver keeps the copy with the higher
+//! epoch (version number). The state also determines which nodes should have each group's replicas, and each group's
+//! leader moves replicas to match ([`moves`](crate::shard::moves)).
 //!
 //! A leader announces itself to the nodes without a replica of its group ([`Leads`]), so that they can redirect
 //! clients.
@@ -54,8 +55,8 @@ impl Engine {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
                 if self.should_offload_clients(now) {
-                    // This engine has no free client slots, so its leaders should move to a peer. Resume all shards,
-                    // because a suspended shard does not transfer its leadership.
+                    // This engine can accept no more client connections, so it should hand the leadership of its groups
+                    // to peers. Wake all shards, because one that is suspended as idle would not start that transfer.
                     self.shards.touch_all().for_each(|_| {});
                 }
             }
@@ -197,8 +198,8 @@ impl Engine {
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-        // Clear `is_balanced`, so that `check_liveness` checks the placement again. Keep it only if the state advanced
-        // by exactly one change, and that change was to the access policy.
+        // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only if the sole change
+        // (the epoch rose by 1) was to the access policy, which does not affect placement.
         self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
@@ -222,8 +223,9 @@ impl Engine {
         effects.nodes = Some(bytes);
     }
 
-    /// True if this engine relays a new meta state to its peers. In a small cluster every engine does, which bypasses
-    /// broken links. In a large one that traffic would be quadratic, so only the replicas of the meta shard do.
+    /// True if this engine forwards a new state of the meta shard to its peers. In a small cluster every engine does,
+    /// so the state reaches a node even if one of its links is broken. In a large cluster that would take a quadratic
+    /// number of messages, so only engines with a replica of the meta shard do.
     fn relays_nodes(&self) -> bool {
         self.shared.peers.linked.len() < RELAYING_NODES_MAX
             || self.position_of(GroupId::META).is_some()
@@ -262,9 +264,9 @@ impl Engine {
     /// True if this engine learns a group's leader from a local replica. `on_link_down` does not forget the leader of
     /// such a group.
     ///
-    /// A split's child that is still copying its parent counts only while it knows a leader. It must count then,
-    /// because a replica reports each leader only once: if this node's other engines were told to forget that leader,
-    /// they would not learn it again.
+    /// For a split's new shard whose replica is still copying the parent, this is true only while that replica knows a
+    /// leader. If it were false then, `on_link_down` would tell this node's other engines to forget the leader. They
+    /// would not learn it again, because a replica reports each leader only once.
     fn has_informed_replica(&self, group: GroupId) -> bool {
         let shard = self.position_of(group).map(|at| &self.shards[at]);
         shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())

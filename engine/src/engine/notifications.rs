@@ -2,16 +2,19 @@
 //!
 //! # How it works
 //!
-//! A client subscribes once ([`Watch`]). Its [`Subscription`] records the last change that was sent, and the
-//! notifications that the client has not acknowledged. While it has credit, it gets the rows that have changed since.
-//! Changes made while it has none are coalesced, so a slow reader causes no backlog. A reader that acknowledges nothing
-//! for [`NOTIFICATION_READ_MS_MAX`] loses its subscription, and can resume from its cursor.
+//! A client subscribes once ([`Watch`]), with a *credit*: a limit on the notifications that it has not acknowledged.
+//! Its [`Subscription`] records those notifications, and the last change that was sent. While credit remains, the
+//! client gets the topology rows that have changed since its last notification. Otherwise changes are coalesced, so a
+//! slow client causes no backlog.
+//!
+//! Each notification has a *cursor*, which identifies its last change. A client that acknowledges nothing for
+//! [`NOTIFICATION_READ_MS_MAX`] loses its subscription, and can subscribe again from its last cursor.
 //!
 //! While there are subscribers, the engine compares its topology with the previous one every [`POLL_EVERY`].
 //!
 //! # Invariants
 //!
-//! - A subscription's cursors rise. A cursor from another run of the engine gets the whole topology.
+//! - A subscription's cursors rise. A client whose cursor predates the engine's last start gets the whole topology.
 //! - After reading a notification, a client has the topology that the engine had when sending it.
 //! - The unacknowledged notifications never exceed the subscription's credit.
 //!

@@ -219,8 +219,9 @@ fn shard(
         placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
     let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, (index, term));
-    // If a split created this group and the replica is not a member yet, let it copy the start of its log from the
-    // parent shard's local replica. That is allowed even if a leader has asked this replica to join.
+    // `parent` is set if a split created this group and the replica is not yet a member of it. The replica then copies
+    // the start of its log from the parent shard's replica on this node. It may do so even if it was created by a
+    // `Join` from the group's leader, and not by the split.
     parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
     Ok(shard)
 }

@@ -101,8 +101,8 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
         return Err(format!("{} needs feature level {}", Verb::ScriptRun, Level::REDIS));
     }
     if new.version != old.version {
-        // Return `Ok` despite the version mismatch, so that the write is proposed. The state machine decides whether
-        // the write is a retry or a conflict.
+        // Return `Ok` despite the version mismatch, so that the write is proposed. It may be a retry of a write that
+        // has already raised the version. The state machine tells such a retry from a conflict.
         return Ok(format!("version {}, but the policy is at {}", new.version, old.version));
     }
     if !new.may_follow(old) {

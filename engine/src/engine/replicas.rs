@@ -23,8 +23,8 @@ use alloc::vec::Vec;
 pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
-    /// The WAL position of the removal record, and the index of the snapshot to delete. `None` until the record is
-    /// appended.
+    /// The WAL position of the record that marks the replica as removed, and the index of the replica's snapshot, which
+    /// is deleted once that record is durable. `None` until the record is appended.
     gone: Option<(Position, Option<Index>)>,
     /// The page files to delete.
     pages: Vec<u64>,

@@ -22,8 +22,8 @@ const QUIET_AFTER: Duration = Duration::from_millis(500);
 struct Schedule {
     /// The time by which the engine must next process the shard. The `touch` methods set it to [`Time::ZERO`].
     due: Time,
-    /// True if the shard may be waiting for a WAL sync. The `touch` methods set this conservatively, until the engine
-    /// next processes the shard.
+    /// True if the shard may be waiting for a WAL sync. The `touch` methods always set this, because their caller may
+    /// append to the WAL. `reschedule` then replaces it with the exact value.
     awaits_sync: bool,
     /// True if the shard is a leader with a learner that is catching up.
     has_catch_up: bool,

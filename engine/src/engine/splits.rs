@@ -117,8 +117,9 @@ impl Engine {
         self.with_shard(now, child, effects, |it, _| it.replica.begin_forming(parent));
     }
 
-    /// Generates an incarnation that no replica has had, by hashing inputs that never repeat. The seed differs at each
-    /// start. Within one run the WAL position differs, because removing the group's previous replica appends a record.
+    /// Generates a unique incarnation (id) for a new replica of `group`, by hashing inputs that never repeat.
+    /// `config.seed` differs at each start of the engine. Two replicas created without a restart in between have
+    /// different WAL positions, because removing the first one appends a record.
     fn draw_incarnation(&self, now: Time, group: GroupId) -> Incarnation {
         let mut parts = Vec::new();
         parts.put_u32(group.0);
@@ -134,8 +135,8 @@ impl Engine {
     }
 }
 
-/// True for the frame kinds that copy a splitting shard's data to its child shard on the same node. Peers also send
-/// `PageAsk` and `PageGive`, so use this only for frames from this node.
+/// True for the frame kinds that copy a splitting shard's data to its child shard on the same node. Use this only for
+/// frames from this node: other nodes also send `PageAsk` and `PageGive`, outside any split.
 pub(super) fn is_feed(kind: Kind) -> bool {
     let feed = [FeedOffer::KIND, FeedAsk::KIND, FeedPiece::KIND, FeedEntries::KIND];
     feed.contains(&kind) || kind == PageAsk::KIND || kind == PageGive::KIND

@@ -153,12 +153,11 @@ impl Lock {
         self
     }
 
-    /// Sets a minimum hold time of up to 30 days. The lock stays closed for this long after the
-    /// grant, even if it is released earlier or its holder crashes. Use it for a job that must run
-    /// at most once per period. It requires exclusive mode.
+    /// Sets a minimum hold time of up to 30 days. The lock is not granted again for this long after the grant, even if
+    /// it is released earlier or its holder crashes. Use it for a job that must run at most once per period. It
+    /// requires exclusive mode.
     ///
-    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::Locks::reopen)
-    /// ends the period early.
+    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::Locks::reopen) ends the period early.
     pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
         self.hold_min = hold_min;
         self
@@ -263,15 +262,13 @@ impl Lock {
         })
     }
 
-    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a
-    /// restart. `token` comes from [`LockGuard::resume_token`]. The new guard has a new fencing
-    /// token, and calls that use the old one fail with the code `Taken`. Of this builder's options,
-    /// only the lease, the note and the transaction apply.
+    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a restart. `token` comes from
+    /// [`LockGuard::resume_token`]. The new guard has a new fencing token, and calls that use the old one fail with the
+    /// code `Taken`. Of this builder's options, only the lease, the note and the transaction apply.
     ///
-    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if that
-    /// session no longer holds the lock. In that case, acquire the lock normally. Do the same after
-    /// a missed deadline: if the takeover is applied later, the lock is released to the next
-    /// waiter.
+    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if the earlier session no longer
+    /// holds the lock. In that case, or if this call misses its deadline, acquire the lock normally. If the cluster
+    /// applies the takeover after the deadline, the client releases the lock to the next waiter.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, lease, .. } = self;
         let subject = || format!("resume lock \"{}\"", name.readable());
@@ -345,8 +342,8 @@ pub struct LockGuard {
     release_op: Option<Op>,
     /// The guards of the owning [`Transaction`], including this one.
     grants: Option<Arc<Grants>>,
-    /// The id of this guard's upgrade or downgrade in flight, so that a release on drop is sent after it. It is tracked
-    /// only if other guards can share the grant.
+    /// The call id of this guard's upgrade or downgrade in flight. If the guard is dropped, its release is sent after
+    /// that call. The id is tracked only in a transaction, where other guards can share the grant.
     converting: Option<Arc<OnceLock<CallId>>>,
     /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after the release is
     /// sent.
@@ -533,8 +530,8 @@ impl LockGuard {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
-            // If the fencing token has changed, this is a new grant, so replace the guard's state and release request.
-            // Otherwise `undo` is `None`, and the guard keeps both, along with its watchers.
+            // `answer.undo` is set if the fencing token has changed, and has the request that releases the new grant.
+            // In that case, replace `held` and `release_op`. Otherwise they stay valid, as do the guard's watchers.
             if let Some((release_op, _)) = answer.undo {
                 let Held { name, session_lease, .. } = &*self.held;
                 let held =
@@ -555,12 +552,12 @@ impl LockGuard {
         pending
     }
 
-    /// Releases the lock. Success means that it was held until now. Otherwise the error is
-    /// [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`, `StaleFence` or
-    /// `Taken`. The last includes the reason for the revocation.
+    /// Releases the lock. Success means that it was held until now. If the lock was lost earlier, the error is
+    /// [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`, `StaleFence` or `Taken`. A `Taken`
+    /// error includes the reason why the lock was revoked.
     ///
-    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
-    /// retrying for as long as its session lasts.
+    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps retrying for as long as its
+    /// session lasts.
     pub fn release(mut self) -> Pending<()> {
         let op = self.release_op.take().expect("a guard is released once");
         let bound = Some(self.held.session_lease.session_state.id);
@@ -677,10 +674,11 @@ impl Drop for LockGuard {
         else {
             return;
         };
-        // The release must not overtake an abandoned conversion:
-        // 1. Guards A and B share a grant. A's conversion is lost with its connection.
+        // If this guard has an upgrade or downgrade in flight, send the release after it. Otherwise this could happen:
+        // 1. Guards A and B share a grant. A's upgrade request is lost with its connection, and A is dropped.
         // 2. A's release arrives, and only B holds the grant.
-        // 3. The conversion is resent. It converts B's grant, and its new fence is released.
+        // 3. The upgrade is resent, and converts B's grant.
+        // 4. Nobody awaits the upgrade, so the client releases the converted grant, and B loses the lock.
         match self.converting.as_ref().and_then(|call| call.get()) {
             Some(call) => self.handle.send_release_after(*call, release_op, session.id),
             None => self.handle.send_release(release_op, session.id),

@@ -1,8 +1,8 @@
-//! The explanation of why a lock is unavailable: its holders and the locks that they wait for,
-//! across all shards.
+//! The explanation of why a lock is unavailable: its holders and the locks that they wait for, across all shards.
 //!
-//! Each lock is read separately, and state can change between reads. A cycle is therefore read a
-//! second time. If all its grants and waits still exist, they all existed at one instant.
+//! Each lock is read separately, and locks can change between reads, so the search can find a cycle of waits that never
+//! existed. It therefore reads the locks of a cycle a second time. If all of the cycle's grants and waits still exist,
+//! they all existed at one instant between the two passes.
 
 use super::{Deadlock, Listed, LockInfo, Locks, Party};
 use crate::runtime::error::Error;
@@ -15,8 +15,8 @@ use wire::Detail;
 const LOCKS_MAX: usize = 32;
 /// The maximum number of holders per lock whose own waits the search follows.
 const HOLDERS_MAX: usize = 8;
-/// If a holder's transaction is not waiting, the search follows the waits of the same client's other transactions
-/// instead. This is the maximum number of those waits.
+/// The maximum number of waits per holder that the search follows in other transactions of the holder's client. It
+/// follows them only if the transaction that holds the lock is not itself waiting.
 const OTHER_WAITS_MAX: usize = 4;
 
 /// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait

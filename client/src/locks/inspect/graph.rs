@@ -53,9 +53,9 @@ impl Locks {
 }
 
 impl Graph {
-    /// Merges each client's transactions into one party. The cluster does not break a cycle between clients, because
-    /// another thread in one of those clients may still make progress. If no thread does, the cycle lasts until a wait
-    /// times out.
+    /// Merges each client's transactions into one party. This can reveal a cycle that exists only between clients, and
+    /// not between transactions. The cluster does not break such a cycle, because another thread in one of those
+    /// clients may still release its lock. If no thread does, the cycle lasts until a wait times out.
     #[must_use]
     pub fn by_client(mut self) -> Graph {
         let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
@@ -137,8 +137,8 @@ impl Graph {
     }
 }
 
-/// Appends the waiters that `seen` lacks to its wait queue. `seen` comes from `Locks::show`, which returns only the
-/// first waiters. `listed` has the same lock's waiters from `Locks::list`.
+/// Completes the wait queue in `seen` with the later waiters in `listed`. `seen` comes from `Locks::show`, which
+/// returns only the first waiters. `listed` has the same lock's waiters from `Locks::list`.
 fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     let last = seen.line.last().map_or(0, |last| last.number);
     listed.retain(|party| party.number > last);

@@ -128,8 +128,8 @@ impl Locks {
         })
     }
 
-    /// Reads recently broken deadlocks, each from the shard in which a request was refused. Returns
-    /// one concurrent call per shard.
+    /// Reads recently broken deadlocks. A deadlock is broken by refusing one waiting request, and is recorded in that
+    /// request's shard. Returns one concurrent call per shard.
     pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
         self.read_all_histories(HistoryReport::Deadlocks, |rows| {
             let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };

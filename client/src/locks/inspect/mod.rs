@@ -82,8 +82,8 @@ pub struct Listed {
     pub holders: u32,
     /// The number of waiters.
     pub waiters: u32,
-    /// The oldest holder or, in a listing of waits, the waiter. Owner 0 means that the lock has no
-    /// holder; see [`Listed::closed`].
+    /// The lock's oldest holder or, in a listing of waits, the waiter. If `party.owner` is 0, the lock has no holder
+    /// and is listed because its minimum hold time has not ended; see [`Listed::closed`].
     pub party: Party,
 }
 

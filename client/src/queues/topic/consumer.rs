@@ -66,9 +66,9 @@ impl Topic {
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// Like `pop`, but receives up to `most` messages or 1 MiB. It waits only for the first.
+    /// Like `pop`, but receives a batch of up to `most` messages or 1 MiB. It waits only for the first message.
     ///
-    /// With the default `side`, `fill` and `overflow`, it takes the most urgent messages of all
+    /// If `how` has the default `side`, `fill` and `overflow`, the batch has the most urgent messages of all
     /// partitions. Otherwise the batch comes from one partition.
     pub fn pop_batch(
         &self,

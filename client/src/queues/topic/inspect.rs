@@ -62,8 +62,8 @@ impl Topics {
         Operation::new(list(vec![pages], usize::MAX))
     }
 
-    /// Like `list`, but reads only `shards`, and stops after the page that brings the number of
-    /// partitions to `partitions_max`. A topic's totals cover only the partitions that were found.
+    /// Like `list`, but reads only `shards`, and requests no further page once it has found at least `partitions_max`
+    /// partitions. A topic's totals cover only the partitions that were found.
     pub fn list_some(
         &self,
         prefix: impl Into<Vec<u8>>,
@@ -160,8 +160,8 @@ impl Topic {
         self.shares(QueueReport::Priorities, |tally| tally.number)
     }
 
-    /// Counts the messages in flight by consumer, identified by its session's owner number. Large
-    /// counts take several reads, so they are not a snapshot.
+    /// Counts the messages in flight for each consumer. The map's key is the owner number of the consumer's session.
+    /// Counting many messages takes several reads, so the result is not a snapshot.
     pub fn consumers(&self) -> Operation<BTreeMap<u64, Breakdown>> {
         self.shares(QueueReport::Consumers, |tally| tally.number)
     }
@@ -218,8 +218,8 @@ impl Topic {
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
-                    // For a group, replace the count instead of adding to it. A group that emptied and refilled between
-                    // two page reads is reported twice.
+                    // For a message group, replace the count instead of adding to it. A group that emptied and refilled
+                    // between two page reads appears on both pages, and adding would count its old messages too.
                     let before = if shown == QueueReport::Groups { 0 } else { share.messages };
                     share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
@@ -230,9 +230,9 @@ impl Topic {
         })
     }
 
-    /// Reads the pages that follow `first` in a partition's report by priority, consumer or group, and returns all
-    /// pages. After a leader change the report starts over, marked by a `Tally::NONE` row, and the earlier pages are
-    /// discarded.
+    /// Returns all pages of a partition's message counts by priority, consumer or group, given the `first` page. After
+    /// a leader change, the new leader starts the report over and marks the restart with a `Tally::NONE` row. The pages
+    /// read before that row are discarded.
     async fn tallies(
         &self,
         partition: u32,

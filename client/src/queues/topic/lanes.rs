@@ -47,8 +47,9 @@ pub(super) struct Lanes {
     reconcile_at: Moment,
     /// The last policy version that needed no reconciliation.
     reconciled: u64,
-    /// The deadline of the application's most recent receive. `poll` compares it with the current deadline to detect
-    /// the start of a new receive. A reply that is found at that point arrived at an unknown time, and may be outdated.
+    /// The deadline of the application's most recent receive. If `poll` is given a different deadline, a new receive
+    /// has started. Lanes are not polled between receives, so a reply found then may have arrived long ago, and does
+    /// not prove that its partition is still empty.
     polled_until: Moment,
     alarm: Option<(Moment, Sleep)>,
     pub last_error: Option<Error>,
@@ -69,14 +70,14 @@ enum ReceiveKind {
     /// A receive request that returns at once, with up to the lane's share of the prefetch limit. The application is
     /// not told that the topic is empty while a probe is unanswered.
     Probe,
-    /// A receive request that waits for messages, up to the lane's share of the prefetch limit. `empty_at` is the time
-    /// at which the previous reply reported the partition empty. It is `None` if there was no such report, or if the
-    /// report's arrival time is unknown.
+    /// A receive request that waits for messages, and takes at most this partition's share of the prefetch limit.
+    /// `empty_at` is the time at which the lane's previous reply reported the partition empty. It is `None` if that
+    /// reply did not report this, or if it arrived at an unknown time between two receives of the application.
     LongPoll { empty_at: Option<Moment> },
     /// A `LongPoll` that was cancelled at the given time. It may still return messages.
     Cancelled(Moment),
-    /// A receive of up to `most` messages for the waiting application. Other lanes wait for its reply, but not beyond
-    /// `until`.
+    /// A receive request for up to `most` messages, which go straight to the waiting application. No other lane
+    /// delivers or takes messages until the reply arrives or the time `until` passes.
     Take { most: usize, until: Moment },
 }
 
@@ -236,9 +237,9 @@ impl Lanes {
         was_waiting: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        // A receive can return empty only while no probe is in flight, so overlapping retries could block it forever.
-        // Therefore stay in backoff if it ends after the receive's deadline. Exception: keep probing while any
-        // partition is unreachable.
+        // Do not probe if the backoff ends after the deadline of the application's receive. That receive can return
+        // empty only while no probe is in flight, so failing lanes that probe in turn could block it forever. While a
+        // partition is unreachable, the receive cannot return empty anyway, so probing continues.
         if matches!(self.lanes[at], Lane::Backoff(until) if until > self.polled_until)
             && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
         {

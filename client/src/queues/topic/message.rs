@@ -163,9 +163,9 @@ impl Received {
         self.topic.handle.owner().unwrap_or(self.session_lease.session_state.id)
     }
 
-    /// Returns how much longer the receiving session is certain to last if no further heartbeat is
-    /// confirmed. At zero, another consumer may have the message even if its visibility timeout has
-    /// not expired, because a session that ends in one shard is closed in all.
+    /// Returns how much longer the session that received this message is certain to last if no further heartbeat is
+    /// confirmed. At zero the session may have ended, which returns its messages to their queues in all shards. Another
+    /// consumer may then have this message, even if its visibility timeout has not expired.
     pub fn session_remaining(&self) -> Duration {
         let now = Moment::now();
         if self.session_lease.lost(now).is_some() {

@@ -167,8 +167,8 @@ fn unreadable() -> Error {
     Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
 }
 
-/// Reports a failure after partial success as an unknown outcome, because any other error would mean that nothing was
-/// applied.
+/// Wraps `error` in `Error::OutcomeUnknown`, for an operation that failed after the steps described by `done` had
+/// succeeded. Any other kind of error would tell the caller that nothing was applied.
 fn partly(subject: String, done: &str, error: &Error) -> Error {
     Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
 }

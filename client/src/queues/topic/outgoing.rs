@@ -103,9 +103,9 @@ impl Outgoing {
         self
     }
 
-    /// Sets the deduplication id. Within the policy's `dedup_ms`, another message with this id and
-    /// group is not queued. Use each id with only one group, because a partition's groups share
-    /// their ids.
+    /// Sets the deduplication id. Within the policy's `dedup_ms`, another message with this id and group is not queued.
+    /// Use each id with only one group: ids are compared per partition, so a message of another group would count as a
+    /// duplicate if both groups are in the same partition.
     pub fn dedup(mut self, id: impl Into<Vec<u8>>) -> Self {
         self.dedup = id.into();
         self

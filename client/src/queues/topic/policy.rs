@@ -43,8 +43,8 @@ pub(super) struct TopicCache {
     lookups: [Weak<Joint<KnownPolicy>>; 2],
     /// The number of sends so far. It is used to spread keyless messages over the partitions round-robin.
     pub rotation: u64,
-    /// The number of pops so far, used to rotate among partitions. If sends shared this counter, a caller that
-    /// alternates sends and pops would skip every other partition.
+    /// The number of pops so far. It selects the partition that a pop serves first. It is separate from `rotation`,
+    /// because with one shared counter, a caller that alternates sends and pops would skip every other partition.
     pub pops: u64,
 }
 
@@ -117,11 +117,11 @@ impl Topic {
         })
     }
 
-    /// Applies `change` to the policy in all partitions, and returns the new policy. `change` is
-    /// called again after a concurrent update. Changes to the field `settled` are ignored.
+    /// Applies `change` to the policy in all partitions, and returns the new policy. If another client updates the
+    /// policy concurrently, `change` is called again on the updated policy. Changes to the field `settled` are ignored.
     ///
-    /// With [`Topic::without_creating`], a plain queue becomes a topic, and a name without messages
-    /// or consumers fails with the code `TopicUnknown`.
+    /// On a handle from [`Topic::without_creating`], this still turns an existing plain queue into a topic. It fails
+    /// with the code `TopicUnknown` if the name is not a topic and has no messages or consumers.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
@@ -182,8 +182,9 @@ impl Topic {
             all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
             topic.cache().known = None;
-            // Delete the other partitions a second time: below feature level 14, a producer may have recreated one
-            // meanwhile. If that fails, recreate the topic so that the partition's messages stay reachable.
+            // Delete the partitions after 0 a second time: below feature level 14, a producer may have recreated one of
+            // them meanwhile. If this second deletion fails, recreate the topic, so that consumers can still reach the
+            // messages in the remaining partitions.
             let swept = all(later.iter().copied().map(delete)).await;
             if swept.is_err() {
                 topic.recreate(known.policy).await?;
@@ -333,8 +334,8 @@ impl Topic {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
-        // Open the topic again, which recreates it if it was deleted before the partitions adopted the policy.
-        // Otherwise no consumer would read those partitions.
+        // The topic may have been deleted between the read above and the copies. The partitions would then accept
+        // messages that no consumer reads. Calling `open` again recreates the topic in that case.
         self.open().await
     }
 
@@ -374,8 +375,8 @@ impl Topic {
         } else if partition_states.iter().all(|it| !it.has_strays) {
             let policy = Policy { settled: policy.partitions, ..policy };
             let set = self.set(KnownPolicy { version, policy }).await;
-            // This principal may not change the policy. The topic works correctly while its growth is incomplete, so
-            // leave the change to a consumer that has permission.
+            // This client is not allowed to change the policy, so leave `settled` to a consumer that is. The topic
+            // works correctly in the meantime.
             if is_denied(&set) {
                 return Ok(version);
             }
@@ -388,8 +389,8 @@ impl Topic {
     }
 
     /// Copies the policy `known` to a partition. If the client lacks the permission for that, this waits briefly for
-    /// the servers to copy it instead. It then succeeds even if the partition's policy is still outdated, in which case
-    /// callers retry.
+    /// the servers to copy it instead. After that wait it returns `Ok` even if the partition's policy is still
+    /// outdated. The caller finds that out from its next request to the partition, and retries.
     fn adopt(&self, partition: u32, known: KnownPolicy) -> Operation<()> {
         let adopted = self.order(partition, PolicyAction::Adopt, known);
         self.steps(move |topic| async move {

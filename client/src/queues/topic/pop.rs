@@ -1,4 +1,4 @@
-//! A pop: one batch of the most urgent messages of all partitions, without a consumer's state.
+//! A pop: a one-off receive of the most urgent messages across a topic's partitions, without a `Consumer`.
 //!
 //! # How it works
 //! A pop first reads the topic's policy, and each partition's number of deliverable messages per priority. [`plan`]
@@ -7,10 +7,10 @@
 //!
 //! # Invariants
 //! - A receive request that waits takes no message. It only reports that one is ready.
-//! - An empty result is based on a policy that was read during the pop, and on a reply from each partition of that
-//!   policy.
-//! - A *suspect*, a message that may have crashed an earlier consumer, is delivered alone. So a receive request that
-//!   can return one supplies the whole batch.
+//! - A pop returns an empty batch only after it has read the current policy and each partition has replied. A cached
+//!   policy could omit partitions that were added since.
+//! - A *suspect*, a message that may have crashed an earlier consumer, is delivered alone. So if a receive request
+//!   is allowed to return a suspect, its messages are never combined with those of another request.
 //! - Messages that are taken but not returned to the caller are given back, also if the pop is dropped.
 
 use super::pop_plan::{Backlog, Take, plan};
@@ -79,8 +79,8 @@ impl Pop {
             self.wait().await?;
             self.last_error = None;
         }
-        // First try with a time limit, which skips slow partitions. Wait for them without a limit only if the batch is
-        // still empty.
+        // Check all partitions before returning an empty batch. The first attempt skips partitions that do not reply
+        // within `TAKE_TIMEOUT`. If it timed out and found no message, try again without a time limit.
         if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
             self.take_ready(None).await?;
         }
@@ -189,7 +189,7 @@ impl Pop {
     }
 
     /// Adds more messages to a non-empty batch. The visibility timeout of the batch's messages is already running, so
-    /// this takes at most a quarter of that timeout or `TAKE_TIMEOUT`, whichever is longer.
+    /// this function stops after a quarter of that timeout or after `TAKE_TIMEOUT`, whichever is longer.
     async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
         let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
         loop {

@@ -45,9 +45,9 @@ impl Backlog {
 /// Plans the receives that fetch the most urgent messages, up to `most` in total. The first `Take` includes the most
 /// urgent message.
 ///
-/// Among partitions of equal rank, `rotation` selects the first. All of its messages of that rank are taken before the
-/// next partition's, because each receive costs a log write. Successive values of `rotation` serve the partitions
-/// equally.
+/// If several partitions have equally urgent messages, `rotation` selects the partition to start with. The plan takes
+/// all of these messages from one partition before it uses the next, because each additional receive costs a log write.
+/// Successive values of `rotation` serve the partitions equally.
 pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {

@@ -52,8 +52,9 @@ impl Topic {
 
     /// Receives up to `most` messages from a partition.
     ///
-    /// `ahead` marks a prefetch, whose reply excludes any message that must be delivered alone. A successful reply
-    /// without messages signals that a message is ready.
+    /// `ahead` marks a prefetch. A prefetch never returns a message that may have crashed an earlier consumer, because
+    /// such a message must be delivered alone. A successful reply without messages means that a message is ready but
+    /// was not taken.
     pub(super) fn receive(
         &self,
         partition: u32,
@@ -82,11 +83,11 @@ impl Topic {
                 answer.session_lease.clone().expect("a grant has a session lease"),
             );
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
-            // Use the remaining visibility timeout that the reply reports. If the call was retried, it is shorter than
-            // the requested timeout.
+            // Use the remaining visibility timeout that the reply reports, not the requested one. If the call was
+            // retried, the timeout may have been running since an earlier attempt.
             let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
-            // Unless this is a prefetch, treat a very short visibility timeout as `TAKE_TIMEOUT`. Otherwise every
-            // message would be stale before the application could take it.
+            // Messages are given back unless the application takes them within half of `left`. With a very short
+            // visibility timeout it would never get one, so use `TAKE_TIMEOUT` instead, except for a prefetch.
             let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),

@@ -21,8 +21,8 @@ const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 /// A schedule on which the cluster sends a recurring message. Each scheduled time is called a tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
-    /// Five cron fields, a nickname such as `@daily`, or `@every` with an interval such as `5m`. A
-    /// bare number is in milliseconds.
+    /// The times at which the schedule sends a message: five cron fields, a nickname such as `@daily`, or `@every` with
+    /// an interval such as `5m`. An interval without a unit is in milliseconds.
     pub when: String,
     /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes know every offset
     /// change of a named zone. If the cluster's feature level is below 14, the client replaces a name with the zone's
@@ -79,8 +79,8 @@ fn bare_interval(when: &str) -> Option<String> {
     ))
 }
 
-/// Returns a warning for zones such as `UTC+2`, `GMT-5` and `Etc/GMT+2`, whose POSIX sign is the opposite of the usual
-/// one.
+/// Returns a warning for zones such as `UTC+2`, `GMT-5` and `Etc/GMT+2`. POSIX inverts the usual sign, so `UTC+2` means
+/// two hours behind UTC.
 fn inverted_offset(zone: &str) -> Option<String> {
     let upper = zone.to_ascii_uppercase();
     let offset = ["UTC", "GMT", "ETC/GMT"].iter().find_map(|name| upper.strip_prefix(name))?;

@@ -66,11 +66,10 @@ impl Topic {
         Operation::new(async move { sent.await?.pop().expect("each message has a result") })
     }
 
-    /// Sends up to 1,000 messages or 1 MiB, and returns one result per message, because one
-    /// partition may accept its share while another fails. If the call itself fails, nothing was
-    /// sent.
+    /// Sends up to 1,000 messages or 1 MiB. It returns one result per message, because one partition may accept its
+    /// messages while another fails. If the call as a whole returns an error, nothing was sent.
     ///
-    /// Each group keeps its order. Messages without a key all go to the same partition.
+    /// Messages of the same group keep their order. Messages without a key all go to the same partition.
     pub fn send_all<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,
@@ -81,8 +80,9 @@ impl Topic {
     /// Like `send_all`, but idempotent: repeating the call with the same `key` and messages within the policy's
     /// `dedup_ms` queues nothing, and returns the same ids. The key has at most 124 bytes.
     ///
-    /// Each message without a deduplication id gets one derived from the key and the message's position. From feature
-    /// level 15 on, such messages that also have no group go to one partition and keep their order.
+    /// Each message without a deduplication id gets one derived from `key` and the message's position. From feature
+    /// level 15 on, messages that have neither a group nor a deduplication id of their own all go to one partition, and
+    /// keep their order.
     pub fn send_all_once<M: Into<Outgoing>>(
         &self,
         key: impl Into<Vec<u8>>,
@@ -183,12 +183,12 @@ impl Sending {
         }
     }
 
-    /// Returns whether a reply requires routing each message by its own deduplication id instead of the batch key.
-    /// There are two cases:
+    /// Returns whether the reply `receipts` shows that each message must be routed by its own deduplication id, instead
+    /// of by the shared `BatchKey`. There are two cases:
     ///
     /// - The shard is below feature level 15, so it does not support batch keys.
-    /// - The batch's first message is a duplicate. The earlier attempt may have been made below level 15, and so have
-    ///   routed each message by its own id.
+    /// - The batch's first message is a duplicate, so the batch was sent before. If that was below level 15, each
+    ///   message was routed by its own id, and only the partition that received it can detect it as a duplicate.
     fn must_spread(&self, places: &[usize], receipts: &Result<Vec<Receipt>, Error>) -> bool {
         let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
             return false;

@@ -39,7 +39,7 @@ pub(crate) enum OwnedReply {
         rows: Bytes,
     },
     /// Validated rows of a listing or a read. For a listing, `cursor` is the position of the next page. For a read, it
-    /// is the read's watermark.
+    /// is a watermark: a replica that has reached it has applied all writes that preceded the read.
     Rows {
         cursor: u64,
         rows: Bytes,

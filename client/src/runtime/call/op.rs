@@ -69,8 +69,8 @@ impl Op {
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
     }
 
-    /// Rewrites the request for a gateway's caller, so that it carries the owner or idempotency key in `behalf`. A
-    /// request that needs no rewriting is returned unchanged.
+    /// Adds the owner or idempotency key in `behalf` to the request. A gateway, such as the HTTP API, uses this for
+    /// requests that it makes on behalf of its callers. A request that needs neither is returned unchanged.
     pub fn on_behalf(self, behalf: Behalf) -> Op {
         let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
         rewritten.unwrap_or(self)

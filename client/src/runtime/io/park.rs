@@ -31,8 +31,8 @@ enum Awaited {
     Client(Arc<Shared>),
 }
 
-/// Polls the slot for the outcome of one of this client's calls. A thread that blocks on the slot may read the client's
-/// sockets itself.
+/// Polls `slot`, which receives the outcome of a call on the client `shared`. If the call is still pending, this
+/// records the client, so that a thread that blocks on the call can read that client's sockets itself.
 pub(crate) fn poll_slot(slot: &Slot, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
     slot.poll(context, || note_awaited(shared))
 }

@@ -27,8 +27,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// The maximum duration of one sleep of the I/O thread. Sleeps are capped because the poll timeout does not advance
-/// while the host is suspended.
+/// The maximum duration of one sleep of the I/O thread. The poll timeout does not advance while the host is suspended,
+/// so this cap limits how late a timer can fire after a suspend.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 thread_local! {
@@ -324,7 +324,7 @@ impl Shared {
     }
 
     /// Waits until `holds` returns true, for at most `limit`. Does not wait if the calling thread is running a client's
-    /// I/O.
+    /// I/O, because blocking would stall that I/O.
     fn wait_for(&self, limit: Duration, holds: impl Fn(&Progress) -> bool) {
         let limit = if does_io() { Duration::ZERO } else { limit };
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);

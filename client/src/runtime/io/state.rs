@@ -30,10 +30,11 @@ use wire::Header;
 
 /// The main session, which makes the application's calls and holds its locks and messages.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
-/// The separate session for near caches' writes, which holds no locks or messages.
+/// A second session, in which near caches write their buffered changes back to the cluster. It holds no locks or
+/// messages.
 ///
-/// A session can have only a limited number of calls in flight. If write-backs used the main session, one could queue
-/// behind a call that is itself waiting for that write-back.
+/// A session can have only a limited number of calls in flight. If write-backs used the main session, calls that wait
+/// for a write-back could use up that limit, and the write-back could not be sent.
 const BUFFER_SESSION: SessionKey = SessionKey(1);
 /// The number of sessions per client. Each is opened only in the shards where it is used.
 pub(crate) const SESSIONS: u32 = 2;
@@ -437,9 +438,10 @@ impl Inner {
     /// the handle.
     fn shared_lease(&mut self, standing: &SessionLease) -> Arc<SharedLease> {
         if standing.session != self.session_state.id {
-            // The call was not made in the main session, the only one whose lease is tracked here. Return a lease that
-            // never expires. That is safe for a gateway's other sessions: a caller tracks its own session's lifetime,
-            // and a session used only for waiting holds no locks or messages.
+            // Only the main session's lease is tracked here, so for any other session, return a lease that never
+            // expires. This is safe for the extra sessions of a gateway. Either the session belongs to one of the
+            // gateway's callers, which tracks the expiry itself, or it is used only for waiting and holds no locks or
+            // messages.
             return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
         let shared_lease = self.leases.entry(standing.shard);

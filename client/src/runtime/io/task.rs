@@ -1,12 +1,12 @@
-//! Background tasks: state machines of a service that run inside the client's state.
+//! Background tasks: state machines that run inside the client's state, such as the long polls that notify lock guards.
 //!
-//! A task makes calls of its own, and reacts to their outcomes, to time and to the end of the
-//! session, whether or not any future is polled. It runs under the client's mutex, so it must not
-//! block. There is one task per type, created on first use.
+//! A task makes calls of its own, and reacts to their outcomes, to time and to the end of the session, whether or not
+//! any future is polled. It runs under the client's mutex, so it must not block. A client has one instance of each task
+//! type, created on first use.
 //!
 //! # Invariants
-//! - A task is only run through [`Tasks`], which then caches the earliest wake-up time of all tasks. An ordinary call
-//!   reads the cached time, and so runs no task code.
+//! - A task is run only through [`Tasks`], which afterwards caches the earliest wake-up time of all tasks. The cached
+//!   time is therefore always current, and an application's call can read it without running any task's code.
 
 use crate::core::{self, Caller, Core, SessionKey, Submission};
 use crate::runtime::call::{CallRequest, Op, Outcome, Recipient, Slot};

@@ -15,8 +15,8 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error as Refusal, Hello, Welcome};
 use wire::{Header, Kind};
 
-/// A special client name for a hello. It tells the node that the hello only supplies credentials for the peer-protocol
-/// frame that follows. The node sends no welcome for such a hello.
+/// A reserved client name, which `Channel::ask_as_peer` puts in its `Hello`. It tells the node that this `Hello` only
+/// supplies credentials for the peer-protocol frame that follows. The node then sends no `Welcome`.
 const PEER_QUESTION: &str = "reach";
 
 /// A blocking connection to a node.

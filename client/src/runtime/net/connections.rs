@@ -11,7 +11,7 @@
 //!   registered again, which repeats its event.
 //! - A spurious event is harmless. One can come from an earlier socket with the same index.
 //! - With TLS, bytes are encrypted and decrypted as part of the `Write` or `Read`, so also outside
-//!   the mutex. Output that a read causes is sent by the next write.
+//!   the mutex. If a read makes TLS produce a response, the next write sends that response.
 
 use super::handshake;
 use super::inbox::Inbox;

@@ -1,8 +1,8 @@
-//! A connection's receive buffer, and the splitting of it into frames.
+//! A connection's receive buffer, and the code that splits it into frames.
 //!
-//! Frames are decoded in place. A large frame is not copied: its part of the buffer is split off
-//! and lives as long as the values that refer to it. A small frame is copied, so that it does not
-//! keep a whole buffer alive.
+//! Frames are decoded in place. If the caller keeps a value from a large frame, the frame is split off the buffer
+//! without a copy, and lives as long as the value. A value from a small frame is copied, so that it does not keep a
+//! whole buffer alive.
 
 use super::handshake::CLOSED;
 use bytes::{Bytes, BytesMut};

@@ -1,15 +1,16 @@
 //! Waiting for the client's sockets, either on the I/O thread or on a blocked caller's thread.
 //!
-//! All sockets are in one epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread sleeps on
-//! a second instance, which watches the first. A blocked caller that takes over the reading turns that watch off, and
+//! All sockets are in an inner epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread
+//! sleeps on an outer epoll instance, in which the inner one is registered. This registration is called the *watch*. A
+//! blocked caller that takes over the reading turns the watch off, so that replies do not wake the I/O thread, and
 //! turns it on again afterwards. Each change is one system call, and wakes no thread.
 //!
-//! A client with a [`Driver`](crate::Driver) has no I/O thread and no second instance. The
-//! application's event loop watches the first one, and no caller takes over.
+//! A client with a [`Driver`](crate::Driver) has no I/O thread and no outer instance. The application's event loop
+//! polls the inner one, and no caller takes over.
 //!
 //! # Invariants
-//! - The watch is turned on after the `Reader` is released, and turning it on reports sockets that
-//!   are already ready. So no event is lost when the I/O thread finds the `Reader` taken.
+//! - A caller releases the `Reader` before it turns the watch on, and turning it on reports sockets that are already
+//!   ready. So if the I/O thread wakes and finds the `Reader` taken, it is woken again for any socket left unread.
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};

@@ -1,9 +1,10 @@
-//! The choice of plain text or TLS, and the credential that each hello carries.
+//! The choice of plain text or TLS, and the credential that the client sends in each connection's `Hello`.
 //!
 //! # Invariants
-//! - A credential is only ever handed out together with a TLS session.
+//! - A credential is returned only together with a TLS session, so it is never sent in plain text.
 //! - A transport for TLS never falls back to plain text.
-//! - Files are read again for each connection. While one is unusable, its last good content stays in use.
+//! - Certificate and credential files are read again for each connection. While a file is unusable, its last good
+//!   content stays in use.
 
 use super::files::{check_no_pipe, is_pipe};
 use super::secure::{Dialer, Files, Session};
@@ -108,8 +109,8 @@ impl Transport {
         Ok(Some(Secured { session: dialer.connect(address)?, credentials: token.last.clone() }))
     }
 
-    /// If a certificate or credential file could not be reloaded, adds that to a connection's error, because it may be
-    /// the cause.
+    /// If a certificate or credential file could not be reloaded, appends the reason to `error`. The client still uses
+    /// the file's old content, which may be why the connection failed.
     pub(crate) fn explain(&self, error: ConnectionError) -> ConnectionError {
         let Some(why) = self.lock().and_then(|it| it.file_error.clone()) else { return error };
         let note = format!("(the client still uses a file's earlier content: {why})");

@@ -73,8 +73,8 @@ impl Nodes {
     fn drain(&mut self, node: u32, count: usize) -> (Kind, Vec<u8>) {
         match (self.outside.contains(&node), self.drained.contains(&node)) {
             (true, _) => refusal(Code::NodeUnknown, 0, 0),
-            // The node is already draining. Restart the move timer, so that a repeated drain command still finds the
-            // replicas moving, however slowly the test started that command.
+            // The node is already draining, so this is a repeated drain command. Extend `moves_until`, so that the
+            // command sees replicas that are still moving, however long the test took to repeat it.
             (_, true) => {
                 self.moves_until = Some(Instant::now() + MOVE_TIME);
                 done(self.epoch)

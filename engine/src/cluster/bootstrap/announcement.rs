@@ -56,9 +56,9 @@ impl Bootstrap {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
             None if engines == self.record.engines => engines,
-            // The cluster requires equal engine counts, and this node's differs. That happens if the node restarts
-            // after it was added, which reverts it to its own count. Ignore the announcement until the next discovery
-            // round has adopted the cluster's count.
+            // The cluster requires equal engine counts, and this node's differs. That happens if the node adopted the
+            // cluster's count, was added, and then restarted with its own count before it had joined. Ignore the
+            // announcement for now. The node adopts the cluster's count again when it next queries its peers.
             None => return,
         };
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
@@ -73,8 +73,9 @@ impl Bootstrap {
         let own = self.record.clone();
         let mut record =
             NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
-        // Save the member list only on a node that was added later. For an initial member, `repair::may_start_empty`
-        // takes a saved list as proof that it has served before. This node has no WAL yet, so it would refuse to start.
+        // Save the member list only if this node was added after the cluster was founded. On an initial member,
+        // `repair::may_start_empty` takes a saved list as proof that the node has served before and must have a WAL. A
+        // joining node has no WAL yet, so it would refuse to start.
         if !record.is_initial_member() {
             record.nodes = nodes.to_vec();
         }

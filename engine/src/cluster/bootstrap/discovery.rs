@@ -231,9 +231,9 @@ impl Bootstrap {
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
         let cluster = self.config.new_cluster;
         let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
-        // Save the `Origin` before the `NodeRecord`. In the other order, a crash in between would leave the default
-        // `Origin::Explicit` on a cluster that was founded without `--peers`. A roll call could then not halt that
-        // cluster if it was founded by accident.
+        // Save the `Origin` before the `NodeRecord`. A wiped node without `--peers` can found a second cluster by
+        // accident, and a roll call from its old cluster halts it only if its origin is `Implicit`. With the opposite
+        // order, a crash between the two saves would leave the new cluster with the default, `Explicit`.
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));

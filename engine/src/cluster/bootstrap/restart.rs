@@ -44,9 +44,9 @@ impl Bootstrap {
     /// Returns `Halt::Superseded` if a member's address now belongs to a cluster that was restored from this cluster's
     /// backup. The operator has then replaced this cluster, and its old nodes must not revive it.
     ///
-    /// As an exception, returns `None` if a member of this cluster has been connected to a peer since it started. This
-    /// cluster is then alive, and the restore may be a mistake. Halting would leave only the restored cluster, which
-    /// has older data.
+    /// As an exception, returns `None` if another member of this cluster reports `was_linked`: that member has been
+    /// connected to a peer since its own start. This cluster is then still running, and the restore may be a mistake.
+    /// Halting its nodes would leave only the restored cluster, which has older data.
     fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
         let own = self.record.cluster.0;
         let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));

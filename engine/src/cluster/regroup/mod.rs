@@ -1,17 +1,18 @@
 //! Regrouping: a member changes its number of engines while it starts, before any engine runs.
 //!
 //! The engine that hosts a Raft group is computed from the engine count, so most replicas move to another engine. Each
-//! keeps its incarnation, term, vote, snapshot and log. To its group the node has only restarted, so no peer is needed
-//! and a single node can regroup too.
+//! replica keeps its incarnation, term, vote, snapshot and log. The group's other replicas see only a restart, so no
+//! peer is needed and a single node can regroup too.
 //!
-//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones. The driver stages them
-//! beside the old ones, with the snapshots, page files and saved clock readings. Saving the `NodeRecord` that
-//! [`decide`] returned is the commit point.
+//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones. The caller prepares
+//! the new engines' files beside the old ones: WALs, snapshots, queue page files and saved clock readings. Saving the
+//! `NodeRecord` that [`decide`] returned is the commit point.
 //!
 //! # Invariants
 //!
-//! - The old engines' files are only read until the commit point, and are never opened after it.
-//! - No new WAL is empty. An initial member with an empty WAL would found its groups again, without their votes.
+//! - The old engines' files are not modified before the commit point, and are never opened after it.
+//! - No new WAL is empty. An initial member would take an empty WAL for its first start, and create its Raft groups
+//!   again with no record of its earlier votes.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +29,8 @@ use alloc::vec::Vec;
 pub enum Wanted {
     /// `--engines` is set to this number.
     Exactly(u32),
-    /// `--engines` is not set, and the node has this many cores. The engine count grows to match. It never shrinks,
-    /// because engines can share a thread.
+    /// `--engines` is not set, and the node has this many cores. If the node has fewer engines than cores, the engine
+    /// count grows to match. If it has more, the count stays, because several engines can share a thread.
     Cores(u32),
 }
 

@@ -136,8 +136,8 @@ struct Writer {
     batch_bytes_max: usize,
     /// The number of WAL segments that have been written to so far.
     segments: u32,
-    /// The number of bytes of uncommitted entries that this WAL can still take. They are limited because no snapshot
-    /// can free their space (`wal/room.rs`).
+    /// The number of bytes of uncommitted entries that this WAL can still take. A snapshot covers only committed
+    /// entries, so without a limit the WAL could fill with entries whose space cannot be freed (`wal/room.rs`).
     tail_bytes_left: usize,
     /// The commit index of the group that is being copied.
     commit: Index,
@@ -219,8 +219,8 @@ impl Writer {
     /// Writes the collected entries as one record.
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
-        // Check the size with `has_internal_room`, because `self.entries` may include entries that a leader proposed
-        // itself. Those can be larger than a client's.
+        // The WAL must not be full, and the entries must fit. Their size is checked with `has_internal_room`, because
+        // they may include a leader's internal entries, which can be larger than `has_room` allows for a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }

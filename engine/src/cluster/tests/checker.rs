@@ -83,8 +83,8 @@ impl Checker {
     pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
         let (node, peers) = (Some(flags.node), flags.peers.len());
         self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
-        // Stop expecting the node to stay halted if it has no cluster and restarts with other nodes in `--peers`. The
-        // halt's error message recommends that restart.
+        // The checker allows a halted node to run again if it has no cluster and is restarted with other nodes in
+        // `--peers`. That is the remedy that the halt's error message recommends.
         self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
     }
 
@@ -174,11 +174,12 @@ impl Checker {
         }
     }
 
-    /// Checks that a cluster founded by accident stops serving. This is a one-node cluster, founded without `--peers`,
-    /// whose node another cluster still lists. It must stop within `HEARD_WITHIN` once that cluster can reach it.
+    /// Checks that a cluster founded by accident stops serving. Such a cluster has one node, which founded it without
+    /// `--peers` although another cluster still lists that node. The node must stop within `HEARD_WITHIN` once a member
+    /// of the other cluster can reach it.
     ///
-    /// `hosts` has a pair for each host: the members of other clusters that list it as a peer and can reach it, and the
-    /// size of its own cluster if it is serving.
+    /// `hosts` has a pair for each host. The first item is the set of other clusters' members that list the host as a
+    /// peer and can reach it. The second is the size of the host's own cluster, or `None` if the host is not serving.
     pub fn on_step(&mut self, now: Time, hosts: &[(BTreeSet<usize>, Option<usize>)]) {
         for (host, (expected_by, members)) in hosts.iter().enumerate() {
             let since = |by: &usize| (*by, self.expected[host].get(by).copied().unwrap_or(now));

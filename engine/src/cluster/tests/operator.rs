@@ -1,5 +1,5 @@
-//! The scenario of one seed: an operator builds a cluster, faults occur, and the operator repairs it as the errors
-//! advise.
+//! The scenario that the bootstrap simulation runs for each random seed: an operator builds a cluster, faults occur,
+//! and the operator repairs the cluster as the nodes' error messages advise.
 
 use super::checker::Coverage;
 use super::world::{Flags, HOSTS, Process, World, address};
@@ -145,9 +145,9 @@ fn heal(world: &mut World) {
     let initial_members =
         kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.initial_members.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        // Wipe the disk unless it has no cluster and the right node id. Even then, wipe it if it is an initial member
-        // of the surviving cluster. That member could join only with its original `--peers`, which `configure` replaces
-        // below.
+        // Keep the host's disk only if it has no cluster, has the right node id, and is not listed as an initial member
+        // of the surviving cluster. Otherwise wipe it. An initial member could join only with its original `--peers`,
+        // which `configure` replaces below.
         let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
             let is_initial_member =
                 initial_members.iter().any(|it| it.incarnation == record.incarnation);

@@ -1,10 +1,14 @@
 //! Redirects a replica move whose target node is down, so that the move does not wait for that node.
 //!
-//! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta leader, about once a second.
-//! 2. If the meta leader has not reached that node for twice `balance_after` either, it proposes META_REDIRECT.
-//! 3. Once it reaches all voting nodes again, it proposes META_REBALANCE, which restores the spread over zones and the loads.
+//! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta leader, about once a
+//!    second.
+//! 2. If the meta leader has also been unable to reach that node for twice `balance_after`, it proposes
+//!    `META_REDIRECT`, which selects another target.
+//! 3. Once the meta leader reaches all voting nodes again, it proposes `META_REBALANCE`, which spreads the replicas
+//!    evenly over zones and nodes again.
 //!
-//! This covers every cause of a move, and a target that fails during the move. A new meta leader starts its timers again.
+//! This works whatever started the move, and also if the target fails during the move. A new meta leader measures each
+//! node's downtime from zero.
 
 use crate::effects::Effects;
 use crate::engine::Engine;

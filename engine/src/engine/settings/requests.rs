@@ -91,8 +91,10 @@ impl Engine {
     /// Proposes adding, draining or forgetting a node, or refuses the request with a reason.
     ///
     /// During a split, adding a new node or draining a running one is refused. Replacing a node or draining one that is
-    /// down stays allowed, because the split cannot finish without every voter of its shard. A drain is also refused
-    /// while the new node that must take over its replicas is not ready (`Meta::check_drain`).
+    /// down stays allowed: a split needs every voter of its shard, so a dead voter would otherwise block it forever.
+    ///
+    /// A drain is also refused while a new node that must take over the drained node's replicas is not ready
+    /// (`Meta::check_drain`).
     pub(in crate::engine) fn on_node_change(
         &mut self,
         now: Time,

@@ -1,7 +1,9 @@
-//! The survey with which the meta leader checks that every node can afford a split, or more replicas.
+//! The resource survey, by which the meta leader checks that every node has enough memory and disk space for a split or
+//! for more replicas.
 //!
-//! Shard sizes, free memory and free disk space change all the time, so they are not replicated. The leader asks for them when a change
-//! arrives, and answers `busy` until all have replied or [`TIMEOUT`] has passed. A cluster that does not change sends nothing.
+//! Shard sizes, free memory and free disk space change all the time, so they are not replicated. The meta leader asks
+//! the nodes and shards for them only when a client requests such a change. It answers that client with `Busy` until
+//! all have replied or [`TIMEOUT`] has passed.
 
 use crate::effects::Effects;
 use crate::engine::Engine;

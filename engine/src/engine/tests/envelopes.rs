@@ -124,8 +124,9 @@ fn a_new_leader_proposes_no_mail_before_it_has_counted_an_outage() {
     let old = trio.leader();
     let [new, absent] = trio.others(old);
     trio.isolate(absent);
-    // Send the next leader a clock reading that is 60 s ahead, so that it believes that the group was down for 60 s.
-    // The old leader measured no outage, so the new one must wait for the isolated voter's measurement.
+    // Send the next leader a clock reading that is 60 s ahead, so that it believes that the group was down for 60 s. An
+    // outage counts only if a majority of voters measured it. The old leader did not, so the new leader waits for the
+    // isolated voter's reading, and must propose no cross-shard message meanwhile.
     let (mut rows, raft) = (Vec::new(), trio.shard(old).raft());
     let ahead = raft.clock(trio.now) + Duration::from_secs(60);
     crate::outage::put_row(&mut rows, G, raft.term(), ahead);

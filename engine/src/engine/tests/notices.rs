@@ -109,7 +109,7 @@ fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_
     node.send(LockWatch::KIND, 0, |b| watch.encode(b));
     assert_eq!(node.codes(), []);
     // Release the other session's hold, which grants the upgrade under a new fencing token. The watch on the old token
-    // must end now with `NotHolder`, because no later entry mentions that token.
+    // must end at once with `NotHolder`. No later log entry refers to that token, so nothing else would wake the watch.
     let release = LockRelease { call: call(OTHER, 3), fence: other, name };
     node.send(LockRelease::KIND, 0, |b| release.encode(b));
     assert_eq!(node.codes(), [None, None, Some(Code::NotHolder)]);

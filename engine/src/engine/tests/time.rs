@@ -113,8 +113,9 @@ fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     trio.without_ticks = trio.others(leader).into();
     trio.mute.insert(leader);
     trio.until(1_000, |trio| trio.leads(leader));
-    // 3. The leader must not confirm the session. It has committed no entry, so the next leader may not inherit its
-    //    clock, and could expire the session early.
+    // 3. The leader must not confirm the session. The group's clock is replicated through log entries, and this leader
+    //    has committed none in its term. The next leader's clock may therefore be ahead of this one's, and could expire
+    //    the session before the client expects it.
     assert!(!trio.confirms_session(leader));
 }
 

@@ -1,11 +1,12 @@
 //! Atomic batches: several writes that are applied together or not at all.
 //!
-//! Each write is first validated as if it were alone. If none would be refused, all are applied. No two writes may therefore name
-//! the same key or message: the second would see the effect of the first.
+//! Each write is first validated against the state before the batch. If none would be refused, all are applied. No two
+//! writes may name the same key or message, because applying the first could make the second fail after it was
+//! validated.
 //!
 //! # Invariants
 //!
-//! - A validated write succeeds. No time passes within a batch, and nothing is evicted before its last write.
+//! - A validated write succeeds. No time passes within a batch, and nothing is evicted before the batch's last write.
 
 use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;

@@ -2,8 +2,9 @@
 //!
 //! At those levels, the entry that ends a session also releases all of the session's locks and messages.
 //!
-//! A request on a lock or a delivery first expires any overdue grant or session that holds it. Ending a session affects
-//! every service, so that expiry runs here, before the request reaches its service.
+//! Before a request on a lock or a delivered message runs, any overdue grant or session that holds the lock or message
+//! is expired. Ending a session affects both locks and queues, so this module does it, not the service that handles the
+//! request.
 
 use crate::level::Level;
 use crate::limits::TIMERS_PER_ENTRY_MAX;

@@ -68,15 +68,15 @@ impl Machine {
             {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
-                // Ignore the error of a full outbox, which loses the reply. The requesting shard recovers: a
-                // coordinator times out and retries its topic change, and a partition repeats its inquiry.
+                // If the outbox is full, the reply is lost. That is safe, because the requester asks again: a topic
+                // change times out and is retried, and a partition repeats its periodic inquiry about its topic.
                 self.outbox.write(to, &reply.encode()).ok();
             }
         }
     }
 
-    /// Sends the topic control messages that are due, as long as at least half of the outbox is free. The rest is
-    /// reserved for replies.
+    /// Sends the control messages that are due between the partitions of topics, as long as at least half of the outbox
+    /// is free. The other half is reserved for replies to other shards' control messages.
     pub(in crate::machine) fn send_topic_messages(
         &mut self,
         payload: &[u8],
@@ -162,8 +162,9 @@ impl Machine {
         self.queues.is_held(name)
     }
 
-    /// Records an accepted message. The list is bounded because a real node that is built together with the simulator
-    /// also gets the `simulator` Cargo feature, and never drains the list.
+    /// Records an accepted cross-shard message, for the simulator to inspect. The list is bounded because Cargo also
+    /// enables the `simulator` feature in a real node that is built together with the simulator, and that node never
+    /// drains the list.
     fn record_accepted(&mut self, accepted: AcceptedMessage) {
         if self.accepted.len() >= 4 * OUTBOX_BATCH_MAX {
             self.accepted.drain(..OUTBOX_BATCH_MAX);

@@ -87,8 +87,8 @@ fn acquire_in(name: &[u8], begun_ms: u64, wait_ms: u32) -> LockAcquireFor<'_> {
     acquire
 }
 
-/// Builds a gateway's acquire request, which creates a lease with an id derived from `owner`. `request` is an encoded
-/// [`acquire_in`] request.
+/// Builds the request with which a gateway acquires a lock for one of its callers. The lock is held by a new lease,
+/// whose id is the byte `owner` repeated. `request` is an encoded [`acquire_in`] request.
 fn acquire_as<'a>(owner: u8, name: &'a [u8], request: &'a [u8]) -> LockAcquireAs<'a> {
     let (key, owner, ttl_ms) = ([owner ^ 0x80; 16], [owner; 16], 60_000);
     let (is_callers_key, keep_ms, wait_ms) = (0, 0, 0);

@@ -161,8 +161,8 @@ fn a_tenant_gets_three_quarters_of_what_the_others_leave_of_each_table_of_a_shar
             }
             (site.used(table) - before) / unit
         });
-        // Each tenant starts with one session. Tenant A's session counts towards its share, so A can add one row fewer
-        // to the session table than to the other tables.
+        // Of the 32 free rows, A gets 24, B gets 6, and the admin gets the last 2. Only the session tables start
+        // non-empty (`before > 0`). There, A's existing session counts towards its share, so A adds one row fewer.
         assert_eq!(added, if before > 0 { [23, 6, 2] } else { [24, 6, 2] }, "{table:?}");
     }
 }
