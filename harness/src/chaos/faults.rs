@@ -222,8 +222,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Chooses how the clients that exhaust a node's connections behave. The first choice is random, and later ones
-    /// alternate.
+    /// Chooses whether the connections of the next `fill-connections` fault send a `Hello` or stay silent. The first
+    /// choice is random, and later ones alternate.
     fn next_manner(&mut self, random: u64) -> Greeting {
         let manner = match self.manner {
             None if random >> 32 & 1 == 0 => Greeting::Hello,
@@ -294,14 +294,14 @@ impl<'a> Injector<'a> {
         broken
     }
 
-    /// Returns true while the cluster is still releasing the locks and connections of vanished clients, and is not yet
-    /// overdue.
+    /// Returns true while the cluster still has locks or connections of clients whose host a fault has dropped off the
+    /// network, and the time allowed for releasing them (`vanish::OVER_MAX`) has not passed.
     pub fn awaits_vanished(&self) -> bool {
         self.watches.iter().any(|watch| !watch.is_over() && watch.age() < vanish::OVER_MAX)
     }
 
-    /// Returns the measurements for each client host that vanished, and a description of each cleanup that the cluster
-    /// failed to perform for those hosts.
+    /// Returns the results of the faults that dropped a client host off the network: the measurements for each host,
+    /// and a description of each cleanup that the cluster failed to perform, such as releasing a lock.
     pub fn vanished(&self) -> (Vec<Vanished>, Vec<String>) {
         let vanished = self.watches.iter().map(|watch| watch.vanished.clone()).collect();
         (vanished, self.watches.iter().flat_map(Watch::missing).collect())
@@ -402,8 +402,9 @@ impl<'a> Injector<'a> {
         if matches!(event.fault, Fault::DiskFull | Fault::TakeFiles | Fault::FillConnections) {
             return vec![by_random];
         }
-        // Target the leader of the shard that is splitting, if any. Otherwise use the scheduled shard, or one that was
-        // split from it. If no leader is known, target a random node.
+        // Choose the shard whose leader is targeted: the shard that is splitting, if any. Otherwise choose at random
+        // among `event.shard` and the shards that were split from it. If the chosen shard has no known leader, use a
+        // random node.
         let descendant =
             (event.shard + SHARDS * u32::from((event.random >> 48) as u8)) % self.splits.shards();
         let shard = self.splits.splitting().unwrap_or(descendant);
@@ -424,10 +425,11 @@ impl<'a> Injector<'a> {
         self.active.is_empty() && self.waiting_for_room.is_empty()
     }
 
-    /// Lowers a node's open-file limit to its current use. Returns its process id and the previous limit.
+    /// Lowers a node's open-file limit to the number of files that it has open. Returns its process id and the previous
+    /// limit.
     ///
-    /// Returns `None` for a node that does not report its status yet. That node may still be opening its files, and
-    /// would rightly exit with E306 if it could not.
+    /// Skips a node that does not report its status yet, and returns `None`. That node may still be starting, and a
+    /// node that cannot open its files at startup is meant to exit (error E306).
     fn take_files(&self, node: u32) -> Option<(u32, Rlimit)> {
         self.cluster.status(node)?;
         let pid = self.cluster.pid(node)?;

@@ -1,13 +1,12 @@
-//! A file that is protected by locks and fencing tokens, and the processes that write to it
-//! ([`holder`](super::holder)).
+//! Tests fencing tokens with a file that several lock-holding processes ([`holder`](super::holder)) write to.
 //!
 //! # How it works
 //!
-//! 1. Holders write under a lock, with the fencing token of their grant. This process owns the file, and refuses a
-//!    token lower than the highest that it has seen.
+//! 1. A holder sends each write to the harness, with the fencing token of its lock. The harness owns the file, and
+//!    refuses a token lower than the highest that it has seen for that lock.
 //! 2. Each holder in turn is paused (SIGSTOP) for longer than its session TTL. Other holders get its locks and write.
-//! 3. The holder resumes and writes, unaware of the pause. Only after the refusal does it check its lock guard, which
-//!    must report the lock as lost.
+//! 3. The paused holder resumes and writes with its stale token, so the write is refused. Only then does the holder
+//!    check its lock guard, which must report the lock as lost.
 //!
 //! So every run has writes with stale tokens, whatever node faults are injected at the same time.
 

@@ -28,8 +28,8 @@ const REST: Duration = Duration::from_millis(20);
 const SILENT_EVERY: Duration = Duration::from_millis(2);
 /// The interval for checking which connections are still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// If the node closes a silent connection within this time, the connection counts as evicted to make room. A later
-/// close may instead be due to the node's 5 s timeout for a hello.
+/// The age below which a connection that sent no hello, and that the node closed, counts as evicted to make room for a
+/// newer one. An older connection may instead have been closed by the node's 5 s timeout for a hello.
 const HELLO_SOON: Duration = Duration::from_secs(4);
 
 /// Selects whether the idle clients send a hello after connecting, or stay silent.

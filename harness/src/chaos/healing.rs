@@ -5,8 +5,9 @@
 //! counted write was sent after the faults. Because each has a thread, a slow node does not delay the probes of other
 //! nodes.
 //!
-//! After a partition of all nodes, the load's long-running clients are measured too, because they must first replace
-//! their connections and sessions.
+//! After a partition of all nodes (`Fault::CutAll`), the measurement also waits for the *standing* clients: the load
+//! generator's clients, which ran throughout the fault. Unlike the probes, they must first replace their broken
+//! connections and lost sessions.
 
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
@@ -156,9 +157,9 @@ impl Healing {
         }
     }
 
-    /// True if the recovery time limit also applies to the load's long-running clients, which is the case only after
-    /// `Fault::CutAll`. After any other fault, those clients may first have to wait for the locks of abandoned
-    /// sessions.
+    /// True if the load generator's clients, which ran throughout the fault, must also complete an operation within the
+    /// recovery time limit. That is required only after `Fault::CutAll`. After other faults they may be late even on a
+    /// healthy cluster, because they wait for locks that abandoned sessions hold until they expire.
     fn awaits_standing(&self) -> bool {
         self.fault == Fault::CutAll
     }

@@ -1,8 +1,9 @@
 //! A process that holds locks. It is a separate process so that SIGSTOP can pause all its threads.
 //!
-//! It has one client. For each lock, a thread acquires it, writes a few times to the fenced file, and releases it. The
-//! thread never checks its guard before a write. Only after a refusal does it report whether the guard knows that the
-//! lock is lost.
+//! It has one client, and one thread for each lock. The thread acquires the lock, asks the parent process a few times
+//! to write to a file, and releases the lock. The parent refuses a write with a stale fencing token as *late* (see
+//! `fenced.rs`). The thread deliberately does not check its lock guard before a write. Only after a refusal does it
+//! report whether the guard knows that the lock is lost.
 //!
 //! For each row of [`CYCLES`], another thread takes two locks in one transaction. Odd and even holders use opposite
 //! orders, so they deadlock.

@@ -1,9 +1,9 @@
 //! Measures how long writes pause when the leader is killed. The cluster has one shard, so that no other shard's writes
 //! hide the pause.
 //!
-//! The second half of the trials also runs near caches. These trials are reported separately, because a new leader must
-//! wait for the near caches' leases. The near-cache processes are paused and killed at intervals, which makes the
-//! leader wait for a whole lease period.
+//! The second half of the trials also runs near caches. These trials are reported separately, because a new leader
+//! cannot write while a near cache may still use a lease from the old leader. The near-cache processes are paused and
+//! killed at intervals. They then cannot contact the new leader, which must wait a whole lease period.
 //!
 //! `beside_near_caches` measures the pause with near caches that stay healthy.
 

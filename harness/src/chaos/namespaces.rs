@@ -1,4 +1,5 @@
-//! A network namespace for each node, joined by a bridge in a further namespace.
+//! The network of a chaos run, in which links can be cut. Each node has its own network namespace, and a bridge in a
+//! further namespace joins them.
 //!
 //! ```text
 //!   namespace sw:  bridge  <- veth ->  namespace n1: eth0 10.251.X.1, nft table "chaos"
@@ -69,7 +70,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Runs a closure on a thread in this host's namespace.
+    /// Runs a closure on a thread in the network namespace of this simulated client host.
     ///
     /// # Errors
     /// [`ChaosError::Tool`] if the thread cannot enter the namespace.
@@ -218,11 +219,11 @@ impl Network {
         tool(&["ip", "-n", &space, "addr", "add", &format!("{ip}/24"), "dev", "eth0"])
     }
 
-    /// Adds the delay and loss in `impairment` to packets between nodes. Each node's link adds half of it, so packets
-    /// between a node and a client get only half.
+    /// Adds the delay and loss in `impairment` to packets between nodes. Such a packet crosses two nodes' links, so
+    /// each link adds half. A packet between a node and a client crosses only one of them, and gets half.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`], most often because vde is not installed.
+    /// [`ChaosError::Tool`], most often because `vde_switch` or `wirefilter` is not installed.
     pub fn impair(&mut self, impairment: Impairment) -> Result<(), ChaosError> {
         (1..=self.nodes).try_for_each(|node| self.impair_node(node, impairment.half()))
     }

@@ -1,9 +1,12 @@
-//! A reader process with a near cache. It is a separate process so that SIGSTOP can pause all its threads.
+//! A reader process, which checks that its near cache returns no stale value during a chaos run. It is a separate
+//! process so that SIGSTOP can pause all its threads.
 //!
-//! Its threads read a few keys repeatedly, mostly from memory, and check each read against the shared [`Board`]. They
-//! read in bursts, to leave CPU time for the nodes. One more thread takes ownership of write-back keys ([`owner`]).
+//! Its threads read a few keys repeatedly, mostly from memory. They check each read against the [`Board`], shared
+//! memory that has the range of valid values for each key. They read in bursts, to leave CPU time for the nodes. One
+//! more thread takes ownership of write-back keys ([`owner`]).
 //!
-//! The board's file is its standard input. It prints the first violations to standard output, one per line.
+//! The process gets the file that backs the `Board` as its standard input. It prints the first violations to standard
+//! output, one per line.
 
 use super::owner;
 use crate::checks::{RisingCheck, UNASKED, VIOLATIONS_KEPT_MAX, Violation};
@@ -24,8 +27,8 @@ pub const READ: &str = "__read";
 /// The number of keys that are read and written.
 pub const KEYS: usize = 8;
 
-/// The number of reading threads per process. Each has its own keys, so that a shard without a leader blocks few other
-/// reads.
+/// The number of reading threads per process. A cache miss blocks its thread while the key's shard has no leader. Each
+/// thread has its own keys, so the other threads can keep reading meanwhile.
 const READERS: usize = 4;
 /// A thread's target number of reads per millisecond. After an outage, the thread makes up the missed reads. At this
 /// rate, all readers together use about 5 % of a CPU.
@@ -195,7 +198,8 @@ fn read(near: &NearCache, board: &Board, reader: usize) {
     }
 }
 
-/// Makes up to `reads_max` reads. Stops early at a violation, or after a cache miss, to limit the load on the cluster.
+/// Makes up to `reads_max` reads. Stops early at a violation. Also stops after a near-cache miss, because each miss is
+/// a request that loads the cluster.
 fn burst(
     near: &NearCache,
     check: RisingCheck<'_>,

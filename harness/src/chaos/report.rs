@@ -105,11 +105,12 @@ pub struct FirstWrites {
     pub median_ms: f64,
     /// The maximum of `slowest_ms`.
     pub max_ms: f64,
-    /// For each recovery, the time until the load's long-running clients had their first success, in milliseconds. Only
-    /// the measurement after `cut-all` waits for that success, so other recoveries may have no entry.
+    /// For each recovery, the time from the end of the faults until the load generator's clients first completed an
+    /// operation, in milliseconds. Only after `cut-all` does the harness wait for that operation. After other faults
+    /// the measurement may end sooner, and then adds no entry here.
     pub standing_ms: Vec<f64>,
-    /// The number of recoveries that the next fault interrupted before their time limit. These recoveries are not
-    /// checked.
+    /// The number of recoveries that were unfinished, but still within their time limit, when the next fault began.
+    /// They count neither as passed nor as failed.
     pub cut_short: u64,
 }
 

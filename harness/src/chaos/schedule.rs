@@ -132,8 +132,8 @@ impl Fault {
     /// True if no other fault may overlap this one or its recovery. `before` lists the faults that are already
     /// scheduled.
     ///
-    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time that its kind occurs,
-    /// so that its effect is checked at least once.
+    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time that its kind occurs.
+    /// Some of its checks are skipped if a node or link fault overlaps it, so this ensures that they run at least once.
     fn is_isolated(self, before: &[Event]) -> bool {
         let is_first = || !before.iter().any(|event| event.fault == self);
         self == Fault::CutAll || self.affects_only_clients() && is_first()

@@ -43,8 +43,9 @@ const PARTITIONS_LATER: u32 = 8;
 const PRODUCERS: usize = 2;
 /// The number of message groups per producer.
 const GROUPS: usize = 16;
-/// Each consumer's prefetch count and visibility timeout in milliseconds. Some timeouts are shorter than the session
-/// TTL, and one is longer.
+/// For each consumer, its prefetch count and its visibility timeout in milliseconds. Two timeouts are shorter than the
+/// session TTL and one is longer. A dead consumer's messages are thus redelivered sometimes by the timeout, and
+/// sometimes by the end of its session.
 const CONSUMERS: [(u32, u32); 3] = [(0, 1_500), (0, 6_000), (16, 1_500)];
 /// The maximum number of messages that a consumer receives in one batch.
 const BATCH_MAX: usize = 4;
@@ -77,8 +78,8 @@ pub struct TopicReport {
     pub delivered: u64,
     /// The number of redeliveries.
     pub redelivered: u64,
-    /// The number of messages that were redelivered before their visibility timeout, but after the previous consumer
-    /// knew that its session had ended. These early redeliveries are not violations.
+    /// The number of messages that were redelivered before their visibility timeout, because the previous consumer's
+    /// session had ended. Such a redelivery is not a violation if that consumer already knew that its session was lost.
     pub orphaned: u64,
     /// The number of consumers that died with unacked messages.
     pub deaths: u64,
@@ -305,8 +306,9 @@ impl Shared {
             visibility,
             ..ConsumerOptions::DEFAULT
         });
-        // A message must not be redelivered within `safe_ms` of being requested. That is the visibility timeout, less a
-        // tenth for clock drift. With prefetch the time of delivery is unknown, so 0 turns the check off.
+        // A message must not be delivered again until `safe_ms` after this consumer asked for it. `safe_ms` is the
+        // visibility timeout, less a tenth for clock drift. A prefetched message may have been delivered long before
+        // the consumer asks, so with prefetch, 0 turns the check off.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
         while self.state().phase < Phase::Over {

@@ -232,8 +232,9 @@ impl Watch {
         gone && self.resolved.len() == self.held.len()
     }
 
-    /// Checks the nodes' connection samples, and any grants of the vanished clients' locks to other clients. Returns
-    /// new violations.
+    /// Checks that the cluster cleans up in time after the clients whose host vanished: their locks must go to other
+    /// clients, and the nodes must close their connections. `nodes` has a current sample of each node's connections.
+    /// Returns new violations.
     pub fn poll(&mut self, nodes: &[Sample]) -> Vec<String> {
         let mut broken = Vec::new();
         while let Ok((shard, at)) = self.grants.try_recv() {

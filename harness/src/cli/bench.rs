@@ -1,5 +1,5 @@
-//! The code that `run` and `suite` share. It starts a cluster, runs loads, and builds the report. It also measures each
-//! load's floor: the limit that the host's network and disk impose.
+//! The code that `tercet-bench run` and `tercet-bench suite` share. It starts a cluster, runs loads, and builds the
+//! report. It also measures each load's *floor*: the best result that the host's network and disk allow.
 
 use super::existing::Existing;
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
@@ -307,8 +307,9 @@ impl Bench {
         Ok(ScenarioReport::of(&config, &loaded, &cost, floor))
     }
 
-    /// Like [`Bench::measure`], but without the floor and the nodes' resource usage. Reading the usage pauses the
-    /// generator, which a short open loop would count as latency.
+    /// Like [`Bench::measure`], but measures neither the hardware's limit (the floor) nor the nodes' resource usage.
+    /// Reading the usage pauses the load generator. An open-loop load counts latency from each request's scheduled
+    /// time, so in a short run that pause would distort the result.
     pub fn measure_latency(&mut self, config: &LoadConfig) -> Result<ScenarioReport, Failure> {
         let loaded = self.run(Via::Wire, config, &mut |_| {});
         let loaded = loaded.map_err(|why| self.failure(config.scenario, why))?;
@@ -358,8 +359,8 @@ impl Bench {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
 
-    /// Builds the report for the `floor` scenario: the latencies of a plain echo at the configured connection count and
-    /// pipeline depth.
+    /// Builds the report for the `floor` scenario, which measures the host without Tercet: the latencies of a plain
+    /// echo server at the configured connection count and pipeline depth.
     fn floor_report(
         &mut self,
         config: &LoadConfig,

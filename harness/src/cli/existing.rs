@@ -1,7 +1,8 @@
-//! `tercet-bench run --servers`: loading a cluster that runs already and may contain other data.
+//! `tercet-bench run --servers`, which runs a load against an existing cluster that may contain other data.
 //!
-//! Every name of the run begins with a random prefix. When the run ends, for whatever reason, the keys and queues under
-//! that prefix are deleted, and nothing else. The loads release their locks themselves, by closing their sessions.
+//! The names of all the run's keys, queues and locks begin with one random prefix. When the run ends, for whatever
+//! reason, the keys and queues under that prefix are deleted, and nothing else. The loads release their locks
+//! themselves, by closing their sessions.
 
 use super::Failure;
 use crate::cluster::ask::{Ask, Topology};

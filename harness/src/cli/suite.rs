@@ -59,8 +59,8 @@ const BY_CLIENTS: [ByClients; 8] = [
 /// One benchmark case: a scenario, its connection count and pipeline depth, and the payload size in bytes.
 pub(super) type Cell = (Scenario, (usize, usize), usize);
 
-/// The queue loads. The first also appears in the main results table. The load that leaves the largest backlog to
-/// delete runs last.
+/// The queue loads, in the order in which they run. The first also appears in the main results table. The last one
+/// leaves the largest backlog, whose deletion would disturb any load after it.
 pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
     (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),

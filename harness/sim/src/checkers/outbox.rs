@@ -1,5 +1,5 @@
-//! Checks that cross-shard messages are delivered exactly once and in order, and that every probe that arrives was
-//! sent.
+//! Checks that cross-shard messages are delivered exactly once and in order. Also checks that every probe that arrives
+//! was sent. A *probe* is a message between shard leaders that is neither logged nor retransmitted.
 //!
 //! The checker learns the sent messages from the shards' outboxes. The committed logs show which messages were
 //! delivered, and which their senders discarded. Each replica reports the messages that its state machine accepted. The
@@ -28,8 +28,8 @@ pub(crate) struct Outgoing {
 /// The messages from one shard to another.
 #[derive(Default)]
 struct Channel {
-    /// The messages of committed `OUTBOX_SEND` entries that have not appeared in an outbox yet. Some never appear,
-    /// because a full outbox refuses them.
+    /// The messages of committed `OUTBOX_SEND` entries, until the checker sees each message in the sender's outbox. A
+    /// message that a full outbox refused stays in this set.
     asked: BTreeSet<Vec<u8>>,
     written: Vec<Vec<u8>>,
     taken: u64,

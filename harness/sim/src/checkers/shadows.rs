@@ -55,8 +55,8 @@ impl Shadows {
         Ok((applied, wakes))
     }
 
-    /// Adds a shadow for the child of a split, as a copy of its parent's. The child's next entry is skipped, because it
-    /// only lists the members.
+    /// Adds a shadow state machine for the new shard of a split, as a copy of the shadow of `parent`. The first entry
+    /// in the new shard's log after the split only lists the group's members, so it is counted as already applied.
     pub(crate) fn fork(&mut self, parent: u32) {
         let child = Machine::restore(self.config, &snapshot(&self.machines[parent as usize]));
         self.machines.push(child.expect("a machine wrote it"));

@@ -81,8 +81,8 @@ pub fn keys(records: &[Record], off_millionths: u32, room: Room) -> Result<(), S
         }
         by_key.entry(*key).or_default().push(call(record, what));
     }
-    // Leave `POLICY_KEYS` to the reference model. They also expire by their namespace's policy and with their owners,
-    // and only the model knows when.
+    // Do not check `POLICY_KEYS` here. Such a key can also expire under its namespace's policy, or when the key's owner
+    // ends. Only the reference model knows when either happens.
     by_key.retain(|key, _| !POLICY_KEYS.contains(key));
     forget_listed(&mut by_key, records);
     by_key.values_mut().for_each(|calls| number_unseen_puts(calls, room));
@@ -195,8 +195,9 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
         let what = LockOp::Release { fence };
         of_lock.push(match released.get(&(lock, fence)) {
             Some(record) if times == 1 => call(record, what),
-            // The grant's end is unknown: no release was confirmed, or the lock was acquired reentrantly, so that a
-            // release need not have ended it. Let the grant end at any time, as it would if its session expired.
+            // It is unknown when this grant ended. Either no release was confirmed, or the lock was acquired
+            // reentrantly and may have stayed held after the release. Add the release without a reply, so that the
+            // search may end the grant at any time, as a session expiry would.
             _ => Call { invoked, replied: None, what },
         });
     }
@@ -207,7 +208,8 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
 }
 
 /// Returns, for each client and lock, the invocation time of the first acquire with an unknown outcome. That acquire
-/// may have created a grant that a later acquire reports, so the grant may date from this time.
+/// may have been granted, and a later reentrant acquire then returns the same grant. The grant may therefore begin as
+/// early as the returned time.
 fn unknown_acquires(records: &[Record]) -> BTreeMap<(u32, u8), u64> {
     let mut unknown_acquires = BTreeMap::new();
     for record in records {

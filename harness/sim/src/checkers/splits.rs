@@ -71,8 +71,8 @@ pub(crate) struct Splits {
     reached: BTreeSet<(Layout, Step, GroupId)>,
     /// The split steps that the fault injector has not seen yet.
     pub(crate) new_steps: Vec<Progress>,
-    /// The incarnation of each child replica, as last seen before its split was committed. The key is (node, child
-    /// group).
+    /// The incarnation of each child replica, by (node, child group), as last seen before its split was committed. A
+    /// change shows that the replica was created again, which the coverage table counts.
     forming: BTreeMap<(u32, GroupId), Incarnation>,
     /// The replicas of child shards that had a durable copy of the parent's state before the split took effect.
     seeded: BTreeSet<Incarnation>,

@@ -26,8 +26,11 @@ struct Staged {
 
 /// The requests of one shard that stopped being staged in this loop iteration.
 struct Unstaged {
-    /// The unstaged requests that have had no reply so far, and must therefore be in `logged`. A refused request is
-    /// removed from this list, because it may share its call id with a logged request and be mistaken for it.
+    /// The requests that are no longer staged and have had no reply. Each must have been proposed, so its call id must
+    /// be in `logged`.
+    ///
+    /// `on_answers` removes the requests that get a reply. Otherwise a refused request could be matched with the log
+    /// entry of another request that has the same call id.
     calls: Vec<(Awaited, Caller, CallId)>,
     /// The calls that were appended to the log in this iteration. Empty if the leader has changed.
     logged: Vec<CallId>,

@@ -1,11 +1,12 @@
 //! Cancels and abandons calls, and checks that they leak no lock or delivery.
 //!
-//! - A waiting call may be *cancelled*. The session's later calls report it as answered, which ends its wait. The
-//!   client still learns its outcome.
-//! - Waiting and other calls may be *abandoned*. The client never learns the outcome, and the client core releases
-//!   whatever the call acquired.
+//! - A waiting call may be *cancelled*. The session's later calls tell the shard that the cancelled call was answered,
+//!   so the shard ends its wait. The client still learns the cancelled call's outcome.
+//! - A call may be *abandoned*, whether or not it waits. The client never learns the outcome, and the client core
+//!   releases whatever the call acquired.
 //!
-//! So if a client has no open call and believes that it holds nothing, the reference model must agree.
+//! Neither may leave the client with a lock or delivery that it does not know of. So if a client has no open call and
+//! believes that it holds nothing, the reference model must agree.
 
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;

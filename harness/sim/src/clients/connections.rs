@@ -41,8 +41,8 @@ pub(crate) struct Attempt {
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
-    /// True if the client imitates an old version that is unaware of shard splits. The simulator then replaces the
-    /// core's `LayoutFollow` request with one of an unknown kind.
+    /// True if the client imitates an old release that is unaware of shard splits. The client core would announce with
+    /// `LayoutFollow` that it follows splits, so the simulator replaces that request with one of an unknown kind.
     pub is_fixed: bool,
     conns: BTreeMap<EngineId, Connection>,
     generation: u32,

@@ -85,8 +85,8 @@ pub(crate) struct Held {
     /// True during a conversion or a handoff, when the fencing token may be about to change.
     pub(crate) converts: bool,
     pub(crate) exclusive: bool,
-    /// True if this grant was offered to other clients, which may resume it. The holder does not convert an offered
-    /// grant.
+    /// True if the holder has put this grant in `Offers`, so that another client may take it over with
+    /// `Action::Resume`. The holder does not upgrade or downgrade an offered grant.
     pub(crate) is_offered: bool,
     /// The number of permits, if the lock is a semaphore.
     pub(crate) weight: u32,
@@ -96,8 +96,9 @@ pub(crate) struct Held {
     handed_at: Time,
     pub(crate) fence: u64,
     from: Time,
-    /// The latest time at which a released acquire was certainly still held. It covers the acquires that have been
-    /// removed from `guards`.
+    /// The latest time until which the acquires already removed from `guards` certainly held the lock. Each held it
+    /// until its release or the end of its lease, whichever came first. `end_hold` combines this time with the
+    /// remaining `guards` to find the end of the hold.
     until: Time,
     /// The reentrant acquires under this fencing token. Each is released once.
     guards: Vec<Guard>,
@@ -737,8 +738,9 @@ impl Client {
         let Some(at) = self.holding.iter().position(same) else { return };
         let Held { by, shard, .. } = self.holding[at];
         let guards = std::mem::take(&mut self.holding[at].guards);
-        // The acquires in `guards` move to the new hold, so `end_hold` cannot see their leases. Store the old hold's
-        // end time in `until` first.
+        // A conversion ends the hold under the old fencing token and starts a new hold. `end_hold` normally computes
+        // the end time from `guards`, but they have been taken out for the new hold. So compute that time here, in
+        // `until`.
         self.holding[at].until = guards.iter().map(|it| now.min(it.lease)).fold(Time(0), Time::max);
         self.end_hold(now, at, history);
         let (fence, from, until, converts) = (token, now, Time(0), false);

@@ -17,8 +17,9 @@ const REMEMBERED: usize = 4;
 const VISIBILITY_MS: u32 = 1_200;
 /// A transaction that holds a lock requests another lock in 1 of this many calls.
 const ACQUIRES_MORE_ONE_IN: u32 = 8;
-/// The timeout of an acquire in another shard than the transaction's held lock, in milliseconds. It is long, so that a
-/// deadlock that the cluster fails to detect still exists after fault injection has ended.
+/// The timeout, in milliseconds, with which a transaction that holds a lock in one shard waits for a lock in another
+/// shard. It is long, so that timeouts do not hide a deadlock that the cluster fails to detect: the deadlock still
+/// exists after fault injection has ended.
 const CROSS_SHARD_WAIT_MS: u32 = 12_000;
 /// 1 lock conversion in this many may target a semaphore. The server must refuse such a conversion.
 const CONVERTS_PERMITS_ONE_IN: u32 = 10;
@@ -330,8 +331,8 @@ impl Client {
     /// Builds an upgrade or a downgrade of a lock that a transaction holds.
     fn convert(&mut self) -> Option<Action> {
         let permits = self.rng.u32(..CONVERTS_PERMITS_ONE_IN) == 0;
-        // Skip transactions that acquired a lock set. `check_cycle` requires that they never deadlock with each other,
-        // but two upgrades could wait for each other.
+        // Skip transactions that acquired all their locks together, as a `LockSet`. `check_cycle` fails the run if such
+        // transactions deadlock with each other, and two of them would deadlock if both upgraded the same shared lock.
         let owns = |held: &&Held| held.by > 0 && !acquires_set(held.by);
         let may =
             self.holding.iter().filter(owns).filter(|held| !held.converts && !held.is_offered);

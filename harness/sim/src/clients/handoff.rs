@@ -1,7 +1,8 @@
-//! Resources that clients hand to each other: deliveries that any client may ack, and locks that any client may resume.
+//! Resources that clients hand to each other: deliveries that any client may ack, and locks that any client may
+//! *resume*, which moves the grant to that client's session.
 //!
-//! This models a restarted process, which is a new client that knows what its predecessor held. Here any client may learn of a
-//! lock from its holder and resume it, while that holder carries on unaware.
+//! In production, a restarted process is a new client that resumes the locks of its previous run. Here any client may
+//! resume a lock that its holder has offered, while the holder keeps running and does not notice.
 
 use super::driver::{Client, Held, SESSION};
 use crate::model::Id;
@@ -41,8 +42,8 @@ struct Token {
 }
 
 impl Client {
-    /// Randomly decides to offer a new lock grant to other clients, so that one of them can resume it. Returns true if
-    /// the grant was offered.
+    /// Randomly decides whether to put a new lock grant in `offers`, so that another client can take it over with
+    /// `Action::Resume`. Returns true if the grant was offered.
     pub(crate) fn offer_lock(
         &mut self,
         offers: &mut Offers,

@@ -1,5 +1,9 @@
-//! Clients that use the cache as the Redis port does: groups of operations without a prior read, keys as locks, and
-//! scripts.
+//! Clients that send lists of cache operations (`Action::Apply`), as the Redis port does. They use the lists in three
+//! ways:
+//!
+//! - They apply atomic groups of operations without reading the keys first.
+//! - They use a key with a TTL as a lock.
+//! - They imitate a Redis *script*, which fetches some keys, and then writes only if none of those keys has changed.
 
 use super::driver::{Client, Open};
 use crate::checkers::history::History;
@@ -32,8 +36,9 @@ pub(crate) struct Lists {
     /// The keys that the client holds as locks, each with the unique value that it wrote to the key. A hold ends with
     /// the key's TTL, unless it is released earlier.
     held: VecDeque<(Hold, u64)>,
-    /// The watermark that the shard returned with the client's latest read of each key. It is the argument of a later
-    /// `Op::AbsentSince`.
+    /// For each key, the `mark` in the reply to the client's latest read of the key. This watermark identifies how far
+    /// the shard had got at that read. A later `Op::AbsentSince` passes it back, to check that the key has been absent
+    /// ever since.
     marks: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -110,7 +115,8 @@ impl Client {
         Action::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
     }
 
-    /// Builds a script's commit: one atomic group of operations that checks the version of every key that was read, and
+    /// Builds the call that commits a simulated Redis script. `read` has the keys that the script fetched, each with
+    /// its version, or 0 if it was absent. The call is one atomic group of operations, which checks those versions and
     /// then writes.
     fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Action {
         let mut ops = Vec::new();

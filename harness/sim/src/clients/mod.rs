@@ -413,8 +413,9 @@ impl Clients {
         if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
         }
-        // Check against the model of the shard that owns the name now, even if another shard replied. That model has
-        // the name's whole history, so it also catches a stale reply from the parent of a split.
+        // Check the reply against the model of the shard that now owns the call's key, lock or queue, even if another
+        // shard replied. After a split, only the new owner's model has the later writes, so only it detects a stale
+        // reply from the old owner.
         let at = if *is_named { owner(models, &action.name()) } else { *shard as usize };
         if at == *shard as usize && action.is_call() {
             models[at].count_answer((*session, *sequence));

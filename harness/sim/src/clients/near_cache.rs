@@ -26,8 +26,9 @@ const WANTS_ONE_IN: u32 = 6;
 const USES_ONE_IN: u32 = 2;
 /// The pause before the next poll of a shard that granted no lease.
 const PAUSE: Duration = Duration::from_millis(15);
-/// After one in this many leases, the client stops polling for `STALL` but keeps reading its cache. This tests the end
-/// of a lease: no newer poll extends it on the server, so both sides measure it from the same request.
+/// After one in this many leases, the client stops polling for `STALL` but keeps reading its near cache. Without
+/// further polls, the client and the server both time the lease from the same poll. This tests that the client stops
+/// using its entries before the server considers the lease expired.
 const STALLS_ONE_IN: u32 = 16;
 const STALL: Duration = Duration::from_millis(600);
 /// The near cache's capacity in bytes. It is too small to hold all keys at once.
@@ -82,8 +83,8 @@ impl NearCache {
         }
     }
 
-    /// Passes a fill's reply to the cache. If a read has joined the fill and may use the reply, returns that read's
-    /// key, start time and result.
+    /// Passes the reply to a fill (a request that fetches an entry) to the near cache. If another read was waiting to
+    /// share this reply and may use it, returns that read's key, start time and result.
     fn on_filled(
         &mut self,
         (fill, version, keep_ms, value): (FillId, u64, u64, Vec<u8>),
@@ -109,8 +110,9 @@ impl Client {
     /// Reads some cached entries locally, and records the results.
     pub(crate) fn read_near_cache(&mut self, now: Time, history: &mut History) {
         let Some(cache) = &mut self.near_cache else { return };
-        // Attach reads to fills before processing delayed replies, so that some reads share a fill whose reply arrived
-        // long ago.
+        // Let a read share the reply of each fill (request for an entry) that is still in flight. Do this before
+        // processing the replies held back in `late`, to test reads that begin long after the shard answered their
+        // fill.
         for key in 0..POLICY_KEYS.end {
             if let Some(fill) = cache.entries.fill_in_flight(&key_name(key)) {
                 let (miss, begun) =
@@ -150,8 +152,8 @@ impl Client {
     /// Replaces the client's near cache with a new one. References to old entries are kept, as application threads
     /// might keep them.
     pub(crate) fn close_near_cache(&mut self, now: Time) {
-        // Do nothing if clients own keys in this run (`Load::owns`), because the owned keys would have to be written
-        // back first.
+        // Keep the old near cache in runs where near caches may own keys and write them locally (`Load::owns`). Closing
+        // such a cache would first require writing those keys back to the shards.
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.ready && !self.load.owns) else {
             return;
         };

@@ -1,6 +1,8 @@
-//! Clients that set a namespace policy, own its entries (`client::core::OwnedEntries`), and read from any replica.
+//! Clients that set a cache namespace's policy, take ownership of the namespace's entries, and read from any replica.
 //!
-//! They read and write their owned entries even while they are partitioned. The model checks each use (`model/ownership.rs`).
+//! A client that *owns* an entry reads and writes it locally (`client::core::OwnedEntries`), and writes it back to the
+//! shard later. It does so even while it is partitioned. The model checks each local read and write
+//! (`model/ownership.rs`).
 
 use super::driver::{Client, Open, moment};
 use crate::checkers::history::History;

@@ -139,8 +139,9 @@ impl Client {
                 held.lock
             );
         }
-        // Check that no shard has ended a session that the client still relies on. Skip the client with a fixed layout:
-        // it may open a session in the parent shard after the split, and the child shard would not have that session.
+        // Check that no shard has ended a session that the client still relies on. Skip the client that is unaware of
+        // splits (`is_fixed`). If it opens a session after a split, it does so only in the parent shard, yet believes
+        // that the session also covers the names that moved to the child.
         for model in models.iter().filter(|_| self.ready && !self.conns.is_fixed) {
             let shard = model.range.shard;
             let until = self.core.until(SESSION, self.core.layout().shard_of_hash(shard.into()));
@@ -153,8 +154,9 @@ impl Client {
         Ok(())
     }
 
-    /// Rewrites a `TopologyReply` for the client with a fixed layout, leaving out the shards that older releases would
-    /// ignore. Returns the new body. If the shard count has changed, closes the connection and returns `None`.
+    /// Makes the client that is unaware of splits (`is_fixed`) read a `TopologyReply` as an old release would. Returns
+    /// the body without the placement rows of shards numbered `reply.shards` or higher. If `reply.shards` differs from
+    /// the client's shard count, closes the connection and returns `None`.
     pub(super) fn read_fixed(
         &mut self,
         now: Time,

@@ -75,8 +75,9 @@ impl Client {
         model: &mut Model,
     ) -> Result<(), String> {
         let Action::Changes { shard, cursor, watched, .. } = *call.action else { return Ok(()) };
-        // Ignore a reply for an old cursor, because a poll may be answered twice. Also ignore a poll that began before
-        // the client learned of a split, because its reply may cover the shard's old or new key range.
+        // Ignore the reply if the watcher has moved past the poll's cursor, which happens when a poll is answered
+        // twice. Also ignore it if the poll began before the client last learned of a split (`following.since`),
+        // because it is then unknown whether the reply covers the shard's keys from before or after the split.
         let is_current =
             |it: &&mut Watching| it.cursor == cursor && call.invoked > self.following.since;
         let Some(watching) = self.watching.as_mut().filter(is_current) else {

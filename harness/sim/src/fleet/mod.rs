@@ -1,4 +1,4 @@
-//! A large cluster of real engines, for counting messages, bytes and moves as the number of nodes grows.
+//! A large cluster of real engines, for counting messages, bytes and replica moves as the number of nodes grows.
 //!
 //! The network and the disks take a fixed time and lose nothing, so that the counts are exact. Random faults are the job of the
 //! seeded runs in `world`. A run has these phases, with a writer for each shard throughout:

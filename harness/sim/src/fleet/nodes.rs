@@ -250,8 +250,9 @@ impl Nodes {
         all.filter(|shard| shard.group() != GroupId::META)
     }
 
-    /// True if the cluster has converged with `shards` shards: all nodes have the same meta state, that state records
-    /// each node's zone, and every group's replicas and leader match the placement.
+    /// True if the cluster has converged with `shards` shards. All nodes then have the same state of the meta shard,
+    /// which records every node's zone. Each Raft group has its replicas and its leader on the nodes that the meta
+    /// shard assigns.
     pub(super) fn is_placed(&self, shards: u32) -> bool {
         let (nodes, groups, replicas) = (self.len(), shards as usize + 1, 3 * shards as usize);
         self.progress() == Progress { shards, zoned: nodes, informed: nodes, groups, replicas }

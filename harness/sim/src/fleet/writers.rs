@@ -1,4 +1,5 @@
-//! The clients of a fleet. Each writes one key in its own session, one call at a time, and retries until it is acknowledged.
+//! The clients of a simulated fleet. Each client has its own session, and writes one key repeatedly, one call at a
+//! time. It retries each call until the call is acknowledged.
 
 use super::nodes::Nodes;
 use engine::ids::GroupId;

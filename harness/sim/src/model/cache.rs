@@ -113,8 +113,9 @@ impl Model {
             return Answer::Refused(Code::StateFull, None);
         }
         let fresh = self.span(self.effective_ttl_ms(key, ttl_ms));
-        // A write that keeps the key's expiry reuses the old deadline, but takes a new `Span::number`. That number
-        // breaks ties, so the key now expires after existing items with the same deadline.
+        // `kept` is the key's old lifetime, if this write keeps the TTL. Reuse its deadline, but with a new
+        // `Span::number`. Items with equal deadlines expire in the order of that number, so this key now expires after
+        // the others with its deadline.
         let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
         Answer::Done(Some(self.write(key, bytes, span)))
     }

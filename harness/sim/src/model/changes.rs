@@ -81,8 +81,9 @@ impl Model {
         let next: BTreeSet<usize> = places.iter().filter_map(next).collect();
         let is: Vec<usize> =
             next.iter().copied().filter(|at| self.is_change(*at, reported)).collect();
-        // `is` lists the candidate changes that match the report. Learn the reported number only if there is exactly
-        // one, because otherwise it is unknown which change has that number.
+        // `is` has the positions of the model's changes that match `reported`. The model does not predict the sequence
+        // number of a change, so `learn` records it from `reported.number`. Skip that if several changes match, because
+        // it is then unknown which of them has this number.
         match (&is[..], next.last()) {
             ([], Some(last)) => {
                 Err(format!("{reported:?} was told, and {:?} comes next", self.changes[*last]))

@@ -149,8 +149,9 @@ impl Model {
         }
     }
 
-    /// Checks that a near cache which got a lease was listed in a committed `NEAR_CACHE_LEASE` entry, so that the next
-    /// leader knows of it. An empty list covers all near caches.
+    /// Checks that a near cache which got a lease was listed in a committed `NEAR_CACHE_LEASE` entry. The next leader
+    /// learns from that entry which near caches may still hold a lease. An entry with an empty list permits a lease for
+    /// any near cache.
     fn check_lease(&self, cache_id: &Id, call: &Answered<'_>) -> Result<(), String> {
         let reply = CacheNews::decode(call.body).map_err(|e| e.to_string())?;
         let lease_holders = during(&self.lease_holders, Vec::new(), (call.invoked, call.replied));
@@ -181,8 +182,9 @@ impl Model {
         Ok(())
     }
 
-    /// Returns the reason why the model's token `made` cannot have the value `number`, given the values seen in earlier
-    /// replies, or `None` if it can.
+    /// Returns the reason why `made` cannot have the value `number`, or `None` if it can. `made` is the model's symbol
+    /// for a fencing token, id or version, whose value the model learns only from replies. Each symbol must have one
+    /// unique value, and later log entries must create higher values.
     pub(crate) fn conflict(&self, made: Token, number: u64) -> Option<String> {
         if let Some(known) = self.numbers.get(&made) {
             return (*known != number).then(|| format!("{number} was told as {known} before"));
@@ -361,8 +363,9 @@ impl Model {
         Ok(())
     }
 
-    /// True if `lasted_ms` is a plausible age for the span `began`, allowing for the shard's clock error. The age was
-    /// read at some moment between the simulator times `from` and `to`.
+    /// True if `lasted_ms`, an age that a shard reported, is plausible for an object that was created at the start of
+    /// the span `began`. The shard measured the age at some moment between the simulator times `from` and `to`. The
+    /// check allows for the error of the shard's clock.
     pub(crate) fn lasted(&self, began: Span, lasted_ms: u64, (from, to): (Time, Time)) -> bool {
         let most =
             to.since(began.earliest).as_nanos() * u128::from(1_000_000 + self.off_millionths);

@@ -1,9 +1,11 @@
-//! Checks that no read returns a key after its deadline, even if the entry that expires the key is not committed yet.
+//! Checks that no read returns a key after its deadline, even if the log entry that expires the key is not committed
+//! yet.
 //!
-//! This needs the leader's clock at the time of the read, which the log does not record. But each log entry gives a
-//! lower bound, because the leader stamps an entry before it is committed. If an entry stamped `T` was seen to be
-//! committed 10 ms before the read, then the clock shows at least `T` plus 10 ms at the slowest allowed clock rate. The
-//! bound is valid only for reads that began and ended in the entry's term.
+//! The check needs the leader's clock at the time of the read, which the log does not record. But each log entry gives
+//! a lower bound, because the leader stamps an entry before it is committed. Suppose that an entry stamped `T` was
+//! committed 10 ms before the read, and that a clock may be 5 % slow. Then the leader's clock shows at least `T` plus
+//! 9.5 ms at the read. The bound is valid only for reads that began and ended in the entry's term, because another term
+//! may have another leader.
 
 use super::compare::Answered;
 use super::{Model, Token};
@@ -14,8 +16,8 @@ use std::collections::BTreeMap;
 use wire::cache::{read_rows, read_values};
 use wire::message::{CacheLines, CacheRows};
 
-/// The number of log entries before a read from which a lower bound on the leader's clock is computed. The entry that
-/// committed fastest gives the tightest bound.
+/// The number of recent log entries that `clock_at_least` examines. Each entry gives a lower bound on the leader's
+/// clock. Examining several helps because the entry that committed fastest gives the tightest bound.
 const ENTRIES_USED: usize = 32;
 /// The tolerance for rounding errors of simulated clocks, in nanoseconds.
 const ROUNDING_NANOS: u64 = 1_000;

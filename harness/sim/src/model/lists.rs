@@ -1,8 +1,9 @@
 //! The model of `CacheApply`, which runs a list of cache operations, and of `CacheFetch`, which reads entries with
 //! their TTLs. Only the wire encoding is shared with the production code.
 //!
-//! The model normally learns version numbers from replies, but the reply to a list has none. So runs with lists have a
-//! shadow state machine, from which the model takes the number of each new version.
+//! The model normally learns version numbers from replies, but the reply to a `CacheApply` contains none. So runs that
+//! use `CacheApply` also apply the log to a *shadow*, an extra instance of the production `Machine`. The model takes
+//! the number of each new version from the shadow.
 
 use super::compare::{Answered, during};
 use super::{Answer, Id, Model, Span, number};
@@ -34,13 +35,13 @@ pub(super) struct Lists {
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
     /// For each key, the shard's watermark (`Machine::mark`) just after the log entry that last wrote the key.
     written: BTreeMap<Vec<u8>, u64>,
-    /// The shard's watermark after the first log entry that contained an [`Op::AbsentSince`]. Writes are tracked only
-    /// from then on.
+    /// The shard's watermark (`Machine::mark`) after the first log entry that contained an [`Op::AbsentSince`]. The
+    /// shard tracks writes only from then on, so an `AbsentSince` with a lower watermark fails.
     tracked_from: Option<u64>,
 }
 
-/// A placeholder for the shard's watermark after the current log entry. The real value is known only once the entry is
-/// applied.
+/// A placeholder in `Lists::written` and `Lists::tracked_from` for the shard's watermark (`Machine::mark`) after the
+/// current log entry. It is replaced with the real value once the entry has been applied.
 const THIS_ENTRY: u64 = u64::MAX;
 
 impl Lists {
@@ -48,9 +49,11 @@ impl Lists {
         self.written.insert(key.to_vec(), THIS_ENTRY);
     }
 
-    /// True if `key` was not written after the watermark `mark`, and writes were already tracked at `mark`. The engine
-    /// tracks writes by hash bucket rather than by key, so it agrees with the model only if no two simulated keys share
-    /// a bucket.
+    /// True if `key` is known not to have been written since the shard's watermark (`Machine::mark`) was `mark`. That
+    /// cannot be known if the tracking of writes began after `mark`.
+    ///
+    /// The engine tracks writes by hash bucket rather than by key, so it agrees with the model only if no two simulated
+    /// keys share a bucket.
     fn is_unwritten_since(&self, key: &[u8], mark: u64) -> bool {
         self.written.get(key).into_iter().chain(&self.tracked_from).all(|at| *at <= mark)
     }

@@ -556,8 +556,8 @@ impl Wait {
         self.owner().is_some_and(|by| by.is(owner))
     }
 
-    /// True if this grant blocks the wait. A wait for semaphore permits is never blocked by one particular grant,
-    /// because any holder may release permits.
+    /// True if `grant` blocks this wait, which gives an edge in the wait-for graph of deadlock detection. A wait for
+    /// semaphore permits does not depend on any particular holder of permits, because another holder may release some.
     fn is_for(&self, grant: &Grant) -> bool {
         let for_any = grant.weight > 0 && self.ask.weight() > 0;
         self.ask.is_for_lock(&grant.lock) && !for_any && !self.is_by(grant.owner)
@@ -650,8 +650,9 @@ impl Model {
         Ok(())
     }
 
-    /// Lists the transactions that wait for a lock in this shard, each with that lock's holders. They may hold locks in
-    /// other shards.
+    /// Lists the transactions that wait for a lock in this shard, each with the holders that block it. A waiting
+    /// transaction is listed even if it holds no lock here, because it may hold one in another shard and so be part of
+    /// a deadlock.
     pub fn blocked(&self) -> impl Iterator<Item = Blocked> {
         let waits = self.waits.iter().filter_map(|wait| Some((wait, wait.owner()?)));
         waits.filter(|(_, by)| by.begun_ms > 0).map(|(wait, by)| {

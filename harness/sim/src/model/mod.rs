@@ -141,8 +141,8 @@ pub struct Session {
     pub ttl_ms: u32,
     pub span: Span,
     below: u64,
-    /// The highest `answered_below` of the session's calls that may wait. Those calls have their own range of sequence
-    /// numbers (see `Call::is_in_wait_window`). `below` is the equivalent for all other calls.
+    /// Like `below`, but for the session's wait window: a separate range of sequence numbers for calls that may wait
+    /// (see `Call::is_in_wait_window`). It is the highest `answered_below` that a call in that range has carried.
     below_waits: u64,
 }
 
@@ -272,8 +272,8 @@ pub struct Model {
     pub index: Index,
     /// The shard's clock, in nanoseconds.
     clock: u64,
-    /// The total duration of all outages. The state machine measures TTLs and message delays on `clock + downtime`,
-    /// which it calls the expiry clock.
+    /// The total duration of all cluster outages, which `clock` does not include. TTLs and message delays keep running
+    /// during an outage, so the state machine measures them on `clock + downtime`, its *expiry clock*.
     downtime: u64,
     made: u64,
     tokens: u32,
@@ -334,8 +334,8 @@ pub struct Model {
     pub sent: BTreeMap<(Id, u64), Time>,
     /// For each session: the arrival time of its last frame, and the shard's total unavailable time at that moment.
     pub heartbeats: BTreeMap<Id, (Time, Duration)>,
-    /// The true time at which the current entry was observed to be committed. `earliest` is a time before it was
-    /// proposed.
+    /// The true time at which the log entry being applied was seen to be committed. `earliest` is a time before that
+    /// entry was proposed.
     now: Time,
     earliest: Time,
     /// The total time for which the shard could not commit.

@@ -86,11 +86,11 @@ impl Model {
         })
     }
 
-    /// Applies an `ADOPT` entry, which moves the keys that the leader chose from the common budget to their namespace's
-    /// budget. Keys that were written after the leader chose them are skipped.
+    /// Applies an `ADOPT` entry, which moves keys from the shard's common cache budget to their namespace's own budget.
+    /// The leader chooses the keys. A key that was written after the leader chose it is skipped.
     ///
     /// # Errors
-    /// The leader marks these keys as the last ones, but has missed one.
+    /// The entry claims to move the namespace's last keys (`above` is 0), but a key remains in the common budget.
     pub(super) fn adopt(&mut self, payload: &[u8]) -> Result<(), String> {
         let (seen, rest) = payload.split_first_chunk().expect("a leader names that entry");
         let Adoption { above, namespace, entries } =

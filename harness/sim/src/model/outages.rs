@@ -18,8 +18,9 @@ impl Model {
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {
-            // Use the span's position in the sorted list as a floor. Otherwise all deadlines that fall below zero would
-            // become 0, and lose their order.
+            // Move the deadline earlier by the outage, but not below `place` nanoseconds, the span's position in
+            // deadline order. Otherwise a long outage would saturate several deadlines to 0, and they could expire in
+            // the wrong order.
             span.deadline = span.deadline.saturating_sub(outage).max(place);
         }
         while let Some(due) = self.first_due() {

@@ -1,7 +1,10 @@
-//! The model's owned cache entries (write-back mode).
+//! The model of owned cache entries. In a write-back namespace, one near cache may *own* an entry: it reads and writes
+//! the entry locally, and sends the value to the shard later.
 //!
-//! - A near cache uses an entry only while the log says that it is the owner, and reads its own last write.
-//! - While an entry is owned, the model gives it a value that nobody wrote, so any other read or cached copy fails the check.
+//! - A near cache may use an entry in this way only while the log names it as the owner. It must read its own last
+//!   write.
+//! - While an entry is owned, the model records the value `HIDDEN`, which nobody writes. Any value that another client
+//!   reads meanwhile, from the shard or a near cache, therefore fails the model's check.
 //! - A released entry has its owner's last write. An entry that is not released in time is deleted.
 
 use super::compare::{Answered, during};

@@ -67,8 +67,9 @@ impl Model {
 
     /// Returns the expected refusal of an ack or nack.
     ///
-    /// If the queue has a message whose id no reply has revealed yet, an id from another shard may happen to equal that
-    /// id. The model then cannot tell `MessageUnknown` from `StaleDelivery`, so it accepts both.
+    /// The model learns a message's id only when a reply reveals it. An id that the model does not know, such as one
+    /// from another shard, may therefore happen to be that of an unrevealed message in this queue. The shard would then
+    /// answer `StaleDelivery` instead of `MessageUnknown`. So both are accepted while the queue has such a message.
     fn refuse_receipt(&self, queue: &[u8], code: Code) -> Answer {
         let mut here = self.messages.iter().filter(|message| message.queue == queue);
         match code == Code::MessageUnknown && here.any(|it| !self.numbers.contains_key(&it.id)) {

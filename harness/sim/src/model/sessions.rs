@@ -22,16 +22,18 @@ impl Model {
         self.sessions[at].span = Span { number, ..span };
     }
 
-    /// Ends a session, in these steps:
+    /// Ends a session, in the same order as the state machine:
     ///
-    /// 1. Its waits end, except those in the wait window (`Call::is_in_wait_window`). From feature level 3 on, the
-    ///    waiters that were queued behind them are served at once.
-    /// 2. Its remaining waits end and its locks are released, in creation order.
+    /// 1. The session's waits with ordinary sequence numbers end. From feature level 3 on, the waiters that were queued
+    ///    behind them are served at once.
+    /// 2. Its waits with numbers in the separate range for waiting calls (`Call::is_in_wait_window`) end, and its locks
+    ///    are released, all in creation order.
     /// 3. Its in-flight messages are requeued.
-    /// 4. Other waiters are served. This comes last, so that they get the requeued messages in priority order.
+    /// 4. Other sessions' waiters are served. This comes last, so that they get the requeued messages in priority
+    ///    order.
     ///
-    /// The state machine spreads a large release over several log entries. The model does not, because no simulated
-    /// client holds that much.
+    /// If a session holds very many locks or messages, the state machine releases them over several log entries. The
+    /// model does not, because no simulated client holds that many.
     pub(super) fn end_session(&mut self, id: Id) {
         let Some(at) = self.sessions.iter().position(|session| session.id == id) else { return };
         self.sessions.remove(at);

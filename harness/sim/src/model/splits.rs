@@ -1,7 +1,8 @@
 //! Shard splits and settings changes in the reference model.
 //!
-//! The model needs none of the state machine's phases. At the `SPLIT` entry (the *cut*) it is copied, and each copy at
-//! once drops the names that belong to the other. Each then ignores its log up to the `SPLIT_RESUME` entry.
+//! The state machine splits a shard in several phases, but the model does it in one step. At the `SPLIT` entry (the
+//! *cut*), the parent shard's model is copied for the child shard. Each of the two models at once drops the names that
+//! belong to the other shard, and then ignores its log up to the `SPLIT_RESUME` entry.
 
 use super::{Answer, Ask, Id, Model, Place};
 use engine::engine::Engine;
@@ -93,8 +94,9 @@ impl Model {
             return;
         }
         (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
-        // Record in `history` that the keys which expired during the pause are absent. Reads already report them as
-        // missing, although only the next log entry removes them.
+        // The shard resumes here. Record in `history` that the keys which expired while it was paused for the split are
+        // absent. Only the next log entry removes those keys, but reads already report them as missing, and are checked
+        // against `history`.
         for cached in self.entries.iter().filter(|it| it.span.deadline <= self.clock) {
             self.history.entry(cached.key.clone()).or_default().push((self.now, None));
         }

@@ -10,8 +10,9 @@ use wire::request::{Facts, Family};
 
 /// A well-behaved tenant that authenticates with tokens.
 pub(crate) const RED: &str = "red";
-/// A well-behaved tenant that authenticates with a certificate, or through a gateway. Its name starts with `INTRUDER`,
-/// so a prefix check that is too loose would give the intruder its rights.
+/// A well-behaved tenant that authenticates with a certificate, or through a gateway. The intruder's name, `gray`, is a
+/// prefix of this name on purpose. A permission check that matched namespaces by prefix would let the intruder into
+/// this tenant's namespace.
 pub(crate) const GREEN: &str = "gray-green";
 /// The hostile tenant, which tries to use other tenants' names and sessions.
 pub(crate) const INTRUDER: &str = "gray";
@@ -26,8 +27,9 @@ pub(crate) const SCRIPTS: &str = "redis-scripts";
 pub(crate) const HELD: &str = "held";
 /// The final name segments that generated requests use, besides `HELD`.
 pub(crate) const LEAVES: [&str; 2] = ["a.x", "b.x"];
-/// The prefix of the last name segment of the counters that test idempotency keys. A principal increments each of its
-/// counters once, by its own id, so the returned value shows whose request was applied.
+/// The start of the last name segment of the cache counters that test idempotency keys. Different principals send
+/// increments under the same idempotency key. Each increments a counter only once, by its own principal id, so a reply
+/// with another value shows that it got another principal's result, or that the increment was repeated.
 pub(crate) const ONCE: &str = "once";
 /// The last byte of the session id of every simulated lock holder (`Holder`).
 pub(crate) const HOLDER_MARK: u8 = 0x48;

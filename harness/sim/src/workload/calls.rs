@@ -144,8 +144,8 @@ pub enum Action {
     Own { key: u8, value: u64, cache_id: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back an owned key, or released it.
     WriteBack { key: u8, value: u64, version: u64, back: WriteBackAction },
-    /// Read a key, or all of [`POLICY_KEYS`] together if the key is one of them. The values may be stale, but not older
-    /// than the watermark `at_least` or the time `since`.
+    /// Read a key, or all of [`POLICY_KEYS`] together if the key is one of them. The values may be stale, but must be
+    /// at least as recent as the time `since` and the watermark `at_least`, a value of the shard's version counter.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
     Configure { policy: Policy, on_full: Option<wire::message::OnFull> },
@@ -161,8 +161,8 @@ pub enum Action {
     Touch { key: u8, ttl_ms: u32 },
     /// Incremented a counter.
     Count { count: u8, by: i64, ttl_ms: u32 },
-    /// Atomically wrote the first key of a pair, and wrote, deleted or checked the second. The value is unique in the
-    /// run.
+    /// Sent an atomic batch on the two keys of `pair`. It writes `value`, which is unique in the run, to the first key.
+    /// Depending on `second`, it writes, deletes or checks the second key.
     Batch { pair: u8, value: u64, second: Second, expect: Expect },
     /// Applied a list of encoded operations.
     Apply { purpose: Purpose, ops: Vec<u8> },
@@ -576,8 +576,9 @@ fn acquire(call: Call, by: Transaction, wait_ms: u32, claim: Claim, name: &[u8])
     if transaction == 0 {
         return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
     }
-    // Every third transaction uses `LockAcquireFor` even if `LockAcquireIn` would do. Only `LockAcquireFor` tests the
-    // wait window, which is a session's separate range of sequence numbers for waiting calls.
+    // Use `LockAcquireIn` if the acquire needs neither `weight` nor `hold_min_ms`, except in every third transaction.
+    // Those use `LockAcquireFor` anyway, because only that request tests the wait window, a session's separate range of
+    // sequence numbers for waiting calls.
     if weight == 0 && hold_min_ms == 0 && !transaction.is_multiple_of(3) {
         #[rustfmt::skip]
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };

@@ -3,8 +3,8 @@
 use super::calls::{POLICY_KEYS, key_name};
 use wire::cache::ops::{Keyed, Op};
 
-/// The number of ordinary keys that operation lists also write. They are the lowest-numbered keys, which near caches
-/// use most.
+/// The number of ordinary cache keys that `Action::Apply` also writes, besides its own Redis keys. They are the
+/// lowest-numbered keys, which near caches use most.
 pub(crate) const SHARED_KEYS: u8 = 2;
 /// The keys that are used as locks. Only the operation lists that lock and unlock access them.
 pub(crate) const LOCK_KEYS: [&[u8]; 2] = [b"redis0/lock", b"redis1/{t}lock"];

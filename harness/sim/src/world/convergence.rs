@@ -60,8 +60,8 @@ impl World {
         (0..=self.invariants.splits.layout.count()).map(GroupId)
     }
 
-    /// True if a group has its target placement, all its replicas are up and at the same index, and no other node has a
-    /// replica.
+    /// True if a Raft group has converged: its members are on the nodes that the meta shard assigns, all its replicas
+    /// are up and have applied the same index, and no other node has a replica of it.
     fn is_whole(&self, group: GroupId) -> bool {
         let Some(members) = self.invariants.members(group) else { return false };
         let all = members.members();
@@ -155,8 +155,9 @@ impl World {
         text
     }
 
-    /// Shortens the recorded holds of locks that were taken away from their holders. Each such hold ends when the lock
-    /// was taken, even if the client believed that it held the lock longer.
+    /// Shortens the intervals in `history.holds` for locks that were force-released, or resumed by another client. Each
+    /// such interval must end when the lock was taken, even if its client noticed only later. Otherwise it would
+    /// overlap with the next holder's interval, and fail the check of mutual exclusion.
     pub(super) fn end_taken_holds(&mut self) {
         for hold in &mut self.clients.history.holds {
             let name = lock_name(hold.lock);
@@ -271,8 +272,9 @@ impl World {
                 });
                 voters.count() >= members.majority()
             };
-            // Require a majority in both the committed and the leader's configuration. A membership change takes effect
-            // when it is appended, and may never be committed.
+            // Require a majority in both the committed configuration and the leader's newest one. The leader uses a
+            // membership change as soon as it appends it, but the change may never be committed, so either
+            // configuration may be the one that counts.
             let majorities = majority_of(members) && majority_of(shard.raft().configuration());
             // Require room in the leader's WAL. If uncommitted entries fill it, the engine cannot append the entries
             // that expire sessions and leases, in any group that it leads.

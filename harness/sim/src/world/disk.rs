@@ -1,7 +1,10 @@
 //! A simulated disk, with its durable contents and the writes in progress.
 //!
-//! A crash can tear two kinds of write. Of a WAL write, a random subset of the 4 KiB pages survives. Of a write to a
-//! copy of the WAL's high-water mark, a random prefix survives. No other write survives partially.
+//! A crash can tear only two kinds of write:
+//!
+//! - A WAL write keeps a random subset of its 4 KiB pages.
+//! - A write to a copy of the *high-water mark* keeps a random prefix. The mark records, outside the WAL's segments,
+//!   how far the WAL has reached, so that recovery can detect a lost segment.
 
 use super::pages::Pages;
 use crc32c::crc32c;
@@ -312,10 +315,11 @@ impl Disk {
         assert!(dropped.is_some(), "a snapshot is dropped once, and after it was saved");
     }
 
-    /// Injects one random corruption. Returns false if the disk has no data yet.
+    /// Injects one of the following corruptions at random. Returns false if the disk has no data yet.
     ///
-    /// - A bit flips or a page is zeroed, outside the last WAL batch.
-    /// - A page is written to the wrong place. It may be the last batch's page, which then survives in that place.
+    /// - A bit flips or a page is zeroed. The last WAL batch is spared, because damage there looks like a torn write.
+    /// - A page is written to the wrong place. This may hit the last batch, because recovery can find the misplaced
+    ///   page.
     /// - An older snapshot replaces a newer one.
     /// - A whole file is deleted, zeroed or rolled back.
     pub fn corrupt(&mut self) -> bool {
@@ -349,8 +353,8 @@ impl Disk {
         true
     }
 
-    /// Deletes, zeroes or rolls back a segment or a copy of the high-water mark. The newest segment is preferred half
-    /// of the time.
+    /// Deletes, zeroes or rolls back one file: a WAL segment, or a copy of the WAL's high-water mark. Half of the
+    /// segments that are deleted or zeroed are the newest one, and the rest are chosen at random.
     fn lose_file(&mut self) {
         let newest = self.last.as_ref().map(|last| last.slot);
         let slots: Vec<u32> = self.segments.keys().copied().collect();
@@ -361,10 +365,10 @@ impl Disk {
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
                 let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
-                // Roll a segment back only if recovery can detect that. Recovery cannot detect the loss of the WAL's
-                // last batches, because only a later batch proves that they existed. So roll the newest segment back
-                // only to a copy from before its slot was reused, which is recognized by the different `seed` in its
-                // batch headers.
+                // Roll a segment file back to the copy in `older`, but only if recovery can detect that. Recovery
+                // cannot detect that the newest segment has lost its last batches, because no later batch proves that
+                // they existed. So roll that file back only if the copy holds a previous segment, from before the file
+                // was reused. Such a copy has a different `seed` in its batch headers.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
                     Some(*slot) != newest || seed(bytes) != seed(&self.segments[slot])
                 };

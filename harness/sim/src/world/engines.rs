@@ -15,8 +15,8 @@ use engine::time::{Duration, Time};
 use std::iter;
 use wire::random::Random;
 
-/// The longest normal delay of an update between a node's engines. 1 update in `UPDATE_LATE_ONE_IN` may instead take up
-/// to `UPDATE_LATE_MICROS_MAX`.
+/// The longest normal delay of an `EngineUpdate`, a message from one engine to the others on its node. 1 update in
+/// `UPDATE_LATE_ONE_IN` may instead take up to `UPDATE_LATE_MICROS_MAX`.
 const UPDATE_MICROS_MAX: u64 = 100;
 const UPDATE_LATE_ONE_IN: u32 = 20;
 const UPDATE_LATE_MICROS_MAX: u64 = 20_000;

@@ -75,8 +75,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TWO_LEADERS_FOR: Duration = Duration::from_millis(200);
 /// The heartbeat interval of an idle leader.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(50);
-/// The length of a leader's targeted pause. It usually exceeds a follower's election timeout, but ends just before the
-/// leader would step down.
+/// The length of the pause in `pause_leader`. It usually exceeds a follower's election timeout, so a new leader is
+/// elected. But it ends just before the paused leader would step down, so that node resumes still believing that it
+/// leads.
 const LEADER_PAUSE_MILLIS: std::ops::Range<u64> = 240..299;
 /// In one of this many seeds, nodes have unequal election timeouts.
 const UNEQUAL_ONE_IN: u64 = 4;
@@ -211,8 +212,9 @@ impl Conditions {
         }
     }
 
-    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep up. Targeted faults
-    /// are disabled, because they would trigger almost constantly.
+    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep up. Disables the
+    /// faults that are triggered by commits and votes (`aims`), because so many commits would trigger them almost
+    /// constantly.
     fn busy(self) -> Conditions {
         let (pause_millis_max, hold_millis_max, push_percent, speedup) = (8, 30, 9, 20);
         Conditions {
@@ -277,8 +279,8 @@ impl Conditions {
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]
                 [(seed / 3 % 3) as usize],
         };
-        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys: each write adds a possible
-        // eviction at an unknown time to its key's linearizability search, and a hot key has many writes.
+        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys, whose linearizability check
+        // would take too long: it must consider an eviction after each of a key's many writes.
         if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.hot_keys {
             // In half of these seeds, all entries have the same size, so the leader always finds one to evict.
             let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
@@ -382,8 +384,9 @@ impl World {
         }
     }
 
-    /// Injects faults that are timed to hit the events in `triggers`, from node `id`'s loop iteration. For example, one
-    /// or all nodes briefly lose power while a vote is being written, or right after a commit.
+    /// Injects faults at critical moments. `triggers` says what node `id` did in its last loop iteration, such as
+    /// voting or committing. For example, one or all nodes briefly lose power while a vote is being written, or right
+    /// after a commit.
     pub(super) fn aim(&mut self, id: u32, triggers: Triggers) {
         if let Some(group) = triggers.elected.filter(|_| self.is_faulty()) {
             self.aim_at_promotion(group, id);
@@ -442,9 +445,12 @@ impl World {
         self.client_at.iter_mut().for_each(|at| *at = self.now);
     }
 
-    /// Pauses a leader right after a round of heartbeats. Once the acknowledgements have arrived, the leader is cut off
-    /// from its peers but not from clients. On resuming, it handles those stale acknowledgements and new requests in
-    /// one iteration.
+    /// Tests that a leader does not extend its lease with stale heartbeat acknowledgements:
+    ///
+    /// 1. The leader is paused right after it sends a round of heartbeats.
+    /// 2. Once the acknowledgements are in its inbox, it is cut off from its peers, but not from clients.
+    /// 3. It resumes, and handles the acknowledgements and new requests in one iteration. Another node may lead by
+    ///    then.
     fn pause_leader(&mut self, leader: u32) {
         let clock = &self.clocks[leader as usize];
         // Find the time of the next round of heartbeats. All groups of a node send them at multiples of `HEARTBEAT` on

@@ -354,8 +354,8 @@ impl World {
         };
         let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // Add an extra delay to each duplicate, and to some `Probe` frames. A probe may be that late because
-            // nothing waits for it.
+            // Add an extra delay to each duplicate, and to some `Probe` frames (unlogged messages between shard
+            // leaders). Nothing waits for a probe, so even a long delay does not stall the cluster.
             let is_late = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
             let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };

@@ -1,14 +1,14 @@
 //! Wall clocks, persisted timestamps, and outages of the whole cluster.
 //!
-//! Every simulated start is a reboot, so a node measures an outage by comparing its wall clock with a timestamp that it
-//! persisted. A crash may lose the latest timestamp.
+//! Every simulated start is a reboot, which resets the node's monotonic clock. So a node can measure an outage only by
+//! comparing its wall clock with a timestamp that it persisted. A crash may lose the latest timestamp.
 //!
 //! Some seeds add two tests:
 //!
 //! - While clients work, all nodes go down for seconds, and one node's wall clock jumps ahead at each boot. The usual
 //!   checkers verify that nothing expires early.
-//! - The run ends with one long outage. Each shard's own clock must not count it. The shard's expiry clock, which is
-//!   its own clock plus the measured downtime, must count it.
+//! - The run ends with one long outage. Each shard's ordinary clock must stand still during it. The shard's *expiry
+//!   clock*, which measures TTLs and message delays, must advance by the length of the outage.
 
 use super::World;
 use super::events::Event;
@@ -34,8 +34,8 @@ const JUMP_MS: u64 = 60_000;
 const WALL_CLOCK_EVERY: Duration = Duration::from_secs(1);
 /// The longest time that an engine's persisted timestamp takes to become durable.
 const SAVE_MAX: Duration = Duration::from_millis(20);
-/// Enough time for leaders to report their clocks twice, or for a restarted cluster to elect leaders and count the
-/// outage.
+/// The time that `check_outage` lets the cluster run. Before the outage, it is enough for leaders to report their
+/// clocks twice. Afterwards, it is enough to elect leaders and add the outage to the shards' downtime.
 const CONVERGES_WITHIN: Duration = Duration::from_millis(2_500);
 /// The tolerance for late messages and stale timestamps when checking a measured outage, in addition to the engine's
 /// own safety margin.
@@ -162,8 +162,8 @@ impl World {
         }
     }
 
-    /// Stops the converged cluster for a long time. Then checks that the outage advanced each shard's expiry clock, but
-    /// not its ordinary clock.
+    /// Stops the converged cluster for a long time. Then checks that the outage advanced each shard's expiry clock,
+    /// which measures TTLs and message delays, but not the shard's ordinary clock.
     pub(super) fn check_outage(&mut self) -> Result<(), Failure> {
         if !self.has_long_outages() {
             return Ok(());
@@ -174,8 +174,9 @@ impl World {
         self.schedule_power_failure(Duration::ZERO, lasts);
         self.until(self.now + lasts + 2 * CONVERGES_WITHIN)?;
         let passed = self.now.since(began);
-        // Allow for the clocks' rate error over the time that the nodes were up. Add `WALL_CLOCK_EVERY` for each end of
-        // the outage, because an engine extrapolates its last wall-clock reading for that long at its own clock's rate.
+        // `drift` is the most that a fast or slow node clock can add to the measurements below. It builds up while the
+        // nodes run (`passed - lasts`). It also affects the wall-clock times at both ends of the outage, because an
+        // engine extrapolates each from a reading that is up to `WALL_CLOCK_EVERY` old.
         let off = self.conditions.clocks_off_millionths_max.unsigned_abs();
         let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {

@@ -1,7 +1,9 @@
 //! Nodes that restart with another number of engines.
 //!
-//! In some seeds, a starting node asks for a random engine count. It regroups its disks with the server's pure functions, so the
-//! nodes come to have unequal counts. The new WALs must replay exactly the records of the old ones.
+//! In some seeds, a starting node asks for a random engine count. It then *regroups*: it redistributes its Raft groups'
+//! data over one WAL per new engine, with the same functions as the server. The new WALs must replay exactly the
+//! records of the old ones. Each node chooses by itself, so this also tests clusters whose nodes have unequal engine
+//! counts.
 
 use super::World;
 use super::disk::Disk;

@@ -144,8 +144,9 @@ impl World {
     }
 
     fn on_request_frame(&mut self, to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8>) {
-        // Drop the frame if its connection broke while the frame was in flight. Skip that check for actors such as the
-        // operator and the fuzzer, whose connection indexes lie between the ordinary and the topic clients'.
+        // Drop the frame if its connection broke while the frame was in flight. Skip that check for actors without a
+        // client core, such as the operator and the fuzzer. They are recognized by their connection indexes, which are
+        // above those of the ordinary clients and below `FIRST_TOPIC_CLIENT`.
         let has_core = !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
         if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
             self.arrive(to, incarnation, Incoming::Request(conn, frame));

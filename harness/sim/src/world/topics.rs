@@ -17,8 +17,8 @@ const STEP_MILLIS_MAX: u64 = 40;
 impl World {
     /// Schedules the topic clients, and gives each shard a `TopicModel`.
     ///
-    /// Runs with splits or with lists of cache operations call this even without topics, because their checks need the
-    /// model's shadow state machine.
+    /// Runs with splits or with `Load::lists` call this even without topics. Their checks need `TopicModel::shadow`, an
+    /// extra production state machine that applies the shard's log.
     pub(super) fn schedule_topic_clients(&mut self) {
         let config = self.restore_plan(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();
@@ -50,8 +50,9 @@ impl World {
             partitions(&self.invariants.models).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && client.tick(self.now, works) {
             if works {
-                // In a run with splits, pass 0 shards so that the client sets no quotas. After a split, each half
-                // stores the other half's messages for a while, and the model cannot tell how much quota they use.
+                // `work` sets quotas only in as many shards as it is given, so pass 0 to disable quotas in a run with
+                // splits. For a while after a split, the parent and the child each still store the other's messages,
+                // and the model cannot tell how much quota those use.
                 client.work(if self.options.splits { 0 } else { self.layout.shards })
             } else {
                 client.drain(&left)

@@ -1,13 +1,15 @@
 //! A rolling upgrade under load and faults.
 //!
-//! In some seeds, the nodes start with a build that supports only the oldest feature level. At each restart a node may get the
-//! newer build, or be rolled back to the older one.
+//! In some seeds, the nodes start with a build that supports only the oldest feature level. At each restart a node may
+//! get the newer build, or be rolled back to the older one.
 //!
-//! The older build lacks a real feature, as if cache deletes had been added in the newest level. It refuses a delete both as a
-//! request and as a log entry. The newer build executes it once its shard has reached that level.
+//! To make the builds differ, the simulator pretends that `CacheDelete` was added in the newest level. The older build
+//! refuses a delete both as a request and as a log entry. The newer build executes a delete once the shard has reached
+//! the newest level.
 //!
-//! A node that is told that its build is too old must have run the newer one before, because the cluster moves to a level only
-//! after every node has reported support for it.
+//! The cluster raises its level only after every node has reported support for the new one. So a node's build can be
+//! too old for the cluster only after a rollback. The run fails if that happens to a node that never ran the newer
+//! build.
 
 use super::World;
 use super::events::Event;

@@ -1,10 +1,11 @@
-//! Workers that wait for locks, renew them, and write to a resource that checks fencing tokens.
+//! HTTP workers that wait for locks, renew them, and write to a resource that rejects stale fencing tokens.
 //!
-//! A holder counts its TTL from the time at which it sent its last successful acquire or renewal. The resource must
-//! accept its writes within that TTL. A refusal means that the lock had two holders, or that a fencing token decreased.
+//! A holder counts its lock's TTL from the time at which it sent its last successful acquire or renewal. Until that TTL
+//! ends, the resource must accept the holder's writes. A refusal means that the lock had two holders, or that a fencing
+//! token decreased.
 //!
-//! Some holders stall beyond their TTL, so that every run has late writers. Some discard a grant, to simulate a lost
-//! reply.
+//! Some holders stall beyond their TTL, so that every run has writes under expired locks. Some ignore the reply that
+//! grants a lock, as if it had been lost.
 
 use super::shared::{FINISH_MAX, Phase, Reply, State, Worker};
 use crate::checks::{Belief, Violation, Writer, Written, lists_its_grant};
@@ -178,9 +179,10 @@ impl Session {
     /// Inspects a lock, and returns the fencing token of its grant if this session is the holder.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
         let holder = show(worker, name)?["held"].get(0)?.clone();
-        // Ignore a provisional grant, because the session's listing omits it too. A grant is provisional if it was made
-        // between two polls, and no poll has claimed it yet. Only provisional grants have `left_ms` here, because no
-        // session asks for a lease.
+        // Ignore a provisional grant, because `release_listed` compares this result with the session's list of locks,
+        // which omits such grants. A grant is provisional if a `keep_place` waiter got the lock between two long polls,
+        // and has not polled again. It has an expiry time, `left_ms`. This session's other grants have none, because it
+        // never asks for a lease.
         fence_of(&holder)
             .filter(|_| holder["left_ms"].is_null())
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))

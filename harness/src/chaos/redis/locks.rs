@@ -1,6 +1,8 @@
-//! Clients that take a lock with `SET NX PX` and a unique token, and extend and release it with scripts that compare the token.
+//! Redis clients that take a lock with `SET NX PX` and a unique token. They extend and release it with scripts that act
+//! only if the key still has that token.
 //!
-//! Some holders stall beyond their TTL. Their locks must expire, and their late scripts must not affect the next holder.
+//! Some holders stall beyond their TTL. Their locks must expire, and their later attempts to extend or release must not
+//! affect the next holder.
 
 use super::worker::{FINISH_MAX, Phase, Worker};
 use crate::checks::{Lease, Violation};

@@ -37,8 +37,8 @@ pub fn write_registers(mut worker: Worker) {
 
 /// Increments a counter until the run ends, and switches to a new counter after each increment with an unknown outcome.
 ///
-/// After an unknown outcome, the checker must accept a sum that is one higher. On the same counter, it could therefore
-/// miss a later increment that is applied twice.
+/// Such an increment may or may not have been applied, so the checker must accept both sums. If it was not applied,
+/// that tolerance would hide a later increment of the same counter that is wrongly applied twice.
 pub fn increment(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-counter-{id}-{index}");

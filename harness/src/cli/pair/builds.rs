@@ -1,7 +1,8 @@
-//! `tercet-bench pair`: two builds of the server, each with a cluster of its own.
+//! `tercet-bench pair`, which compares the speed of two builds of the server. Each build has its own cluster.
 //!
-//! Two clusters of one build can differ in speed by 25 % for as long as they run. Both are therefore started several times
-//! (`--lives`), and the medians of each start count as one round of the table.
+//! Even two clusters of the same build can differ in speed by 25 %, and the difference lasts until they restart. So
+//! both clusters are started several times (`--lives`). The measurements of each start are reduced to their median,
+//! which counts as one round in the printed comparison.
 
 use super::{NODES_CPU, Sampler, cpu_seconds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -123,8 +124,8 @@ fn load_config(arguments: &PairArguments, (scenario, shape): Cell) -> LoadConfig
     }
 }
 
-/// Returns true if the cluster reaches the feature level of lock transactions within the time that the library would
-/// wait.
+/// Waits for a new cluster to reach the feature level that supports lock transactions. Returns false if that takes
+/// longer than `LEVEL_RISES_WITHIN`, the time that the client library would wait.
 fn knows_transactions(cluster: &Cluster) -> bool {
     let until = Instant::now() + LEVEL_RISES_WITHIN;
     let level = || cluster.status(1).and_then(|status| status["level"].as_u64());

@@ -1,5 +1,6 @@
-//! `tercet-bench library`: compares the Rust library with the load generator in paired rounds on one cluster, and
-//! reports the ratios.
+//! `tercet-bench library`: measures the overhead of the Rust client library. The library and the load generator, which
+//! speaks the binary protocol directly, load one cluster in alternating rounds. The report has the ratios of their
+//! results.
 
 use super::{Sampler, rounds};
 use crate::cli::bench::{cluster_config, data_dir};

@@ -1,7 +1,8 @@
-//! The benchmark commands behind `make pair WHAT=...`. They compare alternatives by measuring them in [`paired`]
-//! rounds.
+//! The benchmark commands behind `make pair WHAT=...`. They compare alternatives in [`paired`] rounds: each round
+//! measures every alternative, so that changes in the host's speed affect all of them alike.
 //!
-//! Each prints a table, and returns the number of violated guarantees. A missed goal is only reported.
+//! Each command prints a table, and returns the number of violated correctness guarantees. A missed performance goal
+//! appears in the table, but is not counted.
 
 pub(super) mod builds;
 pub(super) mod http;

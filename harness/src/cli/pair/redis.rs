@@ -75,8 +75,8 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
             })?;
         }
     }
-    // Check that the GETs were hits. The key count differs if keys were evicted, or if the benchmark used keys other
-    // than the preloaded ones.
+    // Check that each server still has exactly the `KEYS` preloaded keys, as evidence that the measured GETs were hits.
+    // Eviction would lower the count, and a benchmark that wrote other key names would raise it.
     (0..sides).try_for_each(|side| rig.call(side, &[&["DBSIZE"]], &Reply::Integer(KEYS)))?;
     println!("{}", rig.systems.description);
     let (client, rounds) = (version(&rig.benchmark), arguments.rounds);
@@ -112,8 +112,9 @@ impl Rig {
         let flags = format!(
             "--csv -h 127.0.0.1 -p {port} -c {CLIENTS} -r {KEYS} -d {bytes} -t {command} -P {depth} -n {requests}"
         );
-        // Reads the CPU time of the servers and of the benchmark client. The client's is taken from this process's
-        // reaped children, which exclude the servers because those are still running.
+        // `cpu` returns the CPU time of the servers and of `valkey-benchmark`. The latter is read as the total of this
+        // process's children that have exited. The servers are children too, but are not in that total because they
+        // still run.
         let cpu =
             || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).children_cpu_seconds];
         let (before, log) = (cpu(), self.systems.dir().join("benchmark.log"));

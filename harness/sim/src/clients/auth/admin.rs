@@ -26,8 +26,8 @@ const AMPLE: Quota =
 pub(super) struct Admin {
     read_at: Time,
     change_at: Time,
-    /// A second policy document that competes with the last write: both are based on the same policy version. It is
-    /// resent whenever a policy write is refused as `Busy`.
+    /// A second policy document, sent right after the last policy write so that the two writes conflict: both are based
+    /// on the same policy version. This document is resent whenever a policy write is refused as `Busy`.
     rival: Option<Vec<u8>>,
 }
 

@@ -146,8 +146,9 @@ impl Caller {
         self.opened.contains(&shard)
     }
 
-    /// Allocates the sequence number of a new call. Sets `answered_below` to 200 less than that number, so that earlier
-    /// calls that are still waiting are not reported as answered.
+    /// Allocates the sequence number of a new call. `answered_below` tells the shard that the client no longer waits
+    /// for any call with a lower number. It trails by 200, so that it does not cover recent calls that are still
+    /// waiting.
     pub(super) fn call(&self, shared: &mut Shared) -> Call {
         shared.sequence += 1;
         let sequence = shared.sequence;

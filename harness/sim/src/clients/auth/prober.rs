@@ -81,8 +81,8 @@ impl Prober {
         }
     }
 
-    /// Adds the other tenants' leaked sessions to `known`. For each new one, tries at once to cancel the owner's last
-    /// call, so that the `CallCancel` closely follows the owner's `SessionOpen`.
+    /// Adds the other tenants' leaked sessions to `known`. For each new session, immediately tries to cancel the last
+    /// call of the tenant that owns it. The forged `CallCancel` then arrives shortly after that tenant's `SessionOpen`.
     fn learn_sessions(&mut self, shared: &mut Shared) {
         for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
             match self.known.iter_mut().find(|it| it.session == leak.session) {
@@ -149,8 +149,9 @@ impl Prober {
         let leak = shared.rng.choice(&self.known).copied();
         let mut call = self.caller.call(shared);
         if let Some(leak) = leak.filter(|_| shared.one_in(8)) {
-            // Half of the time, reuse the victim's sequence number, to check that the shard does not return the
-            // victim's stored reply.
+            // Send the call in another tenant's leaked session. Half of the time, also reuse that tenant's sequence
+            // number. The call then looks like a retry, but the shard must not return the reply that it stored for that
+            // tenant.
             let sequence = if shared.rng.bool() { leak.sequence } else { call.sequence };
             call = Call { session: leak.session, sequence, answered_below: sequence };
         }

@@ -1,5 +1,5 @@
-//! The operations that all callers share: sending a request, sleeping, and keeping a session open. A caller is a future
-//! that runs in simulated time.
+//! The operations that all callers share: sending a request, sleeping, and keeping a session open. A *caller* imitates
+//! an application that uses the HTTP gateways. It is a future that runs in simulated time.
 
 use super::front::{Answer, Front, Order};
 use crate::checkers::gateways::GatewayChecker;

@@ -50,8 +50,8 @@ struct Pending {
     answer: Option<(Time, Answer)>,
 }
 
-/// The state that callers and gateways share. An *exchange* is one request with its answer, and is identified by a
-/// number.
+/// The simulated load balancer, with all state that the gateways share with their callers. An *exchange* is one request
+/// with its answer, and is identified by a number.
 pub(super) struct Front {
     pub(super) now: Time,
     pub(super) is_faulty: bool,

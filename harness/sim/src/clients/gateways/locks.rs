@@ -269,8 +269,8 @@ impl Caller {
         if held.want.is_lease() { held.hold.until } else { self.session_until() }
     }
 
-    /// Reports a hold to the checker. The hold lasts until `end` or until the grant's guarantee runs out, whichever is
-    /// earlier.
+    /// Reports to the checker the interval during which this caller held the lock. The interval ends at `end`, or
+    /// earlier if the grant's lease or session may have expired by then.
     fn end_hold(&self, held: &Held, end: Time) {
         let until = self.promised(held).min(end);
         self.report(|it| it.locks.on_hold(Hold { until, ..held.hold }));
@@ -328,8 +328,9 @@ impl Caller {
                 self.end_hold(held, asked);
                 held.hold = Hold { fence, mode, asked, from: self.now(), ..hold };
             }
-            // A refusal of the first attempt changed nothing, so the hold continues. In any other case an attempt may
-            // have changed the fencing token, so end the hold and forget the token.
+            // If the first attempt was refused (`sent == asked`), nothing changed and the hold continues. After a retry
+            // or any other answer, an attempt may have upgraded the lock and changed its fencing token without the
+            // caller's knowledge. In that case, end the hold and forget the old token.
             Answer::Refused(_) if response.sent == asked => {}
             _ => {
                 self.end_hold(held, asked);

@@ -19,9 +19,9 @@ pub(crate) struct Parameters {
     /// The length of each workload phase. In the first phase consumers pause, in the second all clients work, and in
     /// the third producers pause. This creates both backlogs and waiting consumers.
     pub phase_millis: u64,
-    /// The index of the topic that the operator sometimes deletes, if any. That topic never gets a schedule. After the
-    /// deletion the schedule would send to a plain queue, which does not report its messages' state changes to the
-    /// model.
+    /// The index of the topic that the operator sometimes deletes, if any. No schedule is created for this topic. A
+    /// schedule would keep sending after the deletion, when the name refers to a plain queue. The model could not
+    /// follow those messages, because a plain queue does not report their state changes.
     pub deleted_topic: Option<usize>,
 }
 

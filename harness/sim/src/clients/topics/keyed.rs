@@ -1,5 +1,8 @@
-//! Keyed batches: a simulated producer sends and retries them, and resends them to their new partition when the topic
-//! grows.
+//! The simulated producer's keyed batches. A *keyed batch* (`QueueSendKeyed`) is a set of messages whose deduplication
+//! ids have a common prefix, and which all go to the partition of one key.
+//!
+//! The producer sends and retries such batches. If the topic gains partitions and the key moves, it resends the batch
+//! to the key's new partition.
 
 use super::driver::TopicClient;
 use crate::workload::topics::{Place, rows};

@@ -53,8 +53,9 @@ pub(crate) struct ClientState {
     /// The deliveries that this client holds, each with the time at which it will be acked or nacked. They are kept
     /// even after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
-    /// The partitions that reported that they have no messages left whose keys now map to another partition, each with
-    /// the policy version of that report.
+    /// The partitions that have reported having no strays, each with the policy version of its report. A *stray* is a
+    /// message whose key maps to another partition since the topic grew. Once all of a topic's partitions are listed,
+    /// the operator completes the growth by raising `Policy::settled`.
     clean: BTreeSet<(Place, u64)>,
 }
 
@@ -105,8 +106,9 @@ impl TopicClient {
                 None => self.show(Place(place.0, 0)),
             }
         } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
-            // Redrive delayed dead letters instead of waiting for them. They use a plain queue's backoff, so their
-            // delay would outlast the simulation run.
+            // Some dead letters are delayed. Redrive them to the live queue instead of waiting until they can be
+            // received. A dead letter's delay follows the backoff of a plain queue rather than the topic's policy, and
+            // would outlast the run.
             let (action, states, name) =
                 (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
@@ -406,8 +408,11 @@ impl TopicClient {
     }
 
     fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
-        // Resend the moved messages only if the known policy still has the version that `send` used. Another version
-        // may belong to a recreated topic, in which a key's route through the partitions starts over.
+        // Resend each message that partition `from` reported as moved. A producer must try a key's possible partitions
+        // in ascending order, so `partition::next` returns the next one above `from`.
+        //
+        // Give up if the policy version has changed since `send`. The topic may have been deleted and recreated, and
+        // continuing above `from` would skip the new topic's lower partitions, which may hold the key.
         let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
@@ -438,8 +443,9 @@ impl TopicClient {
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.state.known[place.0] = Some((it.version, it.policy)),
-            // This partition has an older policy than partition 0, so send it `PolicyAction::Adopt`, as released
-            // clients do. The servers spread the policy themselves, and the request only waits for that.
+            // This partition has an older policy than partition 0, so send it `PolicyAction::Adopt`, as the clients of
+            // earlier releases do. The servers copy the policy to all partitions by themselves, so the request only
+            // waits until the new policy has arrived.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }

@@ -1,8 +1,9 @@
-//! The model of the nodes' memory and disk limits: a queue may grow only while it uses less than 8 times the free
-//! space.
+//! The model of the limits on queues' memory and disk space: a queue may grow only while it uses less than 8 times its
+//! shard's free space.
 //!
-//! Usage and free space come from the shadow state machine, after due timers fire and before the entry's request is
-//! applied. `Machine::verify` checks that the state machine counts them correctly.
+//! The model does not compute usage and free space. It reads them from the shadow, an extra production `Machine` that
+//! applies the same log. It does so for each log entry, after due timers have fired and before the entry's request is
+//! applied. `Machine::verify` checks that the state machine counts correctly.
 
 use engine::machine::Machine;
 use wire::Code;
@@ -16,8 +17,8 @@ const SCHEDULE_BYTES: u64 = 5 << 10;
 /// A queue's usage and its shard's free space, in bytes.
 #[derive(Clone, Copy)]
 pub struct Room {
-    /// The queue's used memory and the shard's free memory for rows, which store message metadata. The free amount is
-    /// negative if one call overshot the limit.
+    /// The memory for rows, which store message metadata, as (used by this queue, free in the shard). The free amount
+    /// is negative if one call overshot the limit.
     rows: (u64, i128),
     bodies: (u64, u64),
 }

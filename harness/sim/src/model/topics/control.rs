@@ -72,8 +72,8 @@ impl Partition {
     }
 }
 
-/// Checks that each topic is consistent: all its partitions exist, it includes every partition that has messages, and
-/// no message group is in two partitions.
+/// Checks that each topic is consistent across shards. All partitions that partition 0's policy counts must exist, no
+/// other partition may have messages, and no message group may be in two partitions.
 pub fn check_topics(models: &[Model]) -> Result<(), String> {
     let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();

@@ -46,9 +46,12 @@ impl Partition {
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
         if step > 0 && message.sub_queue == SubQueue::Live {
-            // With ageing, the first messages of all priorities compete. If a group's pause ends during this log entry,
-            // the model cannot tell whether that was before this delivery, so it does not know those first messages. It
-            // then checks the order only within `message`'s priority.
+            // With ageing, a message that has waited long enough overtakes those of more urgent priorities. `heads` has
+            // the first deliverable message of each priority, so sort them by arrival time plus `step` per priority.
+            //
+            // If a message group's pause ends during this log entry (`wakes`), the model cannot tell whether it ended
+            // before this delivery, so `heads` may be wrong. In that case, check the order only within `message`'s
+            // priority.
             let wakes =
                 self.groups.values().any(|it| it.paused_until.is_some_and(|at| at <= self.now));
             heads.retain(|it| !wakes || it.priority == message.priority);

@@ -111,8 +111,9 @@ impl TopicModel {
         is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
     }
 
-    /// Begins a log entry: fires the shadow's due timers, and records each partition's capacity before the entry's
-    /// request is applied. `sessions` lists the sessions that were alive before the entry.
+    /// Starts to apply a log entry, which `step` then finishes. Fires the due timers of `shadow`, and records each
+    /// partition's capacity as it is before the entry's request. `sessions` lists the sessions that were alive before
+    /// the entry.
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
@@ -138,8 +139,9 @@ impl TopicModel {
         if entry.header.kind != kind::SPLIT {
             return self.check(entry, lives);
         }
-        // A `SPLIT` entry freezes the shadow state machine, which then cannot report the transitions of the timers that
-        // the entry fired. So first check those as a `TICK` entry with the same timestamp, and then apply the split.
+        // Timers that fired at this entry may have changed the states of messages. Once `shadow` has applied a `SPLIT`
+        // entry, it is frozen and cannot report those changes. So first check them as if this were a `TICK` entry with
+        // the same timestamp, and only then apply the split.
         let header = EntryHeader { kind: kind::TICK, ..entry.header };
         self.check(&Entry { header, payload: &[], ..*entry }, lives)?;
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
@@ -342,16 +344,18 @@ impl Step<'_> {
         }
     }
 
-    /// Replays a partition's transitions: first those of timers, then those of the entry itself. Returns true if the
-    /// call was refused, and the model of this partition allows that error.
+    /// Replays on the partition `it` the message state changes (`claims`) that the state machine reported for this log
+    /// entry: first those that timers caused, then those that the entry's request caused. Returns true if the request
+    /// was refused with an error that the model of this partition allows.
     fn check(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
         let is_own = |claim: &Transition| match (claim.event, &self.applied) {
             (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
                 !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
             }
-            // `Orphaned` means that the consumer's session ended during the delivery. Attribute it to a timer only if
-            // the message was already in flight and the session's deadline has passed. Otherwise this entry closed the
-            // session, or a timer has only just delivered the message.
+            // `Orphaned` means that the consumer's session ended while it held the message. If the message was already
+            // in flight and the session's deadline has passed, a timer caused this, so return false. Return true in the
+            // other two cases: this entry closed the session, or the message was delivered during this same entry, so
+            // that the model does not know its session yet.
             (Event::Orphaned, _) => {
                 it.find(claim.id).is_none_or(|at| match it.messages[at].state {
                     State::InFlight { session, .. } => {
@@ -366,8 +370,9 @@ impl Step<'_> {
         if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
             || !self.orders.is_empty()
         {
-            // A policy change reports no transition, so its order relative to the timers' transitions is unknown. Try
-            // each possible position.
+            // This entry may change the partition's policy. The change itself is not among the reported transitions, so
+            // it is unknown how many of the first `timers` transitions came before it. Try each number on a copy of the
+            // partition, and use the highest that is legal.
             let fits = (0..=timers)
                 .rev()
                 .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
@@ -409,9 +414,9 @@ impl Step<'_> {
     }
 }
 
-/// Applies the control messages of one entry, each followed by the transitions that it caused. The shadow does not
-/// report which message caused which transition. So this tries each way to divide the transitions among the messages,
-/// and succeeds if one is legal.
+/// Applies `orders`, the control messages that one log entry delivers from the topic's partition 0. Each must be
+/// followed by the transitions in `claims` that it caused, but the state machine does not report which those are. So
+/// this tries each way to divide the transitions among `orders`, and succeeds if one is legal.
 fn apply_control(
     it: &mut Partition,
     orders: &[Control],

@@ -240,9 +240,9 @@ impl Partition {
         }
     }
 
-    /// Requeues a message. If its group was dead-lettered while the message was in flight, the message must be
-    /// dead-lettered too. In that case the group gets a pause that expires immediately, so that `wake_group` runs and
-    /// checks this.
+    /// Requeues a message. While it was in flight, another message of its group may have failed and set `dead_up_to`.
+    /// If that id covers this message, the state machine must dead-letter it too. The group then gets a pause that
+    /// expires immediately, so that `wake_group` runs and checks that the message was dead-lettered.
     pub fn requeue(&mut self, at: usize, delay_ms: u32) {
         self.messages[at].state = self.after(delay_ms);
         let it = &self.messages[at];

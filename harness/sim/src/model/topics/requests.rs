@@ -22,8 +22,9 @@ const DONE: Outcome = Outcome::Done { token: 0 };
 /// A message being sent, with the routing key that selects its partition.
 struct Routed<'a> {
     draft: Draft<'a>,
-    /// The routing key. `None` if an earlier attempt of the keyed batch routed this message by its own deduplication
-    /// id, so that it must be routed that way again.
+    /// The routing key. `None` if this message belongs to a `QueueSendKeyed` batch whose earlier attempt routed each
+    /// message by its own deduplication id. Unless it is a duplicate, the message is then answered with
+    /// `SendStatus::Moved`, so that the client routes it as before.
     key: Option<&'a [u8]>,
 }
 
@@ -75,8 +76,9 @@ impl Partition {
         }
     }
 
-    /// True if a `QueueConfigure` may be refused with `code` because of the topic's other partitions, which this
-    /// partition cannot see. If such a request is wrongly accepted, `check_topics` catches the resulting inconsistency.
+    /// True if a `QueueConfigure` may be refused with `code` because of the state of the topic's other partitions. This
+    /// partition's model cannot see them, so it allows both that refusal and success. If the request succeeds wrongly,
+    /// `check_topics` catches the resulting inconsistency.
     pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
         let QueueRequest::QueueConfigure(it) = request else { return false };
         let partitions = self.policy.partitions;

@@ -6,8 +6,8 @@ use engine::entry::Entry;
 use engine::machine::Machine;
 use wire::layout::Range;
 
-/// Clones the model. Its shadow state machine is copied through a snapshot, which omits the recorded message
-/// transitions.
+/// Clones the model. `shadow` is copied through a snapshot, which omits the state machine's list of recent message
+/// transitions. Each partition's `cursor` into that list is therefore reset.
 impl Clone for TopicModel {
     fn clone(&self) -> TopicModel {
         let mut bytes = Vec::new();

@@ -1,5 +1,6 @@
-//! Checks the message state transitions that the shadow state machine reports for a log entry. Each must be legal, and
-//! every transition that is due must be reported.
+//! Checks how a log entry changes the states of a topic's messages, for example by a delivery or an ack.
+//! `TopicModel::shadow`, a production state machine, reports these *transitions*. Each must be legal, and every
+//! transition that is due must be reported.
 
 use super::partition::{Breaker, Partition, Receive, State, millis};
 use crate::model::Id;

@@ -214,8 +214,9 @@ impl World {
         let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
         let origin = origin.map(|it| Machine::restore(self.restore_plan(CLUSTER).machine(), it));
         let origin = origin.transpose().map_err(named)?;
-        // The backed-up shard may come from a split. Double the new cluster's shard count until the cluster has this
-        // shard, and has at least `modulus` shards, the count for which the shard's range was computed.
+        // If shards have split, the initial shard count may be too small to restore this backup. Double it until the
+        // new cluster has a shard with this number, and at least `modulus` shards. The backed-up shard owns the names
+        // whose hash modulo `modulus` is its number.
         let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;

@@ -1,8 +1,8 @@
 //! Overloads a shard, by writing to its leader in every loop iteration until the leader refuses.
 //!
-//! The writes use an unknown session, so they enter the log but change no state. Most of the time they use up the log
-//! space that is allowed for client entries, or fill the WAL. This tests that the leader can still append its internal
-//! entries.
+//! The writes use an unknown session, so they enter the log but change no state. Usually they use up the log space that
+//! is allowed for client entries, or fill the WAL. This tests that the leader can still append its own entries, such as
+//! those that expire sessions.
 
 use crate::Shape;
 use crate::workload::calls::{Action, Stamp};
@@ -33,8 +33,8 @@ pub(in crate::world) struct Flood {
     group: GroupId,
     /// The encoded writes, which are sent repeatedly.
     frames: [Vec<u8>; 2],
-    /// The flood's ordinal within the run. It forms the upper half of the generation in each of the flood's connection
-    /// ids.
+    /// The flood's ordinal within the run. It forms the upper 16 bits of `ConnId::generation`, so that two floods never
+    /// use the same connection id.
     number: u32,
     /// The id and incarnation of each node that the flooding actor is connected to.
     connected: Vec<(u32, u64)>,

@@ -45,8 +45,8 @@ const NOWHERE: u64 = 50;
 const MILLIS_MAX: u64 = 600;
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
-/// The names for topic requests. They differ from the queue names, because the reference model supports only plain
-/// queues.
+/// The names for topic requests. They are separate from `NAMES`, so that the fuzzer never turns one of its plain queues
+/// into a topic. The reference model treats every queue in `NAMES` as a plain queue.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
@@ -281,8 +281,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
     let of_calls = facts.is_call && matches!(code, SessionUnknown | SequenceStale | StateFull);
     let led = matches!(code, NotLeader | Unavailable | Busy | LevelTooLow);
     match facts.family {
-        // The fuzzer's gateway requests never name an existing owner or enclose a valid request, so accept the errors
-        // for those two cases.
+        // Requests that gateways use may also fail with `OwnerUnknown`, because the fuzzer never names an existing
+        // owner. They may fail with `BadMessage` or `UnknownKind`, because it never encloses a valid request.
         _ if gateways::KINDS.contains(&facts.kind()) => {
             led || of_calls || matches!(code, OwnerUnknown | BadMessage | UnknownKind)
         }
@@ -366,8 +366,8 @@ impl<'a> Draw<'a> for Fields<'_> {
             // Admin requests get impossible values, so that they do not change the cluster.
             "node" | "shards" => self.rng.u64(NOWHERE..NOWHERE + 10),
             "engines" => u64::from(engine::limits::ENGINES_MAX) + self.rng.u64(1..11),
-            // Always use 0, because the model does not learn the fuzzer's fencing tokens and so could not tell whether
-            // another value matches.
+            // Always use 0 as the fencing token. Another value might happen to be the token of one of the fuzzer's
+            // grants. The reference model never learns those tokens, so it could not predict the outcome.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
             "group" => self.rng.u64(0..u64::from(self.shards) + 2),

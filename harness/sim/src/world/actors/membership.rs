@@ -3,9 +3,9 @@
 //! The operator adds, drains and forgets nodes, as `tercet cluster` does. The cluster then moves the shards' replicas
 //! by itself.
 //!
-//! The adversary asks Raft leaders directly to add, promote or remove members, regardless of the placement, and the
-//! shards must recover from that. It never gives the same incarnation to two replicas, because the engine relies on its
-//! callers for that.
+//! The adversary asks Raft leaders directly to add, promote or remove members, whatever nodes the meta shard has
+//! assigned to their groups. The groups must then return to their assigned nodes. The adversary gives each new replica
+//! a unique incarnation, because the engine assumes that incarnations are unique.
 
 use crate::Failure;
 use crate::layout::{EngineId, INITIAL_MEMBERS};
@@ -119,8 +119,8 @@ impl World {
         let any = members.members()[any];
         let node_count = self.voting_nodes().count();
         let enough = self.voters_of(group, node_count.max(INITIAL_MEMBERS as usize));
-        // `well` is false if a member is permanently lost. No voter is removed then, because the randomly chosen one
-        // might be healthy.
+        // `well` is false if a member's data is permanently lost. Remove no voter then: `any` might be a healthy one,
+        // and removing it could leave the group without a working majority.
         let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));
         let change = match learner {
             Some(learner) if draw > 0 => promote(learner),
@@ -158,8 +158,8 @@ impl World {
         self.deliver(self.layout.engine_for(leader, group), Incoming::Change(group, add));
     }
 
-    /// Destroys or corrupts a node's disk, if every group tolerates that, even during a membership change. A node that
-    /// lost its disk returns as a new node, not as an initial member.
+    /// Destroys or corrupts the disk of node `id`, but only if every Raft group would keep a majority, whichever way
+    /// its pending membership changes end. A node that lost its disk returns as a new node, not as an initial member.
     pub(in crate::world) fn lose_disk(&mut self, id: u32) {
         let is_change = |incoming: &Incoming| matches!(incoming, Incoming::Change(..));
         let mut slots = self.nodes.iter().flat_map(|node| &node.slots);
@@ -232,14 +232,15 @@ impl World {
         self.schedule(CUT_OFF, Event::Cut { blocked: Vec::new(), buffers: false });
     }
 
-    /// Injects a targeted fault if a member is still a learner in the newly `elected` leader's log, but already a voter
-    /// in another replica's log:
+    /// Injects a fault during a learner's promotion. It applies if a member is still a learner in the log of the newly
+    /// `elected` leader, but already a voter in another replica's log:
     ///
     /// 1. The leader is cut off from every node except the learner's, so only the learner gets the leader's first
     ///    entry.
     /// 2. The leader loses its disk.
     ///
-    /// The learner then has the newest log, which may block the election of every voter.
+    /// The learner then has the newest log, and refuses to vote for the replicas that need its vote. This tests that
+    /// the group still elects a leader.
     pub(in crate::world) fn aim_at_promotion(&mut self, group: GroupId, elected: u32) {
         let configurations =
             || self.replicas(group).map(|(id, it)| (id, it.raft().configuration()));

@@ -37,8 +37,8 @@ impl World {
         for _ in 0..count {
             self.outbox_count += 1;
             let mut bytes = Vec::new();
-            // Start the probe with tag 0, which no real probe uses. The receiving leader then does not consume it, so
-            // the checker can read it.
+            // Start with tag 0, which no service uses. If the bytes are sent as a probe (an unlogged message between
+            // leaders), the receiving leader then keeps them as unrecognized, and the checker can read them.
             bytes.put_u8(0);
             bytes.put_u64(self.outbox_count);
             bytes.resize(bytes.len() + self.outbox_rng.usize(..most + 1), 7);

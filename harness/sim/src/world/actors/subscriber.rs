@@ -91,11 +91,12 @@ struct Subscription {
     unread: VecDeque<u64>,
     /// The time at which the pending notification became due, by the node's clock.
     behind_since: Option<Time>,
-    /// The time at which a notification first had to wait for credit, by the node's clock. It is used to check that the
-    /// engine does not end the subscription too early.
+    /// The time at which the subscription stalled, by the node's clock: a notification was due, but the subscriber
+    /// already had the maximum number of unread ones. It is reset when the subscriber reads one. The engine must not
+    /// end the subscription sooner than `NOTIFICATION_READ_MS_MAX` after this time.
     ///
-    /// `stuck_still_since` is used to check that the engine does not end it too late. That time is also reset when the
-    /// subscriber's view matches the engine's again.
+    /// `stuck_still_since` is the same, but is also reset when the topology changes back to the subscriber's view. It
+    /// is used to check that the engine does not end the subscription too late.
     stuck_since: Option<Time>,
     stuck_still_since: Option<Time>,
     /// The time of the first loop iteration by which the engine must have noticed that the subscriber stopped reading.
@@ -364,12 +365,12 @@ impl Subscription {
         Ok(())
     }
 
-    /// True if the engine should have ended the stalled subscription by now. `is_fine` means that the subscriber has
-    /// credit or is up to date.
+    /// True if the engine should by now have ended the subscription, because the subscriber has stopped reading.
+    /// `is_fine` means that nothing is stalled: the subscriber is up to date, or has credit for another notification.
     ///
     /// The engine polls the topology every `POLL_EVERY`, so it sees a change late, or misses one that is soon undone.
     /// The timeout is therefore counted from the first loop iteration that runs at least `POLL_EVERY` after the
-    /// subscription stalled. If the node is paused, that may be much later.
+    /// subscription stalled. If the node is paused, that iteration may come much later.
     fn is_stuck_too_long(&mut self, now: Time, is_fine: bool) -> bool {
         if !self.is_active {
             return false;
@@ -454,8 +455,9 @@ impl World {
             Some(Watcher { core, connections: Vec::new(), reads: !stops, left: None });
     }
 
-    /// True if the subscriber should stop reading now, so that the engine ends its subscription after fault injection
-    /// is over.
+    /// True if the subscriber should stop reading notifications now. In some seeds it stops shortly before fault
+    /// injection ends, so that the engine's timeout for unread notifications expires when faults no longer break the
+    /// connection.
     fn subscriber_stops_at_end(&self) -> bool {
         let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty;
         let stops = self.options.seed % STOPS_AT_END_ONE_IN < WATCHED_ONE_IN;

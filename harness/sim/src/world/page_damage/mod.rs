@@ -1,10 +1,12 @@
 //! Tests of permanent damage to page files, which store the bodies of queued messages. They run on a separate small
 //! cluster, after the main run of some seeds.
 //!
-//! - *Bit rot*: a page is damaged on every node, or on all but one that is down. Consumers get all other messages. A message is
-//!   lost only if no intact copy remained, and the loss is then logged and counted.
-//! - *Recovery*: the cluster dies with logs of different lengths and contents, and two survivors with damaged pages are merged. No
-//!   body is wrong, no body is dropped that a survivor has intact, and the lost ones are reported.
+//! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down. Consumers must get all
+//!   messages of the other pages. A message may be lost only if no intact copy remains, and the loss must be logged and
+//!   counted.
+//! - *Recovery*: the cluster dies while its nodes' logs differ in length and contents. It is rebuilt from the data of
+//!   two nodes, the *survivors*, whose pages are damaged. No recovered body may be wrong, every body that either
+//!   survivor has intact must be kept, and lost bodies must be reported.
 
 mod rig;
 
@@ -75,8 +77,8 @@ impl World {
     }
 }
 
-/// Builds a push with a unique payload. All payloads have the same size, so that diverging logs have the same page
-/// boundaries.
+/// Builds a push with a unique payload. All payloads have the same size. If two nodes' logs diverge, their page files
+/// then have different bodies at the same offsets, which recovery must not mix up.
 fn push_of<'a>(rig: &mut Rig, payload: &'a mut Vec<u8>) -> QueuePush<'a> {
     *payload = format!("{:040}", rig.rng.u64(..)).into_bytes();
     QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.rng.usize(..2)], payload }
@@ -137,8 +139,9 @@ fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
             rig.files(at).insert(name, file);
         }
     }
-    // If one node has an intact copy, keep it down for longer than the timeout for declaring a page lost. Otherwise,
-    // restart a random node.
+    // If one node (`spared`) has an intact copy, keep it down for longer than the timeout for declaring a page lost.
+    // The cluster must wait for that node instead of dropping the page's messages. If no node was spared, restart a
+    // random one.
     let (away, after, lasts) = match spared {
         Some(spared) => (spared, 0, 8_000),
         None => (rig.rng.usize(..nodes), rig.rng.u64(..6_000), rig.rng.u64(20..1_500)),
@@ -198,8 +201,9 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
         let push = push_of(&mut rig, &mut payload);
         rig.post(behind, push);
     }
-    // Consume no, few or many messages. Consuming many empties the unsealed page, and the pushes below refill it. The
-    // survivors then have different bodies in the same page.
+    // Consume no, few or many messages, which the partitioned node `behind` does not see. Consuming many empties the
+    // page that is still being filled, so the pushes below reuse it. The two returned nodes then have different bodies
+    // under the same page number.
     for _ in 0..[0, 4, 40][rig.rng.usize(..3)] {
         QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
     }

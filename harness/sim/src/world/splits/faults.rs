@@ -17,8 +17,8 @@ enum Fault {
     Partition,
     /// One engine is paused on the node that advanced the split.
     Stall,
-    /// A node other than the one that advanced the split stays down until the leaders have discarded the log entries
-    /// that it lacks.
+    /// A node crashes, other than the one that has just performed a step of the split. It stays down long enough for
+    /// the leaders to discard the log entries that it lacks, so that it must catch up from a snapshot.
     Absence,
     /// Some node loses its disk.
     DiskLoss,
