@@ -582,8 +582,8 @@ impl Engine {
     /// pages.
     #[inline]
     fn has_page_backlog(&self, at: usize, entries: &[u8]) -> bool {
-        // `pages_bytes` is the shard's budget for queue pages. The leader throttles its clients before its own unsaved
-        // pages reach twice that budget, so a follower rarely hits this limit and has to drop entries.
+        // `pages_bytes` is the shard's budget for queue pages. The leader refuses clients' pushes by the same check
+        // with the plain budget. A follower doubles the budget, so that it rarely has to drop the leader's entries.
         self.shards[at].replica.is_backlogged(2 * self.shared.queue_share.pages_bytes)
             && !entry::are_internal(entries)
     }
