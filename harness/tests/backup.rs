@@ -103,8 +103,8 @@ impl Before {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
 
-        // Resend the old session's push, as if its reply had been lost. The restored cluster must refuse it, even if
-        // the client first tries to reopen the session.
+        // Resend a push that `self.session` made in the old cluster, as if its reply had been lost. The restore ended
+        // that session, so the push must be refused, even if the client first tries to reopen the session.
         let again = push(restored, self.session, Opens::Nothing);
         assert_eq!(again, Err(Some(Code::SessionUnknown)));
         let again = push(restored, self.session, Opens::Session);

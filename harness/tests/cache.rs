@@ -126,8 +126,8 @@ fn concurrent_misses_fill_a_key_once(client: &Client) {
                 Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
             };
             let number = made.fetch_add(1, Ordering::SeqCst);
-            // The first thread that is asked to fill the key drops `filler` without a value, to test that the fill is
-            // then assigned again.
+            // The first thread that gets a `filler` (`number` 0) drops it without writing a value. This tests that the
+            // cache then hands out a new filler for the key.
             if number > 0 {
                 return filler.put(number.to_string(), long).wait().expect("it is written");
             }

@@ -1,5 +1,5 @@
-//! Tests write-back ownership, follower reads, and a new leader's wait for near cache leases. Runs on real nodes with
-//! one shard.
+//! Tests of cache coherence, on real nodes with one shard. They cover keys that a near cache owns and writes back,
+//! reads from followers, and how long a new leader delays writes while near caches may still hold copies.
 
 use crate::common::{servers, three_nodes};
 use crate::near::await_cached;
@@ -46,8 +46,8 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     near.flush().expect("nothing is lost");
     let shown = cache.show("back/alone").wait().expect("it answers");
     assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
-    // The 40,000 writes must have created only a few versions in the cluster. The limit grows with the elapsed time,
-    // because the owner writes the key back every 0.4 s.
+    // `near` owns the key, so it applies the 40,000 writes in memory, and only its write-backs create versions in the
+    // cluster. It writes back every 0.4 s, so `versions_max` grows with the elapsed time.
     let versions_max = 100 + 5 * begun.elapsed().as_secs();
     assert!(shown.version - first < versions_max, "from version {first} to {shown:?}");
     let it = near.stats();
@@ -88,8 +88,9 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
         assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
         took
     };
-    // Check that the cluster recalls the keys from their owner. Without a recall, the owner would keep them for 800 ms,
-    // so an attempt that takes under 200 ms proves it. One of five suffices, because a busy host may slow the others.
+    // Check that the cluster recalls the keys from `near`, their owner. Without a recall, `near` would keep them for
+    // 800 ms, so an attempt that takes under 200 ms proves a recall. Only one of the five attempts must be that fast,
+    // because the host may be busy.
     let took = [0, 1, 2, 3, 4].map(recall);
     println!("two recalls took {took:?}");
     assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
@@ -106,8 +107,9 @@ fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cac
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
     }
     count(&[&near], "back/window", 2);
-    // Fill the session's ordinary window of 256 unanswered calls too. These increments wait until `near` writes the key
-    // back, so the write-back must get through although both windows are full.
+    // Fill the session's second window too, which admits 256 unanswered ordinary calls. These increments are not
+    // answered until `near` writes the key back. The write-back uses the same session, so it would deadlock if it
+    // needed room in either window.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
     more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
@@ -168,9 +170,9 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
         cluster.signal(1, Signal::STOP).expect("it stands still");
         std::thread::sleep(Duration::from_millis(2_500));
         cluster.signal(1, Signal::CONT).expect("it goes on");
-        // The update should fail with `NotOwner`, because the key was lost during the pause. On a slow host, the near
-        // cache may have given the key up before the pause. Nothing was lost then, so the update succeeds and the test
-        // tries again.
+        // The near cache's ownership of the key expired during the pause, so its unflushed value is lost and the update
+        // should fail with `NotOwner`. On a slow host, the near cache may have written the key back before the pause.
+        // In that case the update succeeds, and `until` tries again.
         match update() {
             Ok(value) => assert!(value.len() > 1, "it began again without an error"),
             Err(error) => return error.code() == Some(Code::NotOwner),
@@ -208,8 +210,8 @@ fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Clie
     });
 }
 
-/// Checks that a new leader delays writes for a full lease (550 ms) only if a near cache has died. A busy host can
-/// cause a similar delay, so the case with live near caches gets several attempts.
+/// Checks that a new leader delays writes briefly if all near caches are alive, and for a full near cache lease (550
+/// ms) if one has died. A busy host can distort the delay, so each case is retried until it passes.
 fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache) {
     let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
     let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
@@ -246,8 +248,9 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
                 write("plain/a");
                 cache.show("copied").wait().expect("it answers").closed_ms > 0
             });
-            // Keep creating dead near caches until leadership has moved. A recently elected leader waits a second
-            // before it transfers leadership, and would have forgotten a single dead near cache by then.
+            // The shard must still remember a dead near cache when leadership moves, so keep creating them. One is not
+            // enough: a recently elected leader waits a second before it transfers leadership, and forgets a dead near
+            // cache within that time.
             while !moves.is_finished() {
                 dies();
             }

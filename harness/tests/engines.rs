@@ -116,8 +116,9 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
     wait_level(&cluster);
     let mut written_keys = WrittenKeys::put_many(&client, 100);
     let load = BackgroundLoad::begin(&cluster);
-    // Node 3 opens the peer connections to nodes 1 and 2. Its 4 engines cover two cases: a peer with a coprime engine
-    // count (3), and a peer whose count shares a factor (2).
+    // Give the nodes unequal engine counts, one engine per core. Node 3 gets 4 engines, and opens the peer connections
+    // to both other nodes. That tests links to a peer whose count is coprime with 4 (node 1 has 3), and to one whose
+    // count divides 4 (node 2 has 2).
     for (node, cores) in [(1, 3), (3, 4), (2, 2)] {
         assert_eq!(restart(&mut cluster, node, &["--cores", &cores.to_string()]), cores);
         (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8]));

@@ -92,8 +92,8 @@ fn a_lock_held_at_least_keeps_others_out_after_its_release(one: &Client, two: &C
 fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     let set = |client: &Client| ["c", "a", "b"].map(|name| client.lock(name));
     let taken = two.lock("b").acquire().wait().expect("it is free");
-    // Accept `LockHeld` too. On a busy host, the timeout can pass before the call reaches "b", and the call then tries
-    // "b" without waiting.
+    // `two` holds "b", so `acquire_all` normally fails with `LockTimeout`. On a busy host, `SHORT` can elapse before
+    // the call reaches "b". The call then tries "b" without waiting, and fails with `LockHeld`.
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
     // Check that the failed `acquire_all` has released "a", which it acquired before it waited for "b".
@@ -215,8 +215,8 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client)
     let a = acquire(&first, "a/{z}").wait().expect("it is free");
     let b = acquire(&second, "b/{z}").wait().expect("it is free");
     let waits = [(a, acquire(&first, "b/{z}")), (b, acquire(&second, "a/{z}"))];
-    // Each thread releases its first lock when its wait ends. The deadlock victim thereby unblocks the other
-    // transaction.
+    // The two transactions now wait for each other. Each thread drops `held` when its wait ends, so the transaction
+    // that is refused with `Deadlock` frees the lock that the other one waits for.
     let each = waits.map(|(held, wait)| {
         std::thread::spawn(move || {
             let error = wait.wait().err();
@@ -276,8 +276,9 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
     while acquires() > 1 {}
-    // Dropping `downgrade` must release the lock only once. Acquire and release it here, so that a wrong second release
-    // would reach the server before the check below.
+    // Dropping `downgrade` must send only one release, or it would also release the hold of `second`. The acquire and
+    // release below serve only as round trips: a wrong extra release would reach the server before they finish, and
+    // fail the assertion.
     one.lock("pages")
         .shared()
         .acquire()

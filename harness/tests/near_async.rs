@@ -146,8 +146,8 @@ fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
         step(&mut first);
         step(&mut others);
         assert_eq!(near.stats().misses, misses + 1);
-        // Abandon the read that began the fetch: either drop it, or keep it without polling it again. The other 50
-        // reads must complete in both cases.
+        // All 51 reads share one request to the node, which the read in `first` started. Abandon that read: either drop
+        // it, or keep it without polling it again. The other 50 reads must complete in both cases.
         first.retain(|_| !is_dropped);
         signal(&cluster, Signal::CONT);
         run(others);

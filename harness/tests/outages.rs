@@ -118,8 +118,9 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
     cluster.restart(1, &[]).unwrap();
 
     let [idle, plain, prefetched] = consumed.map(|it| it.join().unwrap().unwrap());
-    // The prefetching consumer may get only 3 of its 4 remaining messages. The message that it prefetched before the
-    // outage may still be in flight under its lost session.
+    // The prefetching consumer may get only 3 of its 4 remaining messages. It prefetched one before the outage, with a
+    // session that the client has since lost. The cluster may still count that message as delivered, and so not have
+    // redelivered it yet.
     assert!(idle == 0 && plain == 4 && prefetched >= 3, "{idle}, {plain}, {prefetched}");
     client.cache().put("config/colour", "red").wait()?;
     client.topic("jobs").send("late").wait()?;

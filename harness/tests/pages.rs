@@ -29,8 +29,8 @@ fn page_file(cluster: &Cluster) -> PathBuf {
     cluster.nodes()[0].data_dir.join("engine-00/pages/g1-2.page")
 }
 
-/// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`. On return, the messages of the second page are
-/// only in their page file, and no longer in the WAL.
+/// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`, which spills them to page files. On return, the
+/// file at `page_file` has the only copy of its messages, because the WAL has dropped them.
 fn with_backlog(test: &str, more: &[&str]) -> Cluster {
     let flags = ["--queue-memory", "1MiB", "--segment-size", "17MiB", "--segments-max", "4"];
     let flags = flags.iter().chain(more).map(ToString::to_string).collect();

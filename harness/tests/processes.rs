@@ -276,8 +276,8 @@ fn a_cluster_watch_reports_a_failed_leader_and_survives_the_loss_of_its_node() {
     cluster.kill(teller).expect("a node dies");
     let is_elsewhere = |watch: &Watch| is_led(watch) && !leaders(watch).contains(&teller);
     let (mut last, begun) = (until(&mut watch, "who told fell", &is_elsewhere), Instant::now());
-    // Wait until the watch has switched to another node. If the killed node led no shard, the wait above may have ended
-    // before the watch noticed the kill.
+    // The watch got its updates from the killed node `teller`. Wait until it reports a new source node. If `teller` led
+    // no shard, the wait above may have ended before the watch noticed the kill.
     while told_by(&last).is_none() && begun.elapsed() < WATCHED_WITHIN {
         last.extend(watch.next(Duration::from_millis(100)).unwrap_or_default());
     }

@@ -56,8 +56,9 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
     drop(guard);
 
-    // Restart a node of the old cluster, which must not join the new one. It normally exits with E137. If the new
-    // cluster answers it too slowly, it stays disconnected instead.
+    // Restart a node of the old cluster, which must not join the new one. It normally finds the new cluster at a peer's
+    // address, and exits with E137. If the new cluster answers too slowly, the node keeps running and logs that it has
+    // "no link" to its peers.
     cluster.spawn(3, &[]).expect("it starts");
     let since = Instant::now();
     while !["E137 ", "no link"].iter().any(|it| cluster.log_tail(3).contains(it)) {

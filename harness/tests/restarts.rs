@@ -1,5 +1,5 @@
-//! Tests that a rolling restart causes no outage, and that the chaos fault `TakeFiles` does not prevent a node from
-//! starting.
+//! Tests that a rolling restart causes no outage. Also tests that the chaos fault `TakeFiles`, which lowers a node's
+//! open-file limit, does not prevent a node from starting.
 
 use crate::common::three_nodes;
 use harness::chaos::faults::Injector;
@@ -48,7 +48,8 @@ fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
         sleep(Duration::from_millis(200));
         hands.heal().expect("the node has started");
     }
-    // The injector skips `TakeFiles` while a node is starting. Check that it does inject the fault now that the node
-    // serves. Retry, because it also skips a node that reports its status slowly, as on a busy host.
+    // The injector skips `TakeFiles` while a node is starting, so the loop above would also pass if it never injected
+    // that fault. Check that it does now that the node serves. Retry, because the injector also skips a node that is
+    // slow to report its status.
     assert!((0..20).any(|index| hands.begin(index, &take_files).unwrap().is_some()));
 }

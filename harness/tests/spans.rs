@@ -38,8 +38,9 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     guard.release().wait().unwrap();
     drop(waiter.wait().unwrap());
 
-    // Collect spans until those of the last traced call, the acquire, have arrived. Require the log index
-    // (`tercet.index`), to skip the spans of an attempt that an election interrupted.
+    // Collect spans until the span of the last traced call, the acquire, has arrived. An election can interrupt an
+    // attempt and cause a retry, so wait for a span that has a log index (`tercet.index`), which an interrupted attempt
+    // lacks.
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
@@ -118,8 +119,9 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let counted = || {
         sum(&cluster.nodes()[leader as usize - 1..][..1], "tercet_core_slow_requests_total") as u64
     };
-    // On a busy host, the setup requests may count as slow too. One log line summarizes several slow requests, so wait
-    // until they are logged. Later lines then cover only the puts below.
+    // On a busy host, the setup requests may have been slow too. Wait until the log accounts for all slow requests so
+    // far. One log line summarizes several requests, so a later line could otherwise mix setup requests with the puts
+    // below.
     eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
     let (logged_before, index_before) = (all_lines().len(), last_index().expect("it answers"));
 

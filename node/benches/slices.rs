@@ -5,9 +5,11 @@
 //! cargo bench -p node --bench slices -- MIB [STATE...]
 //! ```
 //!
-//! A run takes minutes, so without `MIB` the benchmark does nothing and a plain `cargo bench` stays short. Use 1024 for
-//! a large state. A `STATE` is a value size in bytes (cache entries of that size, and a tenth as many messages), or
-//! `locks` (sessions that hold locks). Each run is a separate process. It fills a state machine, takes a snapshot,
+//! `MIB` is the size of the state in MiB, such as 1024. The benchmark takes minutes, so it does nothing without `MIB`,
+//! and a plain `cargo bench` stays short. A `STATE` is a value size in bytes (cache entries of that size, and a tenth
+//! as many queue messages), or `locks` (sessions that hold locks).
+//!
+//! Each `STATE` is measured in several runs, each in its own process. A run fills a state machine, takes a snapshot,
 //! restores it, swaps the restored copy in, and frees the old one.
 //!
 //! All times are the thread's CPU time, which includes interrupts and page faults. The runs are identical step by step,
@@ -150,8 +152,8 @@ impl Load {
         }
     }
 
-    /// Measures puts with and without a concurrent snapshot. Only the first run calls this, and only after its other
-    /// measurements, because the puts change the state.
+    /// Measures puts with and without a concurrent snapshot. The puts change the state, which must be identical in all
+    /// of the benchmark's repeated runs. So only the first run calls this, after its other measurements.
     fn measure_with_puts(&mut self, rows: u64) {
         let (mut turns, mut n) = (Laps::default(), 0);
         for _ in 0..2_000 {

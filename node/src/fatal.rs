@@ -1,6 +1,7 @@
-//! Errors that stop a running node, and the latch that records the first of them.
+//! Errors that stop a running node, and the `Latch` that records the first of them.
 //!
-//! The latch is separate from the mailboxes, so a full mailbox cannot hide a fatal error.
+//! A thread reports such an error through the `Latch` instead of a message to the control plane, because the control
+//! plane's mailbox may be full.
 
 use engine::effects::Outdated;
 use std::sync::OnceLock;

@@ -22,13 +22,13 @@ pub const CONTROL_MAILBOX_MAX: usize = 4096;
 pub const TIMINGS_MAX: usize = 2048;
 /// The maximum bytes of [`ToCore::Across`] frames in one mailbox.
 const ACROSS_BYTES_MAX: usize = 64 << 20;
-/// The minimum number of bytes that one `ToCore::Across` frame counts towards `ACROSS_BYTES_MAX`. It is chosen so that
-/// small frames use up that budget when they fill half of the mailbox's slots. The other half stays free for messages
-/// that must not be lost.
+/// The minimum size that one cross-engine frame (`ToCore::Across`) counts towards `ACROSS_BYTES_MAX`. However small
+/// these frames are, they thus fill at most half of the mailbox's `CORE_MAILBOX_MAX` entries. The other half stays free
+/// for messages that must not be lost.
 const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 
-/// The byte budget for [`ToCore::Across`] frames in one mailbox. It is needed because a split sends a shard's whole
-/// state in such frames.
+/// The byte budget for cross-engine frames ([`ToCore::Across`]) in one mailbox. A shard split sends the shard's whole
+/// state in such frames, so limiting only their number would allow too much memory use.
 #[derive(Default)]
 pub struct AcrossAllowance(AtomicUsize);
 
@@ -171,8 +171,8 @@ pub enum ToControl {
         asker: Socket,
         /// The request.
         question: Question,
-        /// A token that counts this message against the sending thread's limit on queued probes and roll calls.
-        /// Dropping it frees the slot.
+        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This message counts towards
+        /// that limit until `permit` is dropped.
         permit: Arc<()>,
     },
     /// Answer a roll call, in which another node says that its cluster expects a member at this node's address. The
@@ -182,8 +182,8 @@ pub enum ToControl {
         caller: Socket,
         /// The received roll call.
         call: wire::peer::RollCall,
-        /// A token that counts this message against the sending thread's limit on queued probes and roll calls.
-        /// Dropping it frees the slot.
+        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This message counts towards
+        /// that limit until `permit` is dropped.
         permit: Arc<()>,
     },
     /// The set of peers to which engine 0 has a live link. It is sent whenever the set changes.

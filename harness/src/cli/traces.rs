@@ -36,8 +36,8 @@ pub(super) struct TracesArguments {
     picture: Option<PathBuf>,
 }
 
-/// Prints each policy's hit rate in percent, for each trace and capacity. Returns the number of cases in which the
-/// engine's hit rate is more than one percentage point below 90 % of LRU's.
+/// Prints each eviction policy's hit rate in percent, for each trace and capacity. Returns the number of cases in which
+/// the engine's policy is clearly worse than LRU: `engine < 0.9 * lru - 1`, with both hit rates in percent.
 pub(super) fn traces(arguments: &TracesArguments) -> Result<u64, Failure> {
     let mut traces = Vec::new();
     for path in &arguments.files {

@@ -141,8 +141,8 @@ pub struct ScenarioReport {
     pub name: String,
     /// The interface through which the load was sent.
     pub via: Via,
-    /// The results of the individual rounds, whose medians this report shows. Empty for a load that is not measured in
-    /// rounds.
+    /// The results of the individual rounds. This report's own rates and percentiles are the medians over these rounds.
+    /// Empty for a load that is not measured in rounds.
     pub rounds: Vec<Round>,
     /// The number of contended locks, in a scenario that has any.
     pub names: Option<usize>,
@@ -189,8 +189,8 @@ pub struct ScenarioReport {
     pub floor: Option<Floor>,
     /// The measured throughput divided by the highest that the hardware allows (`floor`).
     pub ops_of_floor: Option<f64>,
-    /// The measured p50 divided by that of `floor`. The floor is measured with one request at a time, so the ratio is
-    /// meaningful only for one connection at depth 1.
+    /// The measured p50 latency, divided by the lowest p50 that the hardware allows (from `floor`). That lowest p50 is
+    /// measured with one request in flight, so the ratio is meaningful only for one connection at depth 1.
     pub p50_of_floor: Option<f64>,
     /// The fraction of reads that near caches answered.
     pub hit_rate: Option<f64>,
@@ -270,11 +270,12 @@ impl ScenarioReport {
         }
     }
 
-    /// Returns a table row for each step and span of the scenario: its name, its rate and latencies, and a remark.
-    /// Returns no rows unless `told_by_step` is set.
+    /// Returns a table row for each step and span of the scenario (see `StepReport`): its name, its rate and latencies,
+    /// and a remark. Returns no rows unless `told_by_step` is set.
     ///
-    /// A span's remark is its p50 as a multiple of the floor's p50, which is the time of one commit and its round trip.
-    /// The remark of the `get` step is the hit rate of the near caches, if there are any.
+    /// A span's remark gives its p50 as a multiple of the p50 in `self.floor`, the least time that the hardware needs
+    /// for one commit and a round trip. The `get` step's remark is the near caches' hit rate, if the load uses near
+    /// caches.
     pub fn parts(&self) -> Vec<(&'static str, &StepReport, String)> {
         if !self.told_by_step {
             return Vec::new();
@@ -297,10 +298,10 @@ impl ScenarioReport {
         steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
     }
 
-    /// Records how this load compares with its baseline `off`.
+    /// Records how this load compares with `off`, a baseline run of the same load with one feature turned off.
     ///
-    /// If the baseline has send-to-delivery times, it is the same load without the noisy tenant, and `p99_of_alone` is
-    /// set. Otherwise it is the same load without near caches, and `ops_of_off` is set.
+    /// If `off` has queue send-to-delivery times (`Span::Dwell`), it ran without the noisy tenant, and this sets
+    /// `p99_of_alone`. Otherwise it ran without near caches, and this sets `ops_of_off`.
     pub fn compare(&mut self, off: &ScenarioReport) {
         let dwell = |it: &Self| Some(it.spans.get(Span::Dwell.name())?.latency_us.p99);
         match dwell(off) {

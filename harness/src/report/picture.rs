@@ -202,8 +202,8 @@ fn label(it: &ScenarioReport) -> String {
 /// Converts a latency distribution to plot points: x is `1 / (1 - quantile)`, and y is the latency in microseconds.
 fn points(it: &ScenarioReport) -> Vec<(f64, f64)> {
     let rare = |share: f64| (1.0 / (1.0 - share).max(1.0 / RAREST)).min(RAREST);
-    // Omit the quantiles that one round has too few operations to measure. For example, the 99.9th percentile needs
-    // 1,000.
+    // Omit a quantile if a single round has too few operations to measure it. For example, the 99.9th percentile needs
+    // 1,000 operations.
     let known = (it.operations as f64 / it.rounds.len().max(1) as f64).max(2.0);
     let points = it.distribution.iter().map(|(share, us)| (rare(*share), us.max(0.1)));
     points.filter(|(rare, _)| *rare <= known).collect()

@@ -108,8 +108,8 @@ impl Scene {
             program("tercetd").display(),
             file.display()
         );
-        // Write the script from a child process. If another thread forked while this process had it open for writing,
-        // running it would fail with ETXTBSY.
+        // Let `sh` write the script, so that this process never has the file open for writing. A child that another
+        // thread forks could inherit that descriptor, and executing the script would then fail with ETXTBSY.
         let write = r#"echo 'segments-max = 8' >"$1" && printf %s "$0" >"$2" && chmod +x "$2""#;
         let written =
             Command::new("sh").args(["-c", write, &script]).args([&file, &starter]).status();

@@ -17,8 +17,8 @@ fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
     cluster.kill(spares[1]).unwrap();
     await_healthy(&cluster);
     cluster.kill(second).unwrap();
-    // The replica on `first` can move only to `second`, which is dead. The removal must therefore time out, and suggest
-    // removing `second` too.
+    // Removing `first` moves its replica to a node that has none. The only such node is `second`, which is dead. The
+    // command must therefore time out, and suggest removing `second` too.
     fail(
         &cluster,
         &format!("remove-node {first} --timeout 5s"),

@@ -68,7 +68,8 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
     let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
-    // `split` must not warn about Redis keys yet: database 0 is empty again, and the namespace `redis16` is not a Redis
+    // `split` warns if a Redis database contains keys. Set up two cases that must not trigger the warning: a key in
+    // database 0 that is deleted again, and a key in the namespace `redis16`, which only looks like the name of a Redis
     // database.
     assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
     assert_eq!(redis.call(&["DEL", "a"]).unwrap(), Reply::Integer(1));

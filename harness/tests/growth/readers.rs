@@ -1,5 +1,5 @@
-//! Readers that span a shard split: watches, listings, backups, and the session of a client that does not support
-//! splits.
+//! Tests of operations that begin before a shard split and continue after it: watches, listings, backups, and the
+//! session of a client that does not support splits.
 
 use super::{TIMEOUT, add, connect, name_in, start, succeed};
 use crate::common::servers;

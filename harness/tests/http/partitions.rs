@@ -183,7 +183,7 @@ fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
         cluster.wait_leaders().expect("each shard has a leader");
     }
     // Wait until every shard is at feature level 15. From that level on, a batch with an `Idempotency-Key` goes to a
-    // single partition.
+    // single partition, so the loop detects the level by pushing until 20 batches in a row do so.
     let (until, mut keys) = (Instant::now() + TIMEOUT, 0..);
     while !keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1) {
         assert!(Instant::now() < until, "the level does not rise");

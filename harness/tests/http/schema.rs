@@ -23,8 +23,8 @@ fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
         Faults::None,
     );
     run(&mut cluster, 2, &examples, &["--phases", "fuzzing,stateful"], Faults::None);
-    // Exclude backups and leadership transfers. They are documented to fail when a node dies, which schemathesis would
-    // count as a failure.
+    // The next runs kill nodes, so exclude backups and leadership transfers. Those operations are documented to fail
+    // when a node dies, and schemathesis would report their errors as bugs.
     let flags = [
         "--phases",
         "fuzzing,stateful",

@@ -46,8 +46,9 @@ fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluste
 #[test]
 fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
     let cluster = start("http-bodies", 1);
-    // The uploads total 80 MiB, which exceeds the node's limit for request bodies. Each gateway thread receives only
-    // about half, so the same limit applied per thread would refuse nothing.
+    // Check that the limit on buffered request bodies applies to the whole node. The unfinished uploads total 80 MiB,
+    // which exceeds it. Each gateway thread receives only about half of them, so nothing would be refused if each
+    // thread had the limit to itself.
     let head = format!("PUT /v1/cache/big HTTP/1.1\r\nContent-Length: {}\r\n\r\n", 2 << 20);
     let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
     let mut uploads = connect(&cluster, 80);

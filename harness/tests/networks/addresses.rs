@@ -13,8 +13,8 @@ use std::process::Command;
 /// The initial members, by host name.
 const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
 
-/// The test moves node 1, because that node accepts peer connections and never opens them. Its links therefore recover
-/// only if the other nodes learn its new address.
+/// The test changes the address of node 1, because that node only accepts peer connections and never opens them. Its
+/// links therefore recover only if the other nodes learn its new address.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
@@ -67,8 +67,9 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
 fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
     let network = network(3);
     let hosts = Hosts::new("several");
-    // The resolver sorts addresses by the longest prefix in common with the caller's address. The second and third
-    // addresses differ only in the last bit, so that this sorting keeps their order.
+    // The system resolver sorts a name's addresses by the longest prefix in common with the caller's address, which
+    // could put the working address before the silent one. The two differ only in the last bit, so they tie and keep
+    // their order.
     hosts.write(|node| {
         vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
     });

@@ -57,8 +57,8 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     let advises = |node| log(&cluster, node).contains("Start every node with");
     assert!(!advises(FAR), "the distance needs no longer election timeout");
 
-    // Writes must continue with only nodes 1 and 2. The distant node does not vote, so they are a majority of the three
-    // voters.
+    // Writes must continue with only nodes 1 and 2. The distant node `FAR` is a learner, so the shard has three voters,
+    // and these two nodes are a majority.
     network.link(FAR, Link::Down).unwrap();
     cluster.kill(3).unwrap();
     assert!(write("alone") < ROUND_TRIP / 2);

@@ -1,5 +1,5 @@
-//! The client library creates auxiliary keys and queues, for example for cache fills and replies. Their names must stay
-//! under the prefix on which the tenant has permissions.
+//! Tests that a tenant needs permissions on only one prefix to use cache fills and request-reply. The client library
+//! creates auxiliary keys and queues for both, and their names must stay under that prefix.
 
 use super::secure::{Secure, TIMEOUT, everything_under, within};
 use client::topic::ConsumerOptions;

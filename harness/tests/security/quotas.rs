@@ -72,8 +72,8 @@ fn requests(secure: &Secure) {
         served.expect("the other tenant is served");
         flood.join().expect("it does not panic").expect("its connection stays open")
     });
-    // Allow 1.5 extra seconds of requests, because a tenant can accumulate one second of unused quota and spend it in a
-    // burst.
+    // The tenant may be served `RATE` requests for each second of the flood. Add 1.5 seconds: one for the unused quota
+    // that a tenant can save up and spend in a burst, and half a second of margin.
     let most = f64::from(RATE) * (flood.seconds + 1.5);
     assert!(
         flood.served > 0 && (flood.served as f64) < most && flood.refused > flood.served,

@@ -27,8 +27,8 @@ enum Expectation {
     Owner,
     /// A principal that has these permissions.
     Needs(&'static [Verb]),
-    /// A principal with these verbs on at least one prefix. The request names no key, and the reply omits whatever the
-    /// principal may not read.
+    /// Any principal that has these verbs on at least one prefix may make the request. The request names no key, and
+    /// the reply omits whatever the principal may not read.
     Filtered(&'static [Verb]),
     /// No client may make the request.
     Nobody,

@@ -65,10 +65,10 @@ fn campaigns(secure: &Secure, node: u32) -> f64 {
     values.reduce(|sum, value| sum + value).expect("the metric exists")
 }
 
-/// Opens one thread's share of the `CLIENTS` connections. It sends every ClientHello to the first node before it
-/// completes any handshake.
+/// Opens one thread's share of the `CLIENTS` TLS connections. To create a burst, it starts all their handshakes with
+/// `nodes[0]` before it completes any.
 ///
-/// A refused connection is retried at each node in turn, because the limit on open files may keep one node from
+/// A failed connection is retried at each node in turn, because the limit on open files may keep one node from
 /// accepting them all.
 fn storm(
     nodes: &[SocketAddr],

@@ -104,8 +104,9 @@ fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
     let token = secure.is(200, &tenant, "POST /v1/locks/holding%2Flease?ttl=5m", "").text("/token");
     let next = admin.lock("holding/lock").wait(TIMEOUT).acquire();
 
-    // Read the guard's remaining time before revoking the token. Once the client stops retrying with the revoked token,
-    // it reports the lock as lost, although the lease still runs.
+    // Note when the lock's lease ends, to check below that the lock is not freed earlier. This must precede the
+    // revocation: once the client gives up on the revoked token, `guard` reports the lock as lost, although the lease
+    // still runs.
     let promised_until = Instant::now() + guard.remaining();
     secure.revoke(&tenant);
     let next = next.wait().expect("the lock is free once the session has expired");

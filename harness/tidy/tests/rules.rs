@@ -214,8 +214,8 @@ pub fn function_size(source: &Source) -> Vec<String> {
     found
 }
 
-/// Finds files that are never compiled, so that their tests would never run. Each file must be a Cargo target, or be
-/// declared with `mod` by its parent.
+/// Finds source files that are never compiled, and whose tests would therefore silently not run. Each file must be a
+/// Cargo target, or be declared with `mod` by its parent.
 pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {
     let is_target = |path: &str| {
         let listed = manifests.iter().any(|(manifest, text)| {
@@ -320,8 +320,8 @@ pub fn unfinished(source: &Source) -> Vec<String> {
         let hits = source.find(word).into_iter();
         found.extend(hits.map(|b| at(source, b, &format!("`{what}` is left"))));
     }
-    // Search the unblanked text, so that markers in comments are found. Skip this crate, because the rule and its tests
-    // contain the markers.
+    // Look for markers such as `TODO` in `source.text`, which still has its comments. Skip `harness/tidy`, because this
+    // rule and its tests contain the markers.
     if source.path.starts_with("harness/tidy") {
         return found;
     }

@@ -1,7 +1,8 @@
-//! Measures durable appends with the WAL's own writers, as a lower bound for the latency of a write.
+//! A benchmark of durable appends, using the server's WAL writers without an engine. Its result is a lower bound for
+//! the latency of a client's write.
 //!
-//! One thread appends to one WAL segment through its own I/O ring. Like an engine, it starts each write on the next
-//! page, and has one write in flight at a time. All writes have the same size.
+//! One thread appends to one WAL segment through its own I/O ring. Like an engine, it starts each write at the next
+//! page boundary, and has one write in flight at a time. All writes have the same size.
 
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
 use crate::storage::wal::{PAGE_BYTES, Wal, Writer, segments};
@@ -62,8 +63,8 @@ pub fn measure(
 }
 
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::Result<()> {
-    // SAFETY: `page` is not touched before the completion below. If the completion never arrives, `cancel_all` waits
-    // for the write before the error is returned.
+    // SAFETY: `page` stays borrowed and unchanged until the loop below receives the write's completion. Each early
+    // return from the loop first calls `cancel_all`, after which the write's memory may be freed.
     unsafe { wal.start(ring, write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);

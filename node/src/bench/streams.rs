@@ -3,11 +3,15 @@
 //!
 //! # How it works
 //!
-//! Sockets are attached to numbered slots. [`Streams::send`] swaps the caller's full buffer for the empty buffer of the
-//! previous send, so it neither copies nor allocates, and the caller can fill its buffer while a send is in flight.
-//! [`Streams::poll`] submits, waits and reports events: [`Event::Received`] with the bytes still in the provided buffer,
-//! [`Event::Sent`] when the next send may start, and [`Event::Closed`] when the kernel has released the socket and its slot
-//! is free.
+//! Each socket is identified by a slot, its index in the table of streams. [`Streams::send`] takes the caller's full
+//! buffer, and hands back the empty buffer of the previous send. It therefore neither copies nor allocates, and the
+//! caller can prepare more bytes while a send is in flight.
+//!
+//! [`Streams::poll`] submits the queued operations, waits, and reports these events:
+//!
+//! - [`Event::Received`] borrows the bytes from the buffer that the kernel received them into.
+//! - [`Event::Sent`] means that the next send may start.
+//! - [`Event::Closed`] means that the kernel has released the socket, and that its slot is free.
 //!
 //! # Invariants
 //!
@@ -138,9 +142,9 @@ impl Streams {
         timeout: Duration,
         mut on: impl FnMut(usize, Event<'_>),
     ) -> io::Result<()> {
-        // A send normally completes during submission, which would end the wait at once. `inline` tells `wait` how many
-        // of these completions to disregard. It is 0 while an earlier send is still blocked, so that any completion
-        // ends the wait.
+        // A send normally completes as soon as it is submitted, which would end the wait before any data has arrived.
+        // `inline` tells `wait` to disregard one completion for each new send. If a send from an earlier poll is still
+        // unfinished, `inline` is 0, so that any completion ends the wait.
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;

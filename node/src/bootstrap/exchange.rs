@@ -50,8 +50,8 @@ pub enum ExchangeError {
 }
 
 impl From<io::Error> for ExchangeError {
-    /// Converts a TLS failure to `Refused`, and any other I/O error to `Unreachable`. A node that waits for a peer
-    /// reports the text of a refusal, so the operator sees why TLS failed.
+    /// Converts a TLS failure to `Refused`, and any other I/O error to `Unreachable`. `Refused` has a text, which a
+    /// bootstrapping node reports while it waits for that peer. The operator thus sees why TLS failed.
     fn from(error: io::Error) -> ExchangeError {
         match tls::Error::of(&error) {
             Some(tls) => {
@@ -68,11 +68,11 @@ impl From<Refusal> for ExchangeError {
     }
 }
 
-/// Sends `question.hello` to a peer, followed by a roll call if `question` includes one. Returns the answer to the
-/// hello, and the reply to the roll call if one arrived.
+/// Sends `question.hello` to a peer, and then the roll call in `question.call`, if any (see `call`). Returns the answer
+/// to the hello, and the reply to the roll call if one arrived.
 ///
-/// If the peer has a cluster and this node has none, the peer may follow its hello with an announcement of that
-/// cluster. The announcement is passed directly to `driver`.
+/// If the peer belongs to a cluster and this node does not, the peer may also send an announcement: the member list and
+/// bootstrap record that this node needs in order to join. The announcement is passed directly to `driver`.
 pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option<RollCallReply>) {
     let PeerQuestion { address, hello, .. } = question;
     let has_cluster = hello.cluster != ClusterId::NONE.0;
@@ -115,8 +115,9 @@ fn required_engines(security: Option<&Security>, address: &str, time: Duration) 
     level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
-/// Sends a roll call to the node at `address`, and returns its reply. A roll call tells that node that this cluster
-/// expects a member there.
+/// Sends a roll call to the node at `address`, and returns its reply. A roll call says that the sender's cluster
+/// expects member `call.to` at that address. If that member has lost its disk, this stops it from founding a second
+/// cluster.
 pub fn call(
     security: Option<&Security>,
     address: impl ToSocketAddrs,
@@ -148,8 +149,8 @@ pub fn identify(
     let nobody =
         PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
     match ask_within(security, address, &nobody, time) {
-        // A member refuses a peer hello from outside its cluster. Ask as a client instead, because `Welcome` also
-        // identifies the node.
+        // A node that already belongs to a cluster refuses `nobody`, which lacks its cluster id. Connect as a client
+        // instead, because the `Welcome` reply also identifies the node.
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
@@ -159,8 +160,8 @@ pub fn identify(
 
 /// Connects to `address` as a client, and returns the connection and its `Welcome`.
 ///
-/// Over TLS, this node's certificate allows it to act for a principal. It acts for the built-in administrator, because
-/// that principal exists in every access policy.
+/// Over TLS, a caller with a node certificate may name a principal whose rights it uses. This function names the
+/// built-in administrator, because that principal exists in every access policy.
 fn ask_as_client(
     security: Option<&Security>,
     address: &str,
@@ -183,8 +184,8 @@ fn ask_as_client(
     Ok((exchange, welcome))
 }
 
-/// Sends `hello`, and then the encoded cluster announcement `frames`, to the node at `address`. Succeeds only if that
-/// node replies that it now belongs to this node's cluster.
+/// Tells the node at `address` to join this node's cluster. Sends `hello`, and then `frames`, the encoded announcement
+/// of the cluster. Succeeds only if the other node replies that it now belongs to the cluster.
 pub fn announce(
     security: Option<&Security>,
     address: &str,
@@ -287,11 +288,11 @@ impl Exchange {
         Ok(())
     }
 
-    /// Handles one frame of a cluster announcement: `PeerHello`, `Nodes` (the member list) or `Birth` (the bootstrap
-    /// record). A malformed body is ignored.
+    /// Handles one frame of an announcement, with which a member tells this node to join its cluster. The frames are
+    /// `PeerHello`, `Nodes` (the member list) and `Birth` (the bootstrap record). A malformed body is ignored.
     ///
-    /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other frames, or if the
-    /// driver has stopped.
+    /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other frames, or if
+    /// `driver` has stopped.
     fn on_announcement_frame(
         &mut self,
         driver: &Arc<Driver>,
@@ -307,8 +308,9 @@ impl Exchange {
                 self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
                 None
             }
-            // Join and fetch the hello in one `feed` call. Once the node has joined, the driver may stop, so a second
-            // call might not run.
+            // Apply the announcement and build the reply in one `feed` call. If the announcement makes this node a
+            // member, `driver` may stop at once. A second `feed` would then return `None`, and the peer would get no
+            // reply.
             Birth::KIND => driver.feed(|it, _| {
                 if let Ok(bootstrap) = Birth::view(body) {
                     it.on_announcement(&bootstrap, &self.nodes, self.engines);
@@ -331,8 +333,8 @@ impl Exchange {
             (false, _) => None,
         };
         if let Some(refusal) = refusal {
-            // Read the pending input first. Closing a socket with unread input would reset the connection, and the
-            // caller would lose the error frame.
+            // Read the pending input before sending the refusal. Closing a socket with unread input resets the
+            // connection, and the other side would then lose the refusal.
             self.channel.read(&mut Vec::new())?;
             return self.deny(Cause::Mode, &refusal);
         }
@@ -383,8 +385,9 @@ impl Exchange {
                 Ok(credential) => credential,
                 Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
             };
-            // If security is required, reveal the peers that this node waits for only to the built-in administrator. No
-            // other principal can be recognised, because no access policy is loaded yet.
+            // The `NotReady` reply can list the peers that this node is waiting for. If security is required, only the
+            // built-in administrator may see that list. No other principal can be recognised, because no access policy
+            // is loaded yet.
             may_see_peers = !security.is_required()
                 || matches!(
                     credential,
@@ -395,9 +398,9 @@ impl Exchange {
                     return self.refuse(0, Code::BadFrame);
                 };
                 request = question.request;
-                // Answer with this node's hello, because `tercet cluster add-node` needs the new node's id and
-                // incarnation. A node without a cluster cannot verify the caller's token. Answering is still safe:
-                // neither value is a secret, and the request's body is not parsed.
+                // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and incarnation, so answer
+                // with this node's hello. A node without a cluster cannot verify the client's token. Answering anyway
+                // is safe: neither value is a secret, and the request's body is not parsed.
                 if question.kind == PeerHello::KIND
                     && let Some(own) = driver.feed(|it, _| it.hello())
                     && own.cluster == ClusterId::NONE.0
@@ -455,8 +458,8 @@ impl Exchange {
         Ok(false)
     }
 
-    /// Answers a request with a `PeerHello`. That is this node's own hello or, in reply to a probe, the probed node's
-    /// hello.
+    /// Sends `hello` as the reply to `request`. It is normally this node's own hello. If the request asked which node
+    /// listens at some address (a probe), it is the hello of the node found there.
     pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));

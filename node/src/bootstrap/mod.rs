@@ -1,15 +1,18 @@
-//! The driver of the [`Bootstrap`] state machine: its blocking sockets, threads and files.
+//! The I/O with which a starting node founds or joins a cluster. The [`Bootstrap`] state machine makes the decisions,
+//! and this module drives it with blocking sockets, threads and files.
 //!
-//! It runs before any engine, and then leaves the listening socket to the data plane. The calling thread accepts connections
-//! and advances the time. Each exchange with a peer has its own thread. [`RollCalls`] and [`Prober`] use the same kind of
-//! exchange in a running node.
+//! Bootstrap finishes before any engine starts, and the data plane then takes over the listening socket. The thread
+//! that calls `join_cluster` accepts connections and runs the state machine's timers. Each exchange with a peer (a
+//! short request-response connection) has its own thread. [`RollCalls`] and [`Prober`] use such exchanges in a running
+//! node.
 //!
 //! # Invariants
 //!
-//! - The state machine is fed and its state is saved under one lock, so no response reveals state that is not durable.
+//! - One lock covers both an input to the state machine and the save of the resulting state, so no response reveals
+//!   state that is not durable.
 //! - After a failed save the node sends no further responses.
 //! - A client that connects during bootstrap gets [`wire::Code::NotReady`] at once.
-//! - The rules of [`gate`](crate::net::gate) apply as in a running node.
+//! - The security checks of [`gate`](crate::net::gate) apply as in a running node.
 
 mod channel;
 mod roll_call;

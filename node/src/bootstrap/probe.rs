@@ -1,4 +1,5 @@
-//! Finds out which node listens at an address, before the cluster records that address ([`wire::peer::Reach`]).
+//! Address probes. Before an address is added to the member list, a [`wire::peer::Reach`] request asks this node to
+//! connect to it and report which node listens there.
 //!
 //! Resolving and connecting can take seconds, so each probe has its own thread. A probe's hello omits this node's id.
 //! Otherwise the probed node would take the connection for a new peer link, and replace its established link to this

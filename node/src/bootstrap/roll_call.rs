@@ -1,5 +1,8 @@
-//! The I/O for [`Attendance`] in a running node. It answers incoming roll calls, and sends roll calls to the peers that
-//! have no link. A roll call tells whichever node listens at a peer's address that this cluster expects a member there.
+//! Sends and answers roll calls in a running node, as [`Attendance`] directs.
+//!
+//! A node sends roll calls to each member that it has no connection (link) to. A roll call tells whichever node listens
+//! at the member's address that this cluster expects the member there. This stops a member that has lost its disk from
+//! founding a second cluster.
 //!
 //! Each address is called from its own thread, because a DNS lookup or a dead host can block for a long time, and must
 //! not delay the calls to other peers.
@@ -64,7 +67,8 @@ impl RollCalls {
     /// Answers an incoming roll call. The reply fits the send buffer of a new socket, so this does not block.
     ///
     /// # Errors
-    /// The [`Halt`] with which the node must stop.
+    /// A [`Halt`] if the roll call shows that this node must stop, for example because it founded a second cluster
+    /// after losing its disk.
     pub fn on_call(&self, caller: Socket, call: &RollCall) -> Result<(), Halt> {
         let reply = self.attendance.on_call(call)?;
         // Ignore errors, because a peer that gets no reply repeats its roll call.
@@ -130,8 +134,8 @@ fn call_periodically(
     }
 }
 
-/// True if a node of the manifest's cluster answers at `address`. Also true if that node requires TLS and this one has
-/// none, because membership then cannot be ruled out.
+/// True if a member of `manifest.cluster` answers at `address`. Also true if the node there requires TLS and this node
+/// has none: it cannot be asked then, and may be a member.
 pub fn is_member_at(
     manifest: &Manifest,
     address: &str,

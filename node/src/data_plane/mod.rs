@@ -1,11 +1,11 @@
 //! The data plane: starting its threads, sending them messages and stopping them.
 //!
-//! Each thread runs the event loop in `worker`, and waits for I/O on its own `Ring`. Engine `e` runs on thread `e %
-//! threads`, so a node can have fewer CPUs than engines.
+//! Each thread runs the event loop in `worker`, and waits for I/O on its own `Ring`. A node can have fewer CPUs than
+//! engines, because engine `e` runs on thread `e % threads`.
 //!
-//! With io_uring, the event loop is the only task of a glommio executor. It yields to that executor only after the
-//! thread's doorbell, the eventfd of its mailbox, was signalled. With epoll, the thread runs the loop directly, because
-//! glommio needs io_uring.
+//! With io_uring, the event loop is the only task of a glommio executor. The loop yields to the executor only after
+//! another thread has woken it through its mailbox's eventfd (the doorbell). With epoll, the thread runs the loop
+//! without an executor, because glommio needs io_uring.
 
 mod common;
 pub mod counters;

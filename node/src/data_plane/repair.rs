@@ -39,8 +39,8 @@ impl Repair {
         self.lock().clone()
     }
 
-    /// True if `reset` has ever discarded the engine's data. The engine has then forgotten its Raft votes, so it must
-    /// not bootstrap its Raft groups again.
+    /// True if `reset` has ever discarded the engine's data. Such an engine must not create its initial Raft groups
+    /// again: it has forgotten its votes, and could vote twice in one term.
     pub fn was_reset(&self, engine: u32) -> bool {
         !repair::may_found_groups(&self.lock().record(), engine)
     }

@@ -1,9 +1,9 @@
 //! The server's allocator, and a thread that returns freed memory to the operating system (purging). All memory comes
 //! from mimalloc, except glommio's I/O buffer.
 //!
-//! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or allocates
-//! a page. After a state of 1 GB is replaced, that can stall a data thread for 90 ms. Automatic purging is therefore
-//! disabled, and this thread purges every 10 seconds.
+//! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or
+//! allocates a page. After 1 GB of a shard's state has been freed, that can stall a data thread for 90 ms. Automatic
+//! purging is therefore disabled, and the dedicated thread purges every 10 seconds.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
@@ -116,8 +116,9 @@ pub fn start() -> io::Result<()> {
     // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
     let was = unsafe { mi_option_get(PURGE_DELAY) };
     if was != 1000 {
-        // The delay is not mimalloc 3's default. Either the user has set it, or this version of mimalloc numbers its
-        // options differently. Leave purging to mimalloc.
+        // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge delay of 1000 ms.
+        // Either the user has set the delay, or `PURGE_DELAY` is the number of a different option in this version of
+        // mimalloc.
         return Ok(());
     }
     let give_back = || {

@@ -5,8 +5,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for 128,
-/// and each client beyond that waits a second to send its SYN again.
+/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for only
+/// 128. In a larger burst of connections, the kernel would drop the excess SYNs, and those clients would wait a second
+/// to retry.
 ///
 /// # Errors
 /// Any error from the operating system.

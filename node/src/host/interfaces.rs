@@ -1,6 +1,7 @@
-//! The address to advertise when a node listens on all interfaces and is given none.
+//! Chooses the address that a node advertises, if it listens on all interfaces and has no advertised address
+//! configured.
 //!
-//! It is read from the kernel's lists of interfaces and routes. Nothing is sent, and no name is resolved.
+//! The choice uses only the kernel's lists of interfaces and routes. No packet is sent, and no name is resolved.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,16 +1,20 @@
-//! The control plane's executor: single-threaded tasks, timers and sockets over epoll. It needs no io_uring and no locked memory.
+//! The control plane's executor: single-threaded tasks, timers and sockets over epoll. It needs no io_uring and no
+//! locked memory.
 //!
 //! # How it works
 //!
-//! [`start`] creates a thread that runs tasks, and a second one that runs the calls of [`unblock`] in order. `async-io` adds one
-//! thread and 3 descriptors to the process. None of these threads is pinned: each inherits the CPUs of the thread that creates it.
+//! [`start`] creates two threads. The task thread runs the tasks, and the blocking thread runs the calls passed to
+//! [`unblock`], in order. `async-io` adds one more thread and 3 descriptors to the process. None of these threads is
+//! pinned: each inherits the CPUs of the thread that creates it.
 //!
 //! # Invariants
 //!
 //! - Dropping a [`Task`] cancels it, unless it was detached.
-//! - A panic in a task or in a blocking call ends the executor's thread with a panic.
-//! - A blocking call that hangs delays only later blocking calls. Tasks, timers and sockets never wait for that thread.
-//! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can block or spawn while the thread exits.
+//! - A panic in a task or in a blocking call makes the task thread panic.
+//! - A blocking call that hangs delays only later blocking calls. The task thread keeps serving tasks, timers and
+//!   sockets.
+//! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can block or spawn while
+//!   the task thread exits.
 
 pub use async_executor::Task;
 pub use async_io::Async;
@@ -67,8 +71,8 @@ where
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     with_current(|executor| {
         let panics = executor.panics.clone();
-        // Catch a panic and pass it to the executor's thread, which resumes it. `LocalExecutor` would discard the panic
-        // of a task that nobody awaits.
+        // Catch a panic in `future`, and send it to `resume_first`, which raises it again outside any task and so ends
+        // the executor. `LocalExecutor` alone would discard the panic of a task that nobody awaits.
         executor.tasks.spawn(async move {
             match AssertUnwindSafe(future).catch_unwind().await {
                 Ok(output) => output,

@@ -1,7 +1,8 @@
 //! Standard error, written by a dedicated thread.
 //!
-//! A thread that logs only puts its line into a bounded queue. A slow or closed reader, or a full disk, therefore neither
-//! stalls nor stops the node. Lines that do not fit or cannot be written are dropped and counted.
+//! Other threads log by putting a line into a bounded queue. A slow or closed reader of standard error, or a full disk,
+//! therefore neither stalls nor stops the node. Lines that do not fit the queue or cannot be written are dropped and
+//! counted.
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::event::{PollFd, PollFlags, poll};

@@ -87,8 +87,8 @@ pub(super) struct Conn {
     pub received_at: Time,
     /// True once the peer has sent a heartbeat. Only then does silence count as a failure.
     pub sends_heartbeats: bool,
-    /// The last time at which a send completed, or at which output was added to an empty queue. The sweep uses it to
-    /// find clients that have stopped reading.
+    /// The last time at which a send completed, or at which output was added to an empty queue. It is used to detect a
+    /// client that has stopped reading (see `STUCK_MAX`).
     pub progressed_at: Time,
     /// The bytes of queued output that this connection contributes to `Net::queued_bytes`.
     pub queued_bytes: usize,
@@ -213,8 +213,9 @@ impl Conn {
         }
     }
 
-    /// Returns the bytes for the next send. A send to a client is limited to `CLIENT_SEND_BYTES_MAX`. Each completed
-    /// send updates `progressed_at`, so smaller sends keep a slow reader from being mistaken for a stuck one.
+    /// Returns the bytes for the next send. A send to a client is limited to `CLIENT_SEND_BYTES_MAX`, because
+    /// `progressed_at` advances only when a send completes. With one huge send, a client that reads slowly would seem
+    /// to have stopped reading.
     pub fn outgoing(&self) -> &[u8] {
         let rest = &self.in_flight[self.sent..];
         let peer = matches!(self.role, Role::Peer { .. });

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use tls::{Remote, Security};
 use wire::Code;
 
-/// The client name that marks a hello as the preamble of a `Reach` request (an address probe). `Reach` has no
-/// credential field, so its sender first authenticates with this hello.
+/// The value of `Hello::name` which announces that a `Reach` request follows. `Reach` asks which node listens at an
+/// address. It has no credential field, so its sender first authenticates with such a hello.
 pub const QUESTION_NAME: &[u8] = b"reach";
 
 /// The reason for which a connection is refused.
@@ -24,8 +24,8 @@ impl Refusal {
         Refusal { code, text: text.into() }
     }
 
-    /// The refusal of a TLS handshake by a node without security. It is sent in plain text, which makes a peer with
-    /// optional TLS reconnect without it.
+    /// The refusal with which a node without security answers a TLS handshake. It is sent in plain text. A peer for
+    /// which TLS is optional then reconnects without TLS.
     pub fn unwanted_tls() -> Refusal {
         let text = "a TLS handshake arrived, but this node runs without TLS. Start it with --node-secret, or connect without TLS";
         Refusal::new(Code::BadFrame, text)
@@ -55,10 +55,11 @@ pub fn admit_peer(
     }
 }
 
-/// Checks the node id that a frame claims against the certified id that [`admit_peer`] returned.
+/// Checks `claimed`, the sender's node id in a frame, against `proved`, the id in the sender's certificate as returned
+/// by [`admit_peer`].
 ///
 /// # Errors
-/// If there is a certified id and the claimed id differs from it.
+/// If `proved` is `Some` and differs from `claimed`.
 pub fn check_node(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     match proved {
         Some(proved) if proved != claimed => Err(Refusal::new(
@@ -69,8 +70,8 @@ pub fn check_node(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     }
 }
 
-/// Like [`check_node`], for the hello of an incoming connection. It also accepts node id 0, which probes use and no
-/// member has.
+/// Like [`check_node`], for the hello of an incoming connection. It also accepts node id 0, which no member has. A node
+/// sends that id when it only wants to learn who listens at this address.
 ///
 /// # Errors
 /// When the ids differ.

@@ -1,29 +1,36 @@
-//! A thread's connections: receiving bytes, splitting them into frames, and sending. This module knows no engine.
+//! A data thread's connections: receiving bytes, splitting them into frames, and sending. This module never calls an
+//! engine.
 //!
 //! # How it works
 //!
-//! A thread's connections are in one slab, and a connection's index is also the index of its outbox. A multishot receive
-//! fills provided buffers, where [`splitter`] splits the frames in place. Output is queued by swapping buffers, and is sent
-//! once per loop iteration. Until its first frame has arrived a connection uses one-shot receives, so that it can move to
-//! another thread with no submission left in this ring.
+//! A thread keeps its connections in one table. A connection's index (its slot) also selects the buffer in which an
+//! engine writes the replies to it. Queued output is sent once per loop iteration.
+//!
+//! A connection normally has a multishot receive, which keeps filling buffers from a shared pool. [`splitter`] finds
+//! the frames in those buffers without copying. Until its first frame (the hello) has arrived, a connection uses
+//! one-shot receives instead. The hello may ask for an engine on another thread, and the connection can move there only
+//! if this thread's ring has no operation pending on it.
 //!
 //! [`Net::close`] closes at once. [`Net::close_gracefully`] sends what is queued, shuts down writing, and gives the
-//! other side a moment to read. Closing a socket with unread input would reset it, and the error frame would be lost.
+//! other side a moment to read. That lets a final error frame arrive: closing a socket with unread input would reset
+//! the connection, and discard the frame.
 //!
-//! **Connection limits.** A connection that has not sent its hello, or was refused, is a *newcomer*. Newcomers have a
-//! separate limit, at which the oldest is closed. A peer can therefore identify itself however many clients are connected.
+//! **Connection limits.** A connection that has not sent its hello, or is closing gracefully, is a *newcomer*.
+//! Newcomers do not count as clients. They have their own limit, at which the oldest is closed. A peer can therefore
+//! connect and send its hello even when the client limit is reached.
 //!
-//! **TLS.** `secure` decrypts before the splitter and encrypts before the queue. [`gate`] has the rules of the security modes.
+//! **TLS.** `secure` decrypts input before it is split, and encrypts output before it is queued. [`gate`] has the rules
+//! of the security modes.
 //!
 //! **Sweeps.** [`Net::sweep`] periodically finds connections that are silent, have an unfinished frame, or do not read.
 //!
 //! # Invariants
 //!
-//! - A reference to a connection that outlives a call consists of its index and its generation.
-//! - A slot is reused only after all submissions on its descriptor have completed, and never in the iteration that freed it.
-//!   An engine's last replies to the old connection therefore cannot reach a new one.
+//! - Slots are reused, so a stored reference to a connection (`ConnId`) has a generation as well as the index.
+//! - A slot is reused only after all operations on its descriptor have completed, and never in the iteration that freed
+//!   it. An engine's last replies to the old connection therefore cannot reach a new one.
 //! - A buffer is not touched while it is being sent.
-//! - Named limits bound the number of connections, the bytes queued for each, and the bytes queued in total.
+//! - The number of connections, the bytes queued for each, and the bytes queued in total are all limited.
 
 mod conn;
 pub mod gate;
@@ -57,8 +64,8 @@ use wire::limits::WAIT_MS_MAX;
 
 /// The maximum number of clients per thread, if the descriptor limit allows it.
 pub const CLIENTS_MAX: usize = 10_000;
-/// The number of connections per thread, beyond the client limit, that are kept for operators' tools. They use the
-/// thread's reserved file descriptors.
+/// The number of extra connections that each thread accepts beyond its client limit, for `tercet status` and
+/// `tercet cluster`. They use file descriptors that the client limit leaves in reserve.
 const OPERATOR_SLOTS: usize = 4;
 /// The maximum number of newcomers per thread: connections that have not sent a hello, or are closing gracefully.
 pub const NEWCOMERS_MAX: usize = 1024;
@@ -294,9 +301,9 @@ impl Net {
     /// Selects a newcomer (a connection that has not sent a hello, or is closing) to close, to make room for another.
     /// Returns `None` while the number of newcomers is below its limit.
     ///
-    /// The oldest newcomer is selected. That spares peers, because they send their hello at once. A connection in the
-    /// middle of a TLS handshake is skipped once, because otherwise no handshake could finish during a flood of
-    /// connections.
+    /// The oldest newcomer is selected. That is unlikely to be a peer, because a peer sends its hello at once and so
+    /// stops being a newcomer. A connection in the middle of a TLS handshake is skipped once. Otherwise a flood of new
+    /// connections would evict every handshake before it finishes.
     pub fn newcomer_to_evict(&mut self) -> Option<u32> {
         if self.newcomers < self.limits.newcomers {
             return None;
@@ -428,7 +435,8 @@ impl Net {
         received
     }
 
-    /// Returns the frame at `offset` in a connection's handshake bytes, or `None` if the frame is incomplete.
+    /// Returns the frame at `offset` in the input that a connection has buffered while its hello is not yet accepted.
+    /// Returns `None` if the frame is incomplete.
     ///
     /// # Errors
     /// [`WireError`] if the frame is invalid, or longer than [`HELLO_BYTES_MAX`].
@@ -452,9 +460,9 @@ impl Net {
         received
     }
 
-    /// Removes a connection that is still in its handshake, so that it can move to another thread. Returns the socket
-    /// and the bytes read so far. The connection's one-shot receive has completed, so this ring has no operation
-    /// pending on the socket.
+    /// Removes a connection whose hello has not been accepted yet, so that it can move to another thread. Returns the
+    /// socket and the bytes read so far. Such a connection uses one-shot receives, and its last one has completed, so
+    /// this thread's ring has no operation pending on the socket.
     pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");

@@ -130,8 +130,8 @@ impl Net {
         Received::Nothing
     }
 
-    /// Submits the queued sends and arms the receives, at the end of an event loop iteration. Returns the number of
-    /// sends that are expected to complete inline, for [`Ring::wait`].
+    /// Submits the queued sends and any new receives, at the end of an event loop iteration. Returns the `inline`
+    /// argument for [`Ring::wait`]: the number of sends that are expected to complete as soon as they are submitted.
     ///
     /// # Errors
     /// When the ring is broken.
@@ -150,9 +150,9 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
         self.free.append(&mut self.released);
-        // `Ring::wait` does not wake for the number of completions returned here, because sends normally complete at
-        // once. If `before` is not zero, an earlier send is still blocked by a slow reader. Its completion must wake
-        // the thread, but could be counted in place of a new send's. Return 0 then, so that any completion wakes it.
+        // New sends normally complete at once, so `Ring::wait` ignores as many completions as this function returns. It
+        // only counts them, so it could also ignore the completion of an older send to a slow reader, which must wake
+        // the thread. Therefore return 0 if an older send is still in flight (`before > 0`).
         Ok(if before == 0 { self.sends_under_way } else { 0 })
     }
 
@@ -163,8 +163,8 @@ impl Net {
         if conn.sending || !conn.is_open() || bytes.is_empty() || conn.is_unconnected() {
             return Ok(());
         }
-        // SAFETY: the bytes are in `in_flight`, which is not touched while `sending`, and the slot is not
-        // released before `ops` is zero.
+        // SAFETY: `bytes` is in the connection's `in_flight` buffer, which is not modified while `conn.sending` is
+        // true. The connection is not freed until `conn.ops`, its count of pending operations, is zero.
         unsafe { ring.send(conn.raw(), bytes, token(Op::Send, u64::from(index)))? };
         conn.sending = true;
         conn.ops += 1;

@@ -4,10 +4,10 @@
 //! thread's connections share, and the frames are split there. Its output is encrypted when it is queued, so the limits
 //! on queued bytes count ciphertext.
 //!
-//! **Handshakes.** Until an accepted connection has delivered its first frame, its ciphertext is not decrypted on
-//! arrival. The connection joins a handshake queue, which the thread serves for a bounded time in each iteration. No
-//! receive is armed meanwhile, so at most one receive buffer of ciphertext waits per connection. There are two queues,
-//! served in turn: `urgent` for peers and handshakes in progress, and `fresh` for new clients.
+//! **Handshakes** are expensive, so the thread limits its time for them in each loop iteration. Until an accepted
+//! connection has delivered its first frame, its ciphertext is buffered on arrival, and the connection waits in a
+//! queue. Its socket is not read meanwhile, so at most one receive buffer of ciphertext waits per connection. The
+//! thread alternates between two queues: `urgent` for peers and handshakes in progress, and `fresh` for new clients.
 
 use super::conn::Conn;
 use super::splitter::CompleteFrame;
@@ -177,8 +177,8 @@ impl Net {
         rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
     }
 
-    /// Records the trust anchor that validated a client's credential, so that the client is disconnected if the anchor
-    /// is removed from the node's security files.
+    /// Records `anchor`, the admin token, JWT key or CA that validated a client's credential. The client is
+    /// disconnected if that anchor is later removed from the node's security files.
     pub fn set_anchor(&mut self, index: u32, anchor: Option<Anchor>) {
         self.conns[index as usize].anchor = anchor.map(Box::new);
     }
@@ -211,8 +211,9 @@ impl Net {
         let conn = &mut self.conns[index as usize];
         let is_sending = conn.waiting() > 0;
         let secured = conn.tls.as_mut().expect("only a secured connection waits");
-        // Requeue the connection until its output is sent. The waiting ciphertext may contain the hello, which can move
-        // the connection to another thread, and no send may be pending in this ring at that point.
+        // Postpone a connection that is still sending. Its buffered ciphertext may contain the client's `Hello`, which
+        // may ask for an engine on another thread. The connection must then move to that thread, and cannot do so with
+        // a send in flight.
         if is_sending {
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
@@ -220,8 +221,9 @@ impl Net {
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
         let secured = conn.tls.as_mut().expect("the connection is still secured");
-        // Send the TLS session's output only during the handshake. Later output stays in the session for now, because
-        // the hello may move the connection to another thread, and no send may be pending during that move.
+        // Send the TLS session's output only while the handshake is unfinished. Output produced after that stays in the
+        // session until the `Hello` frame is handled, because a send in flight would prevent moving the connection to
+        // another thread.
         if secured.session.is_handshaking() && received == Received::Greeting {
             secured.is_answered |= secured.session.wants_write();
             self.flush_session(now, index);

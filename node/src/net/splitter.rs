@@ -17,8 +17,8 @@ impl FrameLimits {
     /// The frame size limits for a client connection.
     pub const CLIENT: FrameLimits =
         FrameLimits { bytes_max: FRAME_BYTES_MAX, kept_bytes_max: 64 << 10 };
-    /// The limits for a peer. Under load most of its frames span several receive buffers, so the buffer for an
-    /// incomplete frame is never freed.
+    /// The limits for a peer. The buffer that reassembles an incomplete frame is never freed, because it is needed
+    /// constantly: under load, most of a peer's frames span several receive buffers.
     pub const PEER: FrameLimits =
         FrameLimits { bytes_max: PEER_FRAME_BYTES_MAX, kept_bytes_max: PEER_FRAME_BYTES_MAX };
 }

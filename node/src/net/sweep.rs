@@ -10,8 +10,8 @@ use engine::time::{Duration, Time};
 
 /// The interval between checks of all connections.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// If two connection checks are further apart than this, the thread itself was stalled. The late check is then skipped,
-/// so that the thread reads its pending input before it treats any connection as silent.
+/// If two runs of `check_timeouts` are further apart than this, the thread itself was stalled. Healthy connections
+/// would then look silent, only because their input has not been read yet, so the late run closes nothing.
 const STALLED_AFTER: Duration = Duration::from_millis(1500);
 
 /// The maximum number of connections that one iteration closes for missing their deadline. Each close takes system
@@ -94,8 +94,9 @@ impl Net {
         }
     }
 
-    /// Brings the memory of incomplete frames down to three quarters of its limit. Frees empty buffers first, then
-    /// selects the connections with the oldest frames for closing.
+    /// Brings the memory that buffers incomplete frames down to three quarters of `UNFINISHED_BYTES_MAX`. Frees the
+    /// empty buffers first. If that is not enough, appends the clients with the oldest incomplete frames to `overdue`,
+    /// for the caller to close.
     fn evict_incomplete_frames(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
         let mut unfinished = Vec::new();
         for index in 0..u32::try_from(self.conns.len()).expect("descriptors are 31 bits") {

@@ -1,6 +1,7 @@
 //! File helpers: syncing a directory, and retrying an open that failed for lack of descriptors.
 //!
-//! The server reserves descriptors for files. If they run out anyway, an open is retried, because connections close over time.
+//! The server reserves some descriptors for files. If descriptors run out anyway, a later open may succeed, because
+//! each connection that closes frees one.
 //!
 //! # Invariants
 //!

@@ -1,7 +1,8 @@
-//! The files of a data directory: its lock and manifest, and each engine's WAL, snapshots, pages and stamps.
+//! The files of a data directory: its lock and manifest, and each engine's WAL, snapshots, pages (spilled queue
+//! messages) and stamp (clock readings for measuring downtime).
 //!
-//! The formats of the WAL and of the contents of snapshots and pages belong to `engine`. This module decides where the bytes
-//! go and how they become durable.
+//! The `engine` crate defines the WAL format and the contents of snapshots and pages. This module decides where the
+//! bytes go and how they become durable.
 
 pub mod data_dir;
 pub mod files;

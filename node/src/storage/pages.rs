@@ -1,5 +1,5 @@
-//! Page files, which hold message bodies. They are written, read and removed outside the data threads. Their contents are
-//! opaque to this module.
+//! Page files, to which queues spill their message bodies. A page is one such file, not a page of memory. The files are
+//! written, read and removed outside the data threads. Their contents are opaque to this module.
 //!
 //! ```text
 //!  DIR/engine-KK/pages/g7-1203.page           page 1203 of group 7
@@ -9,7 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - A file with its final name is complete and synced. It is reported only after its directory is synced too.
+//! - A file with its final name is complete and synced. The engine is told that a page is saved only after the
+//!   directory is synced too.
 //! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
 use super::files::{retry_for_descriptor, sync_dir};

@@ -1,4 +1,5 @@
-//! Snapshot files. They are written outside the data threads, and read only when an engine opens.
+//! Snapshot files. Each has a header, followed by a Raft group's serialized state. They are written outside the data
+//! threads, and read only when an engine opens.
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
@@ -28,7 +29,7 @@
 //! # Invariants
 //!
 //! - A file with its final name is complete and synced.
-//! - A snapshot that the WAL does not refer to, because of a crash in between, is removed at the next start.
+//! - A crash can leave a finished snapshot that the WAL has not recorded yet. The next start removes it.
 
 use super::files;
 use super::wal::segments::is_lost;
@@ -403,8 +404,8 @@ pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()>
 
 fn free_in_steps(file: fs::File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    // The caller has unlinked the file. If a hard link remains, for example in a copy of the data directory, truncating
-    // would destroy that copy too. A `length` of 0 skips the loop.
+    // Shrink the file in steps only if the caller has removed its last name. If a hard link remains, for example in a
+    // copy of the data directory, truncating would destroy that copy too. `length` is then 0, which skips the loop.
     let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
     while length > FREE_STEP_BYTES {
         length -= FREE_STEP_BYTES;

@@ -1,7 +1,9 @@
-//! The files that hold the engines' wall-clock stamps ([`engine::outage`]), and the thread that writes them. After a
-//! restart, a node uses the stamps to measure how long the outage lasted, so that TTLs can count that time.
+//! Each engine's `stamp` file, and the thread that writes these files. A stamp has the engine's latest clock readings
+//! ([`engine::outage`]). After a restart, the engine compares them with the current time to measure how long it was
+//! down, so that the downtime counts towards TTLs.
 //!
-//! A stamp is advisory: without one, a node measures no outage. A failure to read or write it is therefore only logged.
+//! A node also works without a stamp, and just cannot measure its downtime. A failure to read or write one is therefore
+//! only logged.
 
 use super::files::sync_dir;
 use super::wal::segments::engine_dir;

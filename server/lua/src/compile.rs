@@ -46,8 +46,9 @@ impl Compiler {
                 meter.check()?;
                 pieces.next().map(|piece| lua.create_string(piece)).transpose()
             })?;
-            // Lua's parser does not protect the chunk name from garbage collection (CVE-2025-49844). Passing the name
-            // as an argument keeps it on the Lua stack, and therefore alive.
+            // `chunk` is the script's name for error messages. Lua's parser does not protect that string from garbage
+            // collection (CVE-2025-49844). Passing it as an argument to `load` keeps it on the Lua stack, and therefore
+            // alive.
             self.load.call((reader, chunk))
         })?;
         if let Some(function) = function {

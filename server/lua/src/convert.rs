@@ -57,8 +57,9 @@ fn copy(meter: &Meter, text: &LuaString) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Checks the time limit, and returns an iterator over a table. The clock is read for every table, because calling
-/// `Meter::tick` for each entry is not enough: a large table that was emptied is slow to scan, but yields few entries.
+/// Checks the time limit, and returns an iterator over a table. Calling `Meter::tick` for each entry would not enforce
+/// the limit: a large table that was emptied is slow to scan, but yields no entries to count. So the clock is also read
+/// here, once per table.
 pub fn entries<'t>(meter: &Meter, table: &'t Table) -> Result<TablePairs<'t, Value, Value>> {
     meter.check()?;
     Ok(table.pairs())
@@ -160,7 +161,7 @@ impl Converter<'_> {
     }
 
     /// Converts a script's result to a reply. `depth` is the nesting depth, initially 0. A table that is referenced
-    /// several times counts against the memory limit each time.
+    /// several times is copied for each reference, and each copy counts against the memory limit.
     pub fn to_reply(&self, value: &Value, depth: usize) -> Result<Reply> {
         self.meter.charge(size_of::<Reply>())?;
         Ok(match value {

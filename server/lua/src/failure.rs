@@ -1,7 +1,7 @@
 //! Conversions between Rust errors, Lua error values and error replies.
 //!
-//! A Rust function can raise only mlua's opaque error object. The prelude passes whatever a script catches through [`to_value`],
-//! so a script sees the string or table that Redis would raise.
+//! A library function written in Rust can raise only mlua's opaque error object, whereas Redis scripts expect a string
+//! or a table. When a script catches an error, `prelude.lua` therefore first converts it with [`to_value`].
 
 use std::fmt;
 

@@ -24,8 +24,9 @@ const CACHE_BYTES: usize = 2 << 20;
 /// The overhead charged for each cache entry, in bytes, in addition to the size of its source.
 const CACHE_ENTRY_BYTES: usize = 512;
 
-/// The margin, in bytes, in the threshold for collecting garbage between runs. A full collection runs when the heap
-/// exceeds `2 * retained_bytes + GARBAGE_BYTES`, where `retained_bytes` is its size after the last one.
+/// The slack, in bytes, that keeps a small Lua heap from being collected after every script. A full garbage collection
+/// runs between scripts once the heap exceeds `2 * retained_bytes + GARBAGE_BYTES`, where `retained_bytes` is the
+/// heap's size after the previous collection.
 const GARBAGE_BYTES: usize = 1 << 20;
 
 /// A Lua interpreter that runs one script at a time. A run leaves nothing behind that a later run can read.
@@ -221,8 +222,9 @@ impl Interpreter {
         Converter { lua: &self.lua, meter, tags: &self.tags, protocol: protocol.get() }
     }
 
-    /// Runs a full collection if the heap has grown substantially. Otherwise a large run's garbage would stay
-    /// allocated, and delay the collector during the next run.
+    /// Runs a full garbage collection if the heap has more than doubled since the last one (see `GARBAGE_BYTES`).
+    /// Otherwise one script's garbage would stay allocated. Lua schedules its own collections by heap size, so it would
+    /// also collect later during the next script.
     fn collect_garbage(&mut self) -> mlua::Result<()> {
         if self.lua.used_memory() > 2 * self.retained_bytes + GARBAGE_BYTES {
             self.lua.gc_collect()?;

@@ -17,8 +17,8 @@ pub struct Script {
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Shebang {
-    /// The length of the shebang line in bytes. It excludes the line break, which stays in the body to preserve line
-    /// numbers.
+    /// The length in bytes of the script's `#!` line, without its line break. The line break is compiled with the rest
+    /// of the script, so that Lua reports the original line numbers.
     length: usize,
     no_writes: bool,
 }

@@ -53,8 +53,9 @@ impl Pattern {
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        // On a mismatch, the most recent `*` (recorded in `star`) takes one more byte, and matching resumes after it.
-        // An earlier `*` never needs a retry, because the most recent one can take any text that it could.
+        // On a mismatch, let the most recent `*` match one more byte of `text`, and retry the rest of the pattern.
+        // `star` has the pattern and text positions after that `*`. Extending an earlier `*` never helps, because the
+        // most recent one can absorb the extra bytes instead.
         let (mut token, mut at, mut star) = (0, 0, None);
         while let Some(byte) = text.get(at) {
             match (self.0.get(token), star) {

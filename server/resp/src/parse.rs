@@ -1,8 +1,9 @@
-//! Splits a client's bytes into commands: arrays of byte strings, or lines of words as typed into a terminal.
+//! Splits a client's bytes into Redis commands. A command is a RESP array of byte strings, or an inline command: a line
+//! of words as typed into a terminal.
 //!
-//! The parser keeps its position between reads, so its work is linear however the bytes arrive. It discards the bytes
-//! of an oversized command as they arrive, so the client gets an error and keeps its connection.
-//! `docs/internals/design.md` compares it with a general parser.
+//! The parser keeps its position between reads, so it takes linear time even if a command arrives in many small pieces.
+//! An oversized command is discarded as it arrives instead of being buffered, so the client can get an error and keep
+//! its connection. `docs/internals/design.md` compares this parser with a general-purpose one.
 
 use crate::Reply;
 use bytes::{Buf, Bytes, BytesMut};

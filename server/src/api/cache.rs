@@ -348,8 +348,8 @@ async fn compare_and_write<T>(
 ) -> Result<T, Problem> {
     // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of the first attempt.
     if ctx.fingerprint.is_some() {
-        // No entry satisfies both `If-Match` and `If-None-Match: *`. Every retry would fail in the same way, so report
-        // a failed precondition instead of refusing the `Idempotency-Key`.
+        // One exception: no entry satisfies both `If-Match` and `If-None-Match: *`. Such a request never writes, so a
+        // retry is harmless. Report the failed precondition instead of refusing the `Idempotency-Key`.
         if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
         {
             let why = "If-Match and If-None-Match: * cannot both be true. Send only one";

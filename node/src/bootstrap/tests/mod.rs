@@ -300,8 +300,8 @@ fn a_wiped_node_neither_joins_nor_bootstraps_even_with_the_lowest_id() {
     m[0].wipe();
     let wiped = m[0].start(1, &peers);
     assert!(announce(&m[0], &bootstrapped[1], &[]).is_err());
-    // While nodes 2 and 3 restart, they answer as members of an existing cluster, so the wiped node must not bootstrap
-    // a new one.
+    // Restart nodes 2 and 3, so that the wiped node reaches all its peers. They answer that they already belong to a
+    // cluster, so it must keep waiting instead of bootstrapping a new one.
     let others = vec![m[1].start(2, &peers), m[2].start(3, &peers)];
     assert_eq!(all(others)[0].cluster, bootstrapped[0].cluster);
     pause();

@@ -711,8 +711,8 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
     stranger.send(Done::KIND, 0, |body| Done { token: 1, index: 1 }.encode(body));
     assert_eq!(stranger.closing_error(), Code::BadMessage);
     drop(stranger);
-    // Open and close client connections, so that node 2 reuses the slot of the failed connection. It must still dial
-    // node 1 again.
+    // Open and close client connections, so that node 2 reuses the failed connection's index in its connection table.
+    // That reuse must not stop node 2 from dialling node 1 again.
     for _ in 0..3 {
         drop(fixture.client(1, 0));
     }

@@ -13,8 +13,8 @@ use tls::{ErrorKind, Handshake, Remote, Security, Verified};
 use wire::Code;
 use wire::auth::{Credential, Verb};
 
-/// The time that one loop iteration may spend on TLS handshakes. A step that has started is completed even if it
-/// exceeds this budget.
+/// The time that one loop iteration may spend on TLS handshakes. It is checked between calls of `advance_handshake`, so
+/// the last call may overrun it.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
 /// The placeholder TLS server name for connections to peers. It is never verified, because a peer is identified by the
 /// node id in its certificate.

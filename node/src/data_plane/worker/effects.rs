@@ -139,16 +139,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Passes the timings of the replies just queued to the control plane. The clock is read again, so that each timing
-    /// includes the work of this iteration.
+    /// Passes the timing records of slow and traced requests to the control plane. Their replies have just been queued.
+    /// The end time is read from the clock here, so that it includes the work of this loop iteration.
     fn forward_timings(&mut self, at: usize) {
         let (hosted, waiting, now) = (&mut self.engines[at], &self.common.timings, clock::now());
         for mut timing in hosted.effects.timings.drain(..) {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
-            // After a stall, every request counts as slow and produces a timing. Let untraced requests fill only half
-            // of the queue, so that they cannot crowd out traced requests.
+            // After a stall, every request counts as slow and produces a timing. Queue the timing of an untraced
+            // request (`spans` is 0) only while `waiting` is less than half full, to keep room for traced requests.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
             if may_wait && waiting.push((hosted.index, timing)).is_err() {
                 self.counters.spans_dropped.add(spans);
@@ -156,10 +156,10 @@ impl Worker {
         }
     }
 
-    /// Forwards the effects of the engine at index `at` that are handled elsewhere in this node:
-    /// - file jobs, notes and audit events, to the control plane;
-    /// - the clock stamp, to the thread that saves it;
-    /// - leader updates, member lists and cross-engine frames, to the other engines.
+    /// Forwards those effects of `self.engines[at]` that another part of this node handles:
+    /// - file jobs, log events (`Note`) and audit events go to the control plane;
+    /// - clock readings go to the thread that writes the `stamp` files;
+    /// - leader updates, member lists and cross-engine frames go to the other engines.
     fn forward_effects(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut learned = std::mem::take(&mut self.learned);
         let hosted = &mut self.engines[at];
@@ -214,8 +214,9 @@ impl Worker {
     pub(super) fn send_to_engine(&mut self, now: Time, engine: u32, frame: Vec<u8>) {
         let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
-            // Drop the frame if the target thread's byte allowance or mailbox is full. The sending engine retransmits
-            // any frame that must arrive.
+            // `allowance` limits the bytes of cross-engine frames in the target thread's mailbox. Drop the frame if it
+            // would exceed that limit, or if the mailbox is full. The sending engine retransmits any frame that must
+            // arrive.
             let (allowance, bytes) = (&self.common.across[thread], frame.len());
             if allowance.take(bytes)
                 && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()

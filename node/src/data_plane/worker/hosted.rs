@@ -1,4 +1,5 @@
-//! An engine together with its pending effects and WAL files, as a data thread owns them, and the code that opens them.
+//! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL files. This module opens
+//! an engine from disk, starts its WAL writes, and sends its requests to the control plane.
 
 use crate::data_plane::counters::Counters;
 use crate::data_plane::error::StartError;
@@ -305,18 +306,19 @@ impl Control {
         }
     }
 
-    /// Returns a permit to queue one probe or roll call, or `None` if `PROBES_QUEUED_MAX` are queued. Their number is
-    /// limited because each keeps a socket open.
+    /// Returns a permit to pass one address probe (`Reach`) or `RollCall` to the control plane, or `None` if
+    /// `PROBES_QUEUED_MAX` are already queued. Their number is limited because each keeps its caller's socket open.
     pub fn probe_permit(&self) -> Option<Arc<()>> {
         (Arc::strong_count(&self.probe_permits) <= PROBES_QUEUED_MAX)
             .then(|| self.probe_permits.clone())
     }
 
-    /// Sends a message to the control plane. Appends it to the backlog instead if the mailbox is full, or if earlier
+    /// Sends a message to the control plane. Appends it to `backlog` instead if the mailbox is full, or if earlier
     /// messages are still waiting.
     ///
-    /// This function does not limit the backlog. An engine's requests concern its WAL segments, Raft groups and
-    /// in-memory snapshots. It has a bounded number of each, so only a bounded number of requests can be outstanding.
+    /// `backlog` needs no size check here. Each request from an engine concerns one of its WAL segments, Raft groups or
+    /// in-memory snapshots. An engine has a bounded number of those, so it has a bounded number of outstanding
+    /// requests.
     pub fn send(&mut self, message: ToControl) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(message);

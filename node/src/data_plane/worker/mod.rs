@@ -1,23 +1,24 @@
-//! One data thread: the event loop over its ring, and the engines that it runs.
+//! One data thread: the event loop over its I/O ring, and the engines that it runs.
 //!
 //! # How it works
 //!
 //! Each iteration of the loop:
 //!
-//! 1. drains the completions, and reads the clock;
-//! 2. gives waiting TLS handshakes a time slice, feeds the inputs to the engines, and ends their batch;
-//! 3. performs their effects, starting with the WAL write;
+//! 1. collects the ring's completed I/O operations, and reads the clock;
+//! 2. gives waiting TLS handshakes a time slice, passes the inputs to the engines, and calls their `end_turn`;
+//! 3. performs the effects that the engines returned, starting with the WAL write;
 //! 4. gives the engines a time slice for long-running work;
 //! 5. blocks in the ring until something completes or an engine's timer is due.
 //!
-//! All inputs of one iteration form one batch: one WAL write, one message per peer, and one send per connection.
+//! An engine handles all inputs of one iteration as a batch, which results in one WAL write, one message per peer, and
+//! one send per connection.
 //!
 //! # Invariants
 //!
-//! - The clock is read after the inputs are drained, so no input gets a time earlier than its arrival.
-//! - Each engine has at most one write in flight, and its buffer is not touched until it completes.
-//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only notes and audit events
-//!   may be dropped, and they are counted.
+//! - The clock is read after the inputs are collected, so no input gets a time earlier than its arrival.
+//! - Each engine has at most one WAL write in flight, and that write's buffer is not touched until it completes.
+//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only log events (`Note`)
+//!   and audit events may be dropped, and the drops are counted.
 
 mod access;
 mod effects;

@@ -99,8 +99,8 @@ impl Worker {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
-        // Each link remembers its last refusal, so that a repeated refusal is logged only once. `link` is needed only
-        // for that, so an incoming connection can use any link to the same peer.
+        // `link` serves only to avoid repeated log lines: a link remembers why its last hello was refused. An incoming
+        // connection belongs to no link yet, so use the first engine's link to the same peer.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
         match (self.identity.check_hello(hello), dialed) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
@@ -160,8 +160,8 @@ impl Worker {
         used: usize,
     ) -> io::Result<()> {
         let Some(engine) = self.identity.dialled_engine(header, hello) else {
-            // The hello selects none of this node's engines. Reply with this node's hello and close, so that the peer
-            // learns the current engine count and dials again.
+            // The hello selects none of this node's engines, as when the peer assumes an outdated engine count for this
+            // node. Reply with this node's hello, which has the current count, and close. The peer then dials again.
             self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
             self.net.close_gracefully(now, index);
             return Ok(());

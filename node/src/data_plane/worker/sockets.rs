@@ -28,8 +28,8 @@ use wire::{Code, Header, WireError};
 const TAKEN_IN_MAX: usize = 32;
 /// The maximum number of accepted sockets that wait to be registered in a later iteration.
 const ACCEPTED_MAX: usize = 4096;
-/// The time without a recurrence after which a shortage of descriptors or client slots counts as over. A later shortage
-/// is then logged again.
+/// A shortage of file descriptors or client connections is logged only when it begins. It counts as over once it has
+/// not recurred for this long, and the next shortage is then logged again.
 const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(60);
 /// The error text for a client that is refused at the connection limit.
 const FULL: &str =
@@ -79,8 +79,8 @@ enum Greeting {
     Client(ClientHello),
     /// A client whose engine runs on another thread, with that thread's index.
     Elsewhere(usize),
-    /// A hello that carries the credential for an address probe. The [`Reach`] frame that must follow it has not
-    /// arrived yet.
+    /// The first half of a [`Reach`] request to a node with security: the `Hello` with the caller's credential has
+    /// arrived, but the `Reach` frame itself has not.
     Incomplete,
     Peer(Header, PeerHello),
     /// A request to find out which node listens at an address.
@@ -134,8 +134,8 @@ impl Worker {
         self.on_greeting(now, index)
     }
 
-    /// Registers a new connection. Connections that have not sent a hello share one limit with those that are closing.
-    /// If that limit is reached, the oldest of them is closed first.
+    /// Registers a new connection. A single limit applies to the connections that have not sent a hello plus those that
+    /// are closing. If that limit is reached, the oldest such connection is closed to make room.
     fn add_newcomer(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
         while let Some(oldest) = self.net.newcomer_to_evict() {
             self.counters.connections_refused.add(1);

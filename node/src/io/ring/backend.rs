@@ -96,9 +96,9 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
     drop((ring, buffers));
     entered.map_err(RingError::of)?;
     if limit_kib < u64::from(threads) * THREAD_MEMLOCK_KIB {
-        // Whether rings count against the locked-memory limit depends on the kernel and on the process's capabilities.
-        // Find out by creating one ring per thread, plus 50 % more to stand in for glommio's rings and io_uring's
-        // provided buffers.
+        // The locked-memory limit may be too low, but whether rings count against it depends on the kernel and on the
+        // process's capabilities. Find out by creating one ring per thread. Create 50 % more, to stand in for the
+        // memory that glommio's rings and the receive buffers will lock.
         let rings =
             (0..threads + threads.div_ceil(2)).map(|_| Ring::with(Backend::Uring, CORE_SIZES));
         drop(rings.collect::<Result<Vec<Ring>, RingError>>()?);

@@ -1,6 +1,9 @@
-//! Provided buffers: a pool that a ring fills as data arrives, so that an idle connection needs no buffer of its own.
+//! A pool of receive buffers, which io_uring calls provided buffers. A `Ring` takes a buffer from the pool only when
+//! data arrives, so an idle connection needs no buffer of its own.
 //!
-//! With io_uring the free buffers are in a ring that is shared with the kernel. With epoll they are in a list.
+//! With epoll, the free buffers are in a list. With io_uring, they are in `entries`, a circular queue that is shared
+//! with the kernel. The queue's tail index is stored in the last two bytes of its first entry. `memory` contains the
+//! buffers themselves.
 //!
 //! ```text
 //!  entries  count x 16 bytes  address u64 | length u32 | buffer u16 | tail u16 (of the first alone)
@@ -15,11 +18,13 @@ use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Provided buffers, all of one size.
+/// A pool of receive buffers (io_uring's provided buffers), all of one size.
 ///
-/// A buffer belongs to the ring from [`BufferRing::give_back`] until a completion names it, and to the caller from then
-/// on. The buffers must outlive the [`Ring`] that they were made for: hold both in one struct, the ring first, so that it
-/// is dropped first.
+/// The [`Ring`] may write to any free buffer. Once a completion names a buffer, the caller owns that buffer until it
+/// calls [`BufferRing::give_back`].
+///
+/// The pool must outlive the `Ring` that it was made for. Keep both in one struct, and declare the `Ring` first, so
+/// that it is dropped first.
 pub struct BufferRing {
     pub(super) pool: Rc<Pool>,
     /// The ring of free buffers that is shared with the kernel. Only the io_uring backend has one.
@@ -101,9 +106,9 @@ impl BufferRing {
         let length = u32::try_from(self.pool.size).expect("buffers are small");
         let (entries, at) = (entries.as_mut_ptr().cast::<BufRingEntry>(), *tail & (*count - 1));
         *tail = tail.wrapping_add(1);
-        // SAFETY: `at` is below `count`, so the entry is inside the mapping, which is page-aligned. The kernel reads it
-        // only after the tail is stored. The tail lies inside the first entry, aligned to two bytes, and only this thread
-        // writes it.
+        // SAFETY: `at` is below `count`, so `entry` is inside the page-aligned mapping `entries`. The kernel reads
+        // `entry` only after the store to `shared_tail`. `shared_tail` lies inside the first entry, is aligned to two
+        // bytes, and is written only by this thread.
         unsafe {
             let entry = &mut *entries.add(at.into());
             entry.set_addr(self.pool.address(buffer) as u64);

@@ -1,17 +1,20 @@
-//! The epoll backend of a [`Ring`](super::Ring), for hosts that refuse io_uring. It needs nothing newer than Linux 5.10.
+//! The epoll backend of a [`Ring`](super::Ring), for hosts that refuse io_uring. It needs nothing newer than Linux
+//! 5.10.
 //!
 //! # How it works
 //!
 //! A send or a connect is tried when it is submitted. Any operation that cannot complete at once is recorded under its
-//! descriptor. When epoll reports that descriptor as ready, the operation runs as a non-blocking system call, and its result
-//! becomes the completion that io_uring would have posted. Files go to [`FileWorkers`].
+//! descriptor. When epoll reports that descriptor as ready, the operation runs as a non-blocking system call, and its
+//! result becomes the completion that io_uring would have posted. File writes and syncs run on the threads of
+//! [`FileWorkers`].
 //!
-//! epoll is level-triggered, so each ready socket gets one bounded read in each wait, and none can starve the others.
+//! Each ready socket gets one bounded read per wait, so that no socket can starve the others. epoll is level-triggered,
+//! so it reports a socket again if input is left.
 //!
 //! # Invariants
 //!
-//! - A descriptor is registered exactly while it has a pending operation. After its last completion the caller may
-//!   therefore close it, or pass it to another thread, without telling the ring.
+//! - A descriptor is registered with epoll exactly while it has a pending operation. After its last completion the
+//!   caller may therefore close it, or pass it to another thread, without telling the ring.
 
 use super::buffers::Pool;
 use super::file_workers::{FileOp, FileWorkers};
@@ -166,8 +169,8 @@ impl Epoll {
             }
             std::thread::yield_now();
         }
-        // Block by polling the epoll descriptor, to get a timeout below a millisecond. `epoll_wait` takes only whole
-        // milliseconds, and `epoll_pwait2` needs Linux 5.11.
+        // Block with `poll` on the epoll descriptor, because that allows a timeout below a millisecond. `epoll_wait`
+        // takes only whole milliseconds, and `epoll_pwait2` needs Linux 5.11.
         let timeout = Timespec::try_from(block_max(inline, timeout)).ok();
         self.stats.enters += 1;
         self.stats.sleeps += 1;
@@ -315,11 +318,12 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     -EAGAIN
 }
 
-/// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the receive stays armed.
+/// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the receive stays pending
+/// for more data.
 ///
-/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be served. The read uses
-/// only an equal share of the free buffers, to leave some for the others. With `None`, the receive is single-shot and
-/// uses one buffer.
+/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be served, including `fd`.
+/// The free buffers are divided by that number, so that this read leaves some for the other sockets. If `sharers` is
+/// `None`, the receive is single-shot and uses one buffer.
 fn receive(
     fd: RawFd,
     token: u64,

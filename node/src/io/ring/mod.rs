@@ -1,26 +1,30 @@
-//! A thread's I/O: operations are submitted, and their completions are drained later.
+//! A thread's asynchronous I/O. The thread submits operations to a [`Ring`], and later collects (drains) their
+//! completions.
 //!
-//! A [`Ring`] has one of two backends, io_uring and epoll, which yield the same completions. A process chooses its
+//! A `Ring` has one of two backends, io_uring and epoll, which yield the same completions. A process chooses its
 //! [`backend`] once.
 //!
 //! # How it works
 //!
 //! An operation starts at the latest with the next [`Ring::wait`]. Completions are drained into a reused vector.
 //!
-//! **Parking** ([`Park`]). After a busy iteration the thread polls for at most [`WATCH_MAX`], yielding the CPU, before it
-//! blocks. That saves a third of a loopback round trip. It costs an idle thread nothing, because an iteration without work
-//! blocks at once.
+//! **Parking** ([`Park`]). If the event loop's last iteration had work, the thread polls for up to [`WATCH_MAX`] before
+//! it blocks, and yields the CPU between polls. Not having to be woken saves a third of a loopback round trip. An idle
+//! thread does not poll: after an iteration without work, it blocks at once.
 //!
-//! **Inline completions.** A send to a socket with free buffer space completes during submission, which would end a wait for
-//! one completion immediately. The caller therefore tells `wait` how many inline completions to expect, and it waits for one
-//! more.
+//! **Inline completions.** A send to a socket with free buffer space completes as soon as it is submitted. That
+//! completion would end the wait although no new input has arrived. The caller therefore tells `wait` how many such
+//! completions to expect, and `wait` waits for one more than that.
 //!
 //! # Invariants
 //!
-//! - The descriptor and the memory that an operation refers to stay valid and unchanged until its last completion is drained.
-//! - A descriptor has at most one input operation (accept, receive, event) and one output operation (send, connect) at a time.
+//! - The descriptor and the memory that an operation refers to stay valid and unchanged until its last completion is
+//!   drained.
+//! - A descriptor has at most one input operation (accept, receive, eventfd read) and one output operation (send,
+//!   connect) at a time.
 //! - A ring is used only by the thread that created it.
-//! - The failure of an operation is its completion. A method returns an error only if the ring itself is broken.
+//! - A failed operation reports its error in its completion. A method returns an error only if the ring itself is
+//!   broken.
 
 pub mod backend;
 mod buffers;
@@ -82,8 +86,8 @@ impl Completion {
         Completion { token, result, flags: 0 }
     }
 
-    /// Creates a completion. `buffer` is the provided buffer that was filled, if any. `more` is true if the operation
-    /// stays armed.
+    /// Creates a completion. `buffer` is the id of the receive buffer that was filled, if any. `more` is true if the
+    /// operation continues, and will post further completions.
     fn new(token: u64, result: i32, buffer: Option<u16>, more: bool) -> Completion {
         let buffer = buffer.map_or(0, |buffer| u32::from(buffer) << BUFFER_SHIFT | FLAG_BUFFER);
         Completion { token, result, flags: buffer | if more { FLAG_MORE } else { 0 } }
@@ -268,8 +272,9 @@ impl Ring {
     }
 }
 
-/// Returns how long a wait may block. `inline` counts the operations expected to complete during submission. If there
-/// are any, the wait is kept short, so that they are handled promptly even if nothing else completes.
+/// Returns how long a wait may block. `inline` is the number of sends that are expected to complete during submission.
+/// Their completions do not end the wait, so it is limited to `INLINE_MAX` if there are any. Otherwise they could stay
+/// unhandled for the whole `timeout`.
 fn block_max(inline: u32, timeout: Duration) -> Duration {
     if inline > 0 { timeout.min(INLINE_MAX) } else { timeout }
 }

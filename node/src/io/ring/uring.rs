@@ -1,10 +1,12 @@
 //! The io_uring backend of a [`Ring`](super::Ring).
 //!
-//! Submissions are queued, and the next wait submits them in one system call. `SINGLE_ISSUER` and `DEFER_TASKRUN` keep the
-//! kernel's work on this thread and inside that call. The `TASKRUN` flag in shared memory shows, without a system call, that
-//! such work is pending. `ETIME`, `EINTR` and `EBUSY` are normal results of a wait.
+//! Operations are queued, and the next wait submits them in one `io_uring_enter` call. With the flags `SINGLE_ISSUER`
+//! and `DEFER_TASKRUN`, the kernel processes completions only on this thread, and only inside that call. It sets the
+//! `TASKRUN` flag in shared memory when it has some to process, so polling needs no system call. `ETIME`, `EINTR` and
+//! `EBUSY` are normal results of a wait.
 //!
-//! Not used: submission polling (it occupies a core), registered files (no measured gain), and receive bundles (Linux 6.10).
+//! Not used: submission polling (it occupies a core), registered files (no measured gain), and receive bundles (they
+//! need Linux 6.10).
 //!
 //! Sources: io_uring_enter(2), io_uring_setup(2); Axboe, Efficient IO with io_uring, 2019.
 

@@ -1,8 +1,9 @@
-//! The peers' addresses. Host names are resolved outside the data threads.
+//! The peers' addresses. A resolver thread looks up host names, and data threads only read the results.
 //!
-//! A peer has the name that `--peers` gives it, which is tried first, and the name that the cluster has stored. A name can
-//! resolve to several addresses. A data thread that fails to reach a peer marks it as stale: the next address is tried, and a
-//! resolver thread looks the name up again. Data threads only read the results. A numeric address needs no lookup.
+//! A peer has up to two `host:port` names: the one from `--peers`, which is tried first, and the one in the cluster's
+//! member list. A name can resolve to several IP addresses. If a data thread fails to reach a peer, it calls
+//! `mark_stale`. The next attempt then uses the next IP address, and the resolver thread looks the name up again. A
+//! numeric address needs no lookup.
 
 use crossbeam::atomic::AtomicCell;
 use engine::ids::NodeId;

@@ -1,24 +1,28 @@
-//! Links to the other nodes. If a peer has as many engines as this node, engine k is linked to the peer's engine k.
-//! Otherwise an engine may have links to several of the peer's engines ([`Pairing`]). An engine treats a peer as up
-//! only while all of its links to that peer are up.
+//! Links to the other nodes (peers). A link is a TCP connection between one of this node's engines and one of a peer's.
+//!
+//! If a peer has as many engines as this node, engine k is linked to the peer's engine k. Otherwise an engine may have
+//! links to several of the peer's engines ([`Pairing`]). An engine treats a peer as up only while all of its links to
+//! that peer are up.
 //!
 //! # How it works
 //!
-//! There is one TCP connection per link. The node with the higher id dials, so two attempts never cross.
-//! It retries with a backoff that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random jitter of up to half. An
-//! attempt times out after [`DIAL_MAX`](super::DIAL_MAX), and a silent link is redialled. A network that recovers is therefore
-//! in use within 2 seconds, however long the outage was.
+//! Only the node with the higher id dials, so two nodes never open the same link at once. It retries with a backoff
+//! that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random jitter of up to half. An attempt times out
+//! after [`DIAL_MAX`](super::DIAL_MAX), and a silent link is redialled. Links are therefore back within 2 seconds of
+//! the end of a network outage, however long it was.
 //!
-//! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster, node, incarnation and
-//! engine. A node whose disk was wiped has a new incarnation and is refused, because it has forgotten its votes. A peer's new
-//! connection replaces its old one: the peer has restarted, or has noticed a failure first.
+//! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster, node id, engine and
+//! incarnation (the random id of its data directory). A node whose disk was wiped has a new incarnation and is refused,
+//! because it has forgotten its votes. If a peer dials a link that is already up, the new connection replaces the old
+//! one, because the peer has either restarted or seen the old one fail.
 //!
 //! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The count in
 //! the member list cannot be used, because the list is updated only after the peer has reported its new count, and that
 //! report needs working links.
 //!
-//! The expected peers follow the membership ([`Identity::update_members`], [`Links::follow`]). A new member gets links, and a removed
-//! one loses them. A member whose data directory was replaced loses them until it connects with the new incarnation.
+//! Links are updated when the member list changes ([`Identity::update_members`], [`Links::follow`]). A new member gets
+//! links, and a removed one loses them. If a member's incarnation in the list changes, its links are closed until it
+//! connects with the new incarnation.
 //!
 //! A node that missed the bootstrap, or was just added, does not know that it is a member. It is sent the member list
 //! ([`Nodes`](wire::peer::Nodes)) and the bootstrap record ([`Birth`](wire::peer::Birth)).
@@ -27,7 +31,7 @@
 //!
 //! - A link is established only after the peer's hello is validated.
 //! - A link's index never changes, because connections refer to it.
-//! - A refusal is reported once, until its cause changes.
+//! - A refused hello is logged once per link, and again only if the reason changes.
 
 mod addresses;
 #[cfg(test)]
@@ -118,8 +122,8 @@ pub struct Links {
     links: Vec<Link>,
     /// The RNG for backoff jitter, seeded on first use.
     rng: Option<Random>,
-    /// The socket addresses of removed links whose slots were reused. They stay allocated because the kernel may still
-    /// read them.
+    /// The socket addresses of removed links whose entries in `links` were reused. They stay allocated because a
+    /// removed link may have had a connect in flight, for which the kernel still reads the address.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
     retired: Vec<Box<Address>>,
     /// True if a link has gone up or down since the last [`Links::take_linked`].
@@ -127,8 +131,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links from this thread's engines to every peer. `engines` lists those engines by local index, and
-    /// `engine_count` is the node's total.
+    /// Creates the links from this thread's engines to every peer. `engines` has the node-wide number of each engine on
+    /// this thread, and `engine_count` is the number of engines in the whole node.
     pub fn new(
         node: NodeId,
         engines: &[u32],
@@ -366,8 +370,8 @@ impl Links {
         was_up
     }
 
-    /// Records why a peer refused the link. Returns true if the reason differs from the previous one, and so should be
-    /// logged.
+    /// Records why the link's handshake was refused, by this node or by the peer. Returns true if the reason differs
+    /// from the previous one, and so should be logged.
     pub fn is_new_refusal(&mut self, link: usize, refusal: &str) -> bool {
         let last_refusal = &mut self.links[link].last_refusal;
         if last_refusal == refusal {

@@ -1,4 +1,5 @@
-//! The files `ORIGIN`, `SECURITY` and `STOPPED` of a data directory.
+//! The marker files of a data directory. `ORIGIN` records how the cluster was created, `SECURITY` the node's last
+//! security mode, and `STOPPED` why the node must not start.
 //!
 //! They are separate from the manifest because older versions refuse a manifest with unknown keys, and because an operator
 //! removes `STOPPED` by hand. Each is one line of words:
@@ -8,6 +9,9 @@
 //! SECURITY  open | optional | required
 //! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER
 //! ```
+//!
+//! `CLUSTER` is a cluster id, and `CALLER` and `MEMBER` are node ids. The enums `Origin` and `Halt` explain the values
+//! of `ORIGIN` and `STOPPED`.
 
 use super::{DataDir, DirError, Manifest, refuse, unhex};
 use crate::storage::files::sync_dir;

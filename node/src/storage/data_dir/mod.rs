@@ -15,8 +15,10 @@
 //!
 //! The manifest is written with cluster id 0 when the directory is created. It is rewritten with the cluster and its initial
 //! members when the node joins ([`crate::bootstrap`]), and again at every membership change. A restarted node contacts the
-//! members that it knew last, and learns the rest from them. The incarnation, drawn at random when the directory is created,
-//! distinguishes a node that kept its data from one whose disk was wiped.
+//! members in its manifest, and learns of later changes from them.
+//!
+//! The manifest also has the node's incarnation, a random id that is drawn when the directory is created. Peers use it
+//! to tell a node that kept its data from one whose disk was wiped.
 //!
 //! A lost manifest is not rebuilt from the WALs. The node is replaced instead.
 //!
@@ -24,7 +26,7 @@
 //!
 //! - Only the holder of `LOCK` reads or writes the directory.
 //! - The manifest is replaced atomically, and is durable before anything acts on it.
-//! - Unknown files are not touched, except that regrouping replaces the engines' directories whole.
+//! - Unknown files are not touched, except that a change of the engine count replaces whole engine directories.
 
 mod markers;
 mod regroup;
@@ -69,8 +71,8 @@ pub struct Manifest {
     pub engines: u32,
     /// The cluster's number of shards.
     pub shards: u32,
-    /// The cache budget of one shard. It is cluster-wide: eviction is part of applying the log, so replicas with
-    /// different budgets would diverge.
+    /// The cache's memory budget for one shard. It must be the same on all nodes: eviction is part of applying the log,
+    /// so replicas with different budgets would diverge.
     pub cache_bytes_max: u64,
     /// The size of a WAL segment. It never changes.
     pub segment_bytes: u64,
@@ -84,8 +86,8 @@ pub struct Manifest {
     /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If it is empty, the
     /// members are the initial ones.
     pub nodes: Vec<u8>,
-    /// The engines that were reset to an empty WAL after damage, in ascending order. They must not bootstrap a Raft
-    /// group again, because they have lost their votes.
+    /// The engines that were reset to an empty WAL after damage, in ascending order. They must not create their initial
+    /// Raft groups again, because they have forgotten their votes and could vote twice in one term.
     pub renewed: Vec<u32>,
 }
 
@@ -420,7 +422,8 @@ impl DataDir {
     /// Replaces the manifest. The new manifest is durable once this returns.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The old manifest then remains.
+    /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The directory then has either the old manifest or
+    /// the new one, never a partial one.
     pub fn write(&self, manifest: &Manifest) -> Result<(), DirError> {
         self.replace(manifest).map_err(|e| refuse(&self.path, &e, "writing MANIFEST"))
     }

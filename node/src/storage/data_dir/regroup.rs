@@ -1,18 +1,22 @@
-//! Changes the number of engines in a data directory. This module does the file I/O for the logic in [`regroup`].
+//! Regrouping: changing the number of engines in a data directory to N, which redistributes the Raft groups among the
+//! engines' WALs. This module does the file I/O for the logic in [`regroup`].
 //!
 //! 1. [`DataDir::regroup`] does a dry run of rewriting the WALs. That finds damage, and measures the required disk
 //!    space.
-//! 2. It stages the N new engines in `DIR/regroup-N/`, and syncs them. Snapshots and pages are hard links.
+//! 2. It builds the N new engines in the staging directory `DIR/regroup-N/`, and syncs them. Their snapshot and page
+//!    files are hard links to those of the old engines.
 //! 3. It replaces the manifest with one that has N engines. This is the commit point.
-//! 4. [`DataDir::finish_regroup`] moves each staged engine to its place, and removes the staging directory.
+//! 4. [`DataDir::finish_regroup`] moves each staged engine to `DIR/engine-KK`, and removes the staging directory.
 //!
 //! A crash can leave `regroup-N` behind. If the manifest has N engines, the change was committed, so step 4 is
 //! repeated. Otherwise the staging directory is removed.
 //!
 //! # Invariants
 //!
-//! - N differs from the old count, and no staging directory exists when step 2 begins.
-//! - While `DIR/regroup-N/engine-KK` exists, `DIR/engine-KK` still belongs to the old engine, so step 4 may remove it.
+//! - N differs from the old count, and no staging directory exists when step 2 begins. A manifest with N engines
+//!   therefore proves that `regroup-N` was committed.
+//! - While `DIR/regroup-N/engine-KK` exists, it has not been moved yet. `DIR/engine-KK` is then still the old engine's
+//!   directory, which step 4 may remove.
 
 use super::{DataDir, DirError, Manifest, refuse};
 use crate::host::{clock, environment};
@@ -70,11 +74,12 @@ struct Source {
 
 impl DataDir {
     /// Changes the number of engines from `manifest.engines` to `record.engines`. Returns the new manifest, or a
-    /// refusal that leaves the directory unmodified. Call [`DataDir::finish_regroup`] first, in case an earlier
-    /// regrouping was interrupted.
+    /// refusal that leaves the directory unmodified. Call [`DataDir::finish_regroup`] first, in case an earlier change
+    /// was interrupted.
     ///
     /// # Errors
-    /// [`DirError`] if the commit or a later step fails. The node must not start then. The next start continues.
+    /// [`DirError`] if writing the new manifest fails, or if the staged files cannot be moved or removed. The node must
+    /// not start then. At the next start, `finish_regroup` completes or discards the change.
     pub fn regroup(
         &self,
         manifest: &Manifest,
@@ -185,8 +190,9 @@ impl DataDir {
         Ok(Source { segments, high_water: high_water::load(&self.path, engine)? })
     }
 
-    /// Hard-links the snapshot or page files of the `old` engines into the staged engines that will host their Raft
-    /// groups. `kind` maps an engine's directory to the subdirectory to link.
+    /// Hard-links each snapshot or page file into the staging directory of the engine that will host the file's Raft
+    /// group. `old` and `engines` are the engine counts before and after the change. `kind` maps an engine's directory
+    /// to its snapshot or page subdirectory.
     fn link_files(&self, old: u32, engines: u32, kind: fn(&Path) -> PathBuf) -> io::Result<()> {
         let staged = |engine| kind(&engine_dir(&self.staging(engines), engine));
         for from in 0..old {
@@ -269,8 +275,9 @@ impl SegmentFiles<'_> {
     }
 }
 
-/// Returns the free disk space that a change of the engine count requires, in segments. It is the larger of two
-/// amounts: the total size of the new `wals`, and `segments_max` for each added engine, whose WAL can grow that far.
+/// Returns the free disk space that a change of the engine count requires, in segments. It is the larger of:
+/// - the total size of the new `wals`, which are written while the old ones still exist;
+/// - `segments_max` for each added engine, because its WAL can later grow to that size.
 fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 {
     let staged = wals.iter().map(|wal| u64::from(wal.segments.max(segments::SEGMENTS_MIN))).sum();
     let added = (wals.len() as u64).saturating_sub(old_engines.into());

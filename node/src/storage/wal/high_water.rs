@@ -1,9 +1,9 @@
 //! The two copies of a WAL's high-water mark ([`engine::wal::high_water_mark`]). The mark is a position that the WAL is
-//! known to have reached, stored outside the segments.
+//! known to have reached. It is stored outside the segments, so that recovery can detect a WAL that has lost its end.
 //!
 //! ```text
 //!  DIR/engine-00.witness       outside the engine's directory, so that it survives the loss of that directory
-//!      engine-00/wal/witness   inside, so that it moves with the directory when that is set aside
+//!      engine-00/wal/witness   inside, so that it goes along when a repair renames the directory
 //! ```
 //!
 //! A copy is created under a temporary name, and renamed once it is complete and synced. After that it is overwritten in

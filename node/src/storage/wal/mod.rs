@@ -1,4 +1,4 @@
-//! The WAL on disk: segment files, and two writers behind one interface.
+//! The WAL on disk: segment files, and two ways to write them durably (the direct and the mapped `Writer`).
 //!
 //! ```text
 //!  DIR/engine-00/wal/0000.seg   a segment; all zeros when it is new
@@ -13,9 +13,9 @@
 //!
 //! - **Direct**: one ring write with `RWF_DSYNC` on an `O_DIRECT` descriptor, straight from the engine's buffer if that is
 //!   aligned. It is the fastest where the file system supports it, since it needs no kernel worker and no page fault.
-//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works everywhere. The segment's page cache
-//!   must consist of 4 KiB folios, because a store dirties a whole folio, and with large folios each sync writes a megabyte.
-//!   The segment is therefore prepared with small writes, and mapped with `MADV_RANDOM`.
+//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works everywhere. Linux caches a
+//!   file in units called folios, and changing one byte of a mapping dirties a whole folio. With large folios, each sync
+//!   would write a megabyte. To get 4 KiB folios, the segment is zeroed with small writes, and mapped with `MADV_RANDOM`.
 //!
 //! A new WAL's first two segments are not allocated in advance. They are sparse ([`segments::ensure_sparse`]), so a
 //! write to them may have to allocate blocks. Both `RWF_DSYNC` and `fdatasync` make that allocation durable. The mapped
@@ -28,8 +28,8 @@
 //! write reported as durable.
 //!
 //! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as damage
-//! ([`segments::map`]). The mapped writer can still hit one when it stores into a page that has left the page cache. That ends
-//! the process, and the next start finds the damage.
+//! ([`segments::map`]). The mapped writer can still hit an unreadable sector, when it writes to a page that the kernel
+//! must first read back from disk. SIGBUS then ends the process, and the next start reports the damage.
 //!
 //! # Invariants
 //!
@@ -154,7 +154,7 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens the segment in `slot`, or reopens it after it was recycled.
+    /// Opens the segment file numbered `slot`. Call it again after the segment was zeroed for reuse.
     ///
     /// # Errors
     /// When the segment can't be opened, or has the wrong size.
@@ -304,8 +304,8 @@ impl Wal {
         if let Some(map) = &segment.map {
             let offset = usize::try_from(write.offset).expect("a segment fits into memory");
             assert!(offset + bytes.len() <= map.len(), "the map covers the segment");
-            // SAFETY: the range is inside the map, as just asserted; nobody else in this process refers
-            // to the map, and the engine's bytes lie elsewhere.
+            // SAFETY: the destination lies inside `map`, as just asserted, and nothing else in this process refers to
+            // `map`. The source, `bytes`, is the engine's own buffer, so the two do not overlap.
             unsafe {
                 std::ptr::copy_nonoverlapping(
                     bytes.as_ptr(),
@@ -332,8 +332,8 @@ impl Wal {
             &staging[..bytes.len()]
         };
         let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
-        // SAFETY: the caller keeps the engine's bytes in place, and the staging buffer is not touched again before the
-        // completion.
+        // SAFETY: `bytes` is either the caller's buffer or its aligned copy in `self.staging`. The caller keeps its
+        // buffer in place until the completion, and `self.staging` is not touched again before then.
         unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
         Ok(length.cast_signed())
     }

@@ -83,7 +83,7 @@ pub fn list(engine_dir: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
     Ok(found)
 }
 
-/// Returns the slots of an engine's sparse segments, in ascending order.
+/// Returns the slots (file numbers) of an engine's sparse segments, in ascending order.
 ///
 /// # Errors
 /// When the directory or a segment's metadata cannot be read.
@@ -107,7 +107,8 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
         .try_for_each(|slot| prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce))
 }
 
-/// Like [`ensure`], but the segments are sparse. Only the start of slot 0, where a new WAL begins, is zero-filled.
+/// Like [`ensure`], but creates the segments as sparse files. Disk blocks are allocated and zeroed only for the start
+/// of segment 0, where a new WAL begins.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -132,8 +133,9 @@ pub fn create_sparse(
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
         let filled = match (is_sparse(&file.metadata()?), slot) {
-            // The new file has no data, yet `is_sparse` is false, so this file system does not report holes. The WAL
-            // writer would treat the file as fully allocated. Zero-fill all of it, so that it really is.
+            // Nothing was written to the file, yet `is_sparse` is false, so this file system does not report holes. The
+            // WAL writer will therefore assume that all of the file's blocks are allocated. Zero-fill the whole file to
+            // make that true.
             (false, _) => segment_bytes,
             (true, 0) => start_bytes(segment_bytes),
             (true, _) => return Ok(()),
@@ -163,8 +165,8 @@ pub enum Pace<'a> {
     /// Pauses after each zero-filling write, so that WAL writes are not delayed. Used for a segment that is prepared in
     /// advance.
     Throttled {
-        /// Returns true once the segment is needed soon. Until then the zero-filling writes are small, because a WAL
-        /// sync has to wait for the write in progress.
+        /// Returns true once the WAL will need the segment soon, which switches to larger writes of zeros. Until then
+        /// the writes are small, because a WAL sync has to wait for the one that is in progress.
         is_urgent: &'a dyn Fn() -> bool,
     },
 }
@@ -234,12 +236,14 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
 pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
-    // Recovery assumes that everything it reads is durable. After a kill, some data may be only in the page cache, so
-    // sync before a vote or an acknowledgement depends on it.
+    // If the process was killed, its last writes may be only in the page cache. Sync them, because recovery treats
+    // everything that it reads as durable. Otherwise the node could acknowledge an entry or a vote that a power failure
+    // then erases.
     file.sync_data()?;
     if writer == Writer::Mapped {
-        // Drop the file from the page cache, and reload it with `POSIX_FADV_WILLNEED`, which creates 4 KiB folios. The
-        // cache may hold large folios now. A store dirties a whole folio, so each sync would then write far more data.
+        // The mapped writer needs the file cached in 4 KiB folios (page cache units). A write dirties a whole folio, so
+        // with large folios each sync would write far more data. The cache may have large folios now, so drop them, and
+        // reload the file with `POSIX_FADV_WILLNEED`, which creates small ones.
         drop_page_cache(&file);
         for at in (0..bytes).step_by(AHEAD_BYTES as usize) {
             advise(&file, at, AHEAD_BYTES, libc::POSIX_FADV_WILLNEED);
@@ -258,8 +262,9 @@ pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     Ok(map)
 }
 
-/// Replaces the all-zero tail of a file mapping, from offset `used` on, with anonymous memory. On tmpfs, reading a
-/// file's hole through a mapping allocates space for the hole, and raises SIGBUS if the file system is full.
+/// Replaces the all-zero tail of a file mapping, from offset `used` on, with anonymous memory, so that recovery can
+/// read the tail without touching the file. On tmpfs, reading a file's hole through a mapping allocates space for the
+/// hole, and raises SIGBUS if the file system is full.
 fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     let used = usize::try_from(used).expect("a segment fits into memory");
     let Some(zeros) = map.get(used.next_multiple_of(rustix::param::page_size())..) else {
@@ -278,7 +283,8 @@ fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     }
 }
 
-/// Zeroes and syncs the first page of each torn WAL batch. Call it after recovery, before any other write.
+/// Zeroes and syncs the first page of each torn (partly written) WAL batch. Otherwise later writes could happen to
+/// complete such a batch, and the next recovery would accept it. Call this after recovery, before any other write.
 ///
 /// # Errors
 /// Any I/O error. The WAL must then not be written.
@@ -363,8 +369,8 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     }
 }
 
-/// Zero-fills the file through the page cache. It writes one page at a time, so that the kernel creates 4 KiB folios.
-/// The pages stay cached for the mapped writer.
+/// Zero-fills the file through the page cache, where the pages then stay for the mapped writer. Writing one page at a
+/// time makes the kernel cache them in 4 KiB units (folios), so that a later sync writes only the pages that changed.
 fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     drop_page_cache(file);
     advise(file, 0, 0, libc::POSIX_FADV_RANDOM);

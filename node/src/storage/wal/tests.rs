@@ -378,8 +378,8 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
         let write = write_at(number * PAGE_BYTES as u64, &bytes, number + 1);
         append(&mut wal, &mut ring, &write, &bytes).unwrap();
     }
-    // The counter includes the writes of concurrent tests, so the bound is loose. It still detects the 1 MiB per sync
-    // that large folios would cause.
+    // `written` counts the whole process, including concurrent tests, so the bound is far above 4096. It still detects
+    // the 1 MiB per sync that large folios would cause.
     let each = (written() - before) / 100;
     assert!(each < 512 << 10, "{each} bytes were written for each sync of 4096");
 }

@@ -1,10 +1,11 @@
 //! A short benchmark that selects the faster WAL writer. It runs once, in a newly created data directory.
 //!
-//! The direct writer is a candidate only on file systems that are known to honour `RWF_DSYNC` ([`is_known_to_sync`]).
-//! All others get the mapped writer, whose `fdatasync` every file system honours. The reasons are:
+//! The direct writer uses `O_DIRECT` writes with the flag `RWF_DSYNC`. It is a candidate only on file systems that are
+//! known to honour that flag ([`is_known_to_sync`]). Other file systems get the mapped writer, which copies into a
+//! memory mapping and calls `fdatasync`, which every file system honours. A fixed list is needed for these reasons:
 //!
-//! - A direct write is durable only because of that flag. A file system that ignores it would make the direct writer
-//!   both the fastest and unsafe.
+//! - Only `RWF_DSYNC` makes a direct write durable. On a file system that ignores the flag, the direct writer would win
+//!   the benchmark and be unsafe.
 //! - Timing cannot detect an ignored flag. On a disk with a power-protected cache, a real sync is as fast as a skipped
 //!   one.
 //! - Adding `fdatasync` to each direct write would cancel the direct writer's advantage.
@@ -132,9 +133,9 @@ pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     Writer::Mapped
 }
 
-/// Chooses the direct writer unless it is more than 10 % slower than the mapped one. The margin keeps measurement noise
-/// from deciding a permanent choice. It favours the direct writer, which does better under load than single syncs
-/// suggest.
+/// Chooses the direct writer unless it is more than 10 % slower than the mapped one. The choice is permanent, so
+/// measurement noise should not decide it. Close results go to the direct writer, because it does better under load
+/// than this benchmark of single syncs suggests.
 fn choose(mapped: Duration, direct: Duration) -> Writer {
     let clearly = direct.as_nanos() * 10 > mapped.as_nanos() * 11;
     if clearly { Writer::Mapped } else { Writer::Direct }
@@ -215,8 +216,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
     };
-    // SAFETY: `page` is not touched until the write completes below. If the write times out, `cancel_all` waits for it,
-    // and the whole trial ends with an error.
+    // SAFETY: `page` stays borrowed and unchanged until the write completes below. If the write times out, `cancel_all`
+    // is called before the error is returned, after which `page` may be freed.
     unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);

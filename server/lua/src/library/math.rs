@@ -10,8 +10,8 @@ use super::{Call, Library, fail};
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Seeds a generator from a run's sequence number. The number is hashed, because consecutive seeds give correlated
-    /// first outputs.
+    /// Creates the generator for one execution of a script. `run` counts the executions. It is hashed to get the seed,
+    /// because consecutive seeds give correlated first outputs.
     pub(super) fn for_run(run: u32) -> Random {
         let mixed = u64::from(run).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Random(mixed ^ (mixed >> 29))

@@ -194,8 +194,8 @@ impl<'a> Matcher<'a> {
         }
         let (set, rest) = split_class(pattern)?;
         self.meter.tick(set.len())?;
-        // `%f[set]` matches where the previous byte is outside the set and the next is inside it. Positions outside the
-        // subject string count as zero bytes.
+        // Lua's frontier pattern `%f[set]` matches at a position where the previous byte is outside the set and the
+        // next is inside it. The byte before the subject's start and the byte after its end count as `\0`.
         let inside = |at: usize| in_class(set, self.subject.get(at).copied().unwrap_or(0));
         Ok(((!inside(at.wrapping_sub(1)) && inside(at)).then_some(at), rest))
     }

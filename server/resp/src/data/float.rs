@@ -1,7 +1,8 @@
 //! The arithmetic of `INCRBYFLOAT`.
 //!
-//! Redis adds in extended precision and prints 17 decimal places, so 0.1 + 0.2 gives 0.3. Fixed-point numbers with 17 places give
-//! the same results for the numbers that people use. Larger ones are added as `f64`.
+//! Redis adds in `long double` and prints 17 decimal places, so 0.1 + 0.2 gives 0.3, where `f64` gives
+//! 0.30000000000000004. This module uses fixed-point numbers with 17 places, which match Redis for typical inputs.
+//! Numbers that do not fit that format are added as `f64`.
 
 use crate::{Reply, errors};
 

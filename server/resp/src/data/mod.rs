@@ -53,8 +53,9 @@ impl Data {
         Data { parts: vec![part], combine: Combine::Last }
     }
 
-    /// True if the command deletes keys, as `DEL` does. A client may be releasing a Redis lock with it, so the session
-    /// must not let it overtake that client's earlier writes.
+    /// True if the command deletes keys, as `DEL` does. Such a command must not overtake the client's earlier writes,
+    /// because Redis clients release locks with it. In `SET data 1; DEL lock`, the lock would otherwise be free before
+    /// the data is written.
     pub fn deletes(&self) -> bool {
         matches!(self.parts[0].op(), Some((_, Op::Delete)))
     }
@@ -90,8 +91,9 @@ impl Class {
     }
 }
 
-/// Groups the parts in `range` by hash tag, preserving their order within a tag. For each part, it appends to `out` the
-/// part's index and whether its tag equals the previous part's.
+/// Orders the parts in `range` so that those whose keys have the same hash tag are adjacent, and keep their relative
+/// order. Appends one pair per part to `out`, in the new order: the part's index in `parts`, and true unless it is the
+/// first part with its tag.
 pub fn group_by_tag(parts: &[Part], range: std::ops::Range<usize>, out: &mut Vec<(usize, bool)>) {
     if range.len() == 1 {
         return out.push((range.start, false));

@@ -1,5 +1,5 @@
-//! Optimistic transactions. They run on a local copy of entries fetched from a shard (the overlay), and their changes
-//! are committed afterwards.
+//! Optimistic transactions, for Redis commands that must read before they write, such as `GETSET` and scripts. They run
+//! on a local copy of entries fetched from a shard (the overlay), and their changes are committed afterwards.
 //!
 //! The commit checks that every key that was used still has its fetched version, or is still absent. It therefore
 //! succeeds only if the transactions would have given the same replies at the moment of the commit.
@@ -58,8 +58,8 @@ impl FromIterator<(Bytes, Stored)> for Overlay {
 }
 
 impl Overlay {
-    /// Marks `key` as watched. Returns true if it still has `version`, and no earlier transaction on this overlay has
-    /// changed it.
+    /// Checks a key for `WATCH`, and marks it as watched for the commit. Returns true if the fetched entry has
+    /// `version`, and no earlier transaction on this overlay has changed the entry.
     pub fn is_unchanged(&mut self, key: &[u8], version: u64) -> bool {
         let slot = self.slot(key);
         slot.is_watched = true;
@@ -68,8 +68,8 @@ impl Overlay {
 
     /// Returns the operations that commit the changes atomically, or an empty list if nothing has changed.
     ///
-    /// `mark` is the watermark from the reply that fetched the entries: the point in the shard's history at which they
-    /// were read. If a watched key was absent, the commit checks that it has not existed since that point.
+    /// `mark` is the point in the shard's history at which the entries were fetched, as given in the shard's reply. If
+    /// a watched key was absent, the commit checks that the key has not existed since `mark`.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();
@@ -117,8 +117,8 @@ impl Overlay {
 }
 
 impl Slot {
-    /// Returns the operation that writes this slot's entry to the shard. It includes the value only if the value has
-    /// changed.
+    /// Returns the operation that stores `self.entry` in the shard, or deletes it there. The operation includes the
+    /// value only if the value has changed.
     fn write(&self) -> Op<&[u8]> {
         let ttl = match self.entry.left_ms {
             0 => return Op::Delete,

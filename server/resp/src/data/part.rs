@@ -50,8 +50,7 @@ pub enum Shape {
     Exists,
     /// The name of the key's type.
     Type,
-    /// The reply of `TTL`, `EXPIRETIME` and their millisecond variants: the remaining TTL plus `from_ms`, divided by
-    /// `unit_ms`.
+    /// The reply of `TTL`, `EXPIRETIME` and their millisecond variants: `(remaining TTL in ms + from_ms) / unit_ms`.
     Time {
         /// The current Unix time in milliseconds if the reply is an expiry time, or 0 if it is a remaining TTL.
         from_ms: i64,
@@ -125,8 +124,8 @@ impl Part {
         }
     }
 
-    /// The permissions that this part needs on each of its keys. A script's commands are checked when the script calls
-    /// them.
+    /// The permissions that this part needs on each of its keys. A script needs only read permission here, because each
+    /// command that it calls is checked at the time of the call.
     pub fn needs(&self) -> impl Iterator<Item = Verbs> + use<> {
         let reads = !matches!(self, Part::Op(..));
         let writes = !matches!(self, Part::Read(..) | Part::Script(_));

@@ -30,7 +30,8 @@ pub fn route() -> Route {
 
 #[derive(Deserialize, JsonSchema)]
 struct Conditions {
-    /// The percent-encoded name of a lock with the same {tag} as the keys. The batch fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`. It must then contain a put or a delete.
+    /// The percent-encoded name of a lock with the same {tag} as the keys. The batch fails unless that lock is held
+    /// exclusively with the fencing token in `Tercet-Fence`. A batch with this header must contain a put or a delete.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
     /// The fencing token of the lock in `Tercet-Lock`.
@@ -109,8 +110,9 @@ impl Write {
         }
     }
 
-    /// Adds the write to a batch. The lock condition in `guard` is attached to the first put or delete, and then covers
-    /// the whole batch.
+    /// Adds this write to `batch`. `guard` is the request's lock condition (`Tercet-Lock` and `Tercet-Fence`), if any.
+    /// The batch's first put or delete takes it out of `guard`. That is enough, because a lock condition on one write
+    /// covers the whole batch.
     fn add(&self, batch: Batch, cache: &Cache, value: Vec<u8>, guard: &mut Option<Guard>) -> Batch {
         let (key, ttl) = (&self.key.0, self.ttl.map(|ttl| ttl.0));
         let version = self.if_version.map(|version| version.0);
