@@ -190,7 +190,7 @@ pub enum Note {
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// A state check found that a replica's state hash does not match the hash reported by a majority of replicas.
+    /// A state check found that a replica's state hash differs from the majority's, or that no hash has a majority.
     StateDiffers {
         /// The Raft group whose replicas differ.
         group: GroupId,

@@ -129,7 +129,7 @@ pub enum PeerAnswer {
         /// The engine count that the peer's cluster requires, if it requires one. Only a node without a cluster asks for it.
         engines: Option<u32>,
     },
-    /// No answer in time.
+    /// The peer was unreachable, or sent no valid reply in time.
     Silent,
 }
 

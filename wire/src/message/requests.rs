@@ -569,7 +569,7 @@ super::admin::requests_before! {[
             /// The near cache's id, which it chooses at random.
             agent: session = id(0x60),
             /// The epoch of the near cache's entries from this shard. The near cache adds 1 whenever it drops all of them. A
-            /// request with an earlier epoch has no effect. The highest epoch closes the near cache: it has dropped all entries
+            /// request with an earlier epoch has no effect. `u64::MAX` closes the near cache: it has dropped all entries
             /// and will cache no more, so no leader needs to wait for it.
             epoch: u64 in (1..=u64::MAX) = 3,
             /// The number of the last invalidation that the near cache has applied in this epoch; 0 = none.
