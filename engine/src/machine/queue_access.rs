@@ -1,4 +1,5 @@
-//! Queue accessors for the page store, the scheduler and the memory budget.
+//! The `Machine` methods that expose queue state: messages, pages of message bodies, schedules and memory use. They
+//! also find and remove messages whose bodies are lost.
 
 use super::{
     ApplyContext, Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageEvent,

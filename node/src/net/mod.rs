@@ -87,8 +87,9 @@ pub const FRAME_MAX: Duration = Duration::from_secs(20);
 /// The memory limit for all incomplete frames of one thread. Above it, the connections with the oldest frames are
 /// closed.
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
-/// The limit on the total output queued for all clients of one thread. While the total exceeds the limit, large replies
-/// are deferred. While it exceeds half the limit, the per-client output limit is lowered.
+/// The limit on the total output queued for all clients of one thread. Once the total exceeds the limit, large replies
+/// are deferred until it falls to half the limit. While it exceeds half the limit, the per-client output limit is
+/// lowered.
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
 /// The time after which a client that does not read its queued output is disconnected. It applies only under
 /// backpressure, which begins when the thread's total queued output exceeds [`OUTBOXES_BYTES_MAX`].

@@ -36,7 +36,8 @@ struct Pop {
     how: ConsumerOptions,
     demand: Demand,
     batch: Deliveries,
-    /// The total size in bytes of the messages received so far, including any that did not fit in the batch.
+    /// The size of the batch's payloads and headers, in bytes. If a reply overflows the batch, its first message that
+    /// did not fit is counted too.
     bytes: usize,
     /// The last transient error.
     last_error: Option<Error>,

@@ -57,7 +57,8 @@ impl ReferenceModel {
             after -= bytes.len();
             assert_eq!(log.entry(index).expect("it is there").bytes, bytes);
             assert_eq!(log.term_at(index), Some(Term(*term)));
-            // `run_end` selects consecutive entries, as many as fit in the 300-byte limit.
+            // `run_end` selects consecutive entries from one chunk, up to 300 bytes in total, but always at least one
+            // entry.
             let end = log.run_end(index, log.last_index(), 300);
             let run = log.bytes(index, end);
             let count = (end.0 - index.0 + 1) as usize;

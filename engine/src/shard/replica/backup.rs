@@ -271,7 +271,8 @@ impl Replica {
         }
     }
 
-    /// Ends a backup whose client has moved on to another shard.
+    /// Drops this shard's snapshot for backup `id`, if there is one. A backup reads one shard at a time, so this is
+    /// called when it asks for another shard's snapshot.
     pub fn forget_backup(&mut self, step: &mut Step<'_>, id: [u8; 16]) {
         if self.backup.as_ref().is_some_and(|backup| backup.id == id) {
             self.end_backup(step);

@@ -278,7 +278,7 @@ struct Purge {
     topic: Name,
     /// If true, purges dead letters instead of live messages.
     dead: Option<bool>,
-    /// Selects the message with this id. A dead letter is also found by its `first_id`.
+    /// Selects the message with this id. A dead letter also matches the id that its push returned (`first_id`).
     id: Option<MessageId>,
     /// Selects the messages of this group.
     group: Option<Label>,

@@ -303,9 +303,9 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        // Discard the expired message if the queue has no policy, and so no dead-letter queue. Also discard it if the
-        // partition `is_managed` and already has `dead_max` expired dead letters. In such a partition they do not count
-        // towards the limit that halts delivery, so nothing else would bound their number.
+        // A queue without a policy has no dead-letter queue, so discard the message. Otherwise, delivery halts at
+        // `dead_max` dead letters. A partition managed by the topic's coordinator leaves expired messages out of that
+        // count, so cap them here: keep at most `dead_max`, and discard the rest.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
