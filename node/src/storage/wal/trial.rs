@@ -216,8 +216,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
     };
-    // SAFETY: `page` stays borrowed and unchanged until the write completes below. If the write times out, `cancel_all`
-    // is called before the error is returned, after which `page` may be freed.
+    // SAFETY: `page` stays borrowed and unchanged until the write completes below. Each early return from the loop
+    // first calls `cancel_all`, after which `page` may be freed.
     unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
@@ -226,7 +226,10 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
             ring.cancel_all(SYNC_MAX);
             return Err(io::Error::other("a sync took more than five seconds"));
         }
-        ring.wait(Park::Block, 0, SYNC_MAX)?;
+        if let Err(error) = ring.wait(Park::Block, 0, SYNC_MAX) {
+            ring.cancel_all(SYNC_MAX);
+            return Err(error);
+        }
         ring.drain(&mut completions);
     }
     let durable = wal.on_completion(ring, completions[0].result).map_err(io::Error::other)?;
