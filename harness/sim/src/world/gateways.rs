@@ -9,6 +9,7 @@ use crate::clients::driver::{Send, Sent};
 use crate::clients::gateways::{FIRST_GATEWAY, Gateways};
 use crate::layout::CLUSTER;
 use crate::{Coverage, Failure};
+use engine::ids::GroupId;
 use engine::time::Duration;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -91,11 +92,20 @@ impl World {
             || self.flood.is_some()
             || gateways.is_any_paused(self.now);
         let unavailable = self.invariants.models.iter().map(|model| model.unavailable).collect();
-        checker
-            .borrow_mut()
-            .locks
-            .check_overdue(self.now, unavailable, is_disturbed)
-            .map_err(Failure::Safety)
+        let locks = &mut checker.borrow_mut().locks;
+        for shard in 0..self.invariants.splits.layout.count() {
+            if self.has_leader_with_full_wal(GroupId::of_shard(shard)) {
+                locks.on_wal_full(self.now, shard);
+            }
+        }
+        locks.check_overdue(self.now, unavailable, is_disturbed).map_err(Failure::Safety)
+    }
+
+    fn has_leader_with_full_wal(&self, group: GroupId) -> bool {
+        self.replicas(group)
+            .filter(|(_, shard)| shard.raft().is_leader())
+            .filter_map(|(node, _)| self.engine(self.layout.engine_for(node, group)))
+            .any(|engine| !engine.accepts_client_entries())
     }
 
     /// Describes the unfinished gateway work that keeps the run from ending, if there is any.

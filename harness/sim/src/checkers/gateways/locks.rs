@@ -40,6 +40,9 @@ pub(crate) struct LockChecker {
     unavailable: Vec<Duration>,
     /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood was running.
     disturbed_at: Time,
+    /// For each shard, the last time at which its leader refused client writes because its WAL was full. A gateway
+    /// cannot release or cancel anything then, although the shard still commits expirations.
+    wal_full_at: BTreeMap<u32, Time>,
     /// The last time at which a shard resumed after a split. Resuming renews all of the shard's sessions, even those of
     /// a dead gateway. So a dead gateway's lock waits get another `AFTER_DEATH` from this time to end.
     resumed_at: Option<Time>,
@@ -126,6 +129,7 @@ impl LockChecker {
             holds: Vec::new(),
             unavailable: vec![Duration::ZERO; shards as usize],
             disturbed_at: Time(0),
+            wal_full_at: BTreeMap::new(),
             resumed_at: None,
             grace,
         }
@@ -243,6 +247,10 @@ impl LockChecker {
         }
     }
 
+    pub(crate) fn on_wal_full(&mut self, now: Time, shard: u32) {
+        self.wal_full_at.insert(shard, now);
+    }
+
     pub(super) fn on_resumed(&mut self, now: Time) {
         self.resumed_at = Some(now);
     }
@@ -322,6 +330,7 @@ impl LockChecker {
             let is_overdue = |it: &Attempt| match it.state {
                 State::Open => false,
                 State::Dropped(at) => {
+                    let at = self.wal_full_at.get(&lock.shard).map_or(at, |full| at.max(*full));
                     now > at.max(self.disturbed_at) + AFTER_HANG_UP + it.keep * 20 / 19 + self.grace
                 }
                 State::Over { at, unavailable } => {
