@@ -52,9 +52,13 @@ pub(crate) struct AuthChecker {
     names: Names,
     policies: Policies,
     registry: Registry,
+    calls: SentCalls,
     engines: BTreeMap<EngineId, Observed>,
     pub(crate) cells: Coverage,
 }
+
+/// The distinct requests, as kind and body, that each principal has sent with each session id and sequence number.
+type SentCalls = BTreeMap<(PrincipalId, Id, u64), BTreeSet<(u16, Vec<u8>)>>;
 
 /// The checker's observations of one engine since that engine started.
 struct Observed {
@@ -90,6 +94,7 @@ struct Scope<'c> {
     names: &'c Names,
     policies: &'c mut Policies,
     registry: &'c mut Registry,
+    calls: &'c mut SentCalls,
     cells: &'c mut Coverage,
 }
 
@@ -99,6 +104,7 @@ impl AuthChecker {
             names: Names::new(shards),
             policies: Policies::new(),
             registry: Registry::new(Shadows::new(config, shards)),
+            calls: BTreeMap::new(),
             engines: BTreeMap::new(),
             cells: Coverage::default(),
         }
@@ -109,9 +115,9 @@ impl AuthChecker {
     }
 
     fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
-        let AuthChecker { names, policies, registry, engines, cells } = self;
+        let AuthChecker { names, policies, registry, calls, engines, cells } = self;
         let engine = engines.get_mut(&at).expect("the engine has started");
-        Scope { now, engine, names, policies, registry, cells }
+        Scope { now, engine, names, policies, registry, calls, cells }
     }
 
     /// Begins to observe an engine that has just started. Its initial access policy comes from its manifest or its

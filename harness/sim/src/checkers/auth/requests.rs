@@ -152,6 +152,10 @@ impl Scope<'_> {
         let (may_be_allowed, has_owners) = (asked.may_be_allowed, asked.has_owners);
         let arrival = Arrival { principal, may_be_allowed, locks_max, has_owners };
         self.registry.on_request(shard, &request, arrival);
+        if let Some(call) = request.call() {
+            let sent = self.calls.entry((principal, call.session, call.sequence)).or_default();
+            sent.insert((asked.header.kind.0, asked.body.clone()));
+        }
         let shards = self.shards_of(asked);
         for session in sessions_of(&request) {
             self.engine.last_named.insert((session, principal), self.now);
@@ -305,7 +309,15 @@ impl Scope<'_> {
         let recipient = self.registry.recipient(shard, &request);
         let is_foreign = recipient.is_some_and(|id| self.registry.is_foreign(shard, id, caller));
         hold!(!is_foreign, "it ends a delivery to another principal");
-        self.check_result(asked, reply.body).map_err(|why| why.to_string())
+        // The intruder may send different requests with one sequence number. The shard takes the later ones for retries,
+        // and repeats the first reply, which need not fit them.
+        let is_reused = request
+            .call()
+            .is_some_and(|call| self.calls[&(caller, call.session, call.sequence)].len() > 1);
+        match self.check_result(asked, reply.body) {
+            Err(why) if !is_reused => Err(why.to_string()),
+            _ => Ok(()),
+        }
     }
 
     fn check_alive(
