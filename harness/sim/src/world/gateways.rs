@@ -3,6 +3,7 @@
 
 use super::World;
 use super::events::{Event, Incoming};
+use super::faults::HEARTBEAT;
 use crate::checkers::gateways::GatewayChecker;
 use crate::checkers::gateways::locks::LockChecker;
 use crate::clients::driver::{Send, Sent};
@@ -27,7 +28,9 @@ impl World {
             self.conditions.sync_micros_max * slow + self.conditions.late_micros_max,
         );
         let shards = self.layout.shards;
-        let locks = LockChecker::new(shards, (CHECK_EVERY + step * 8).min(GRACE_MAX));
+        // The network loses 1 % of frames, and each loss can delay a commit until the next heartbeat. Allow for two.
+        let resend = HEARTBEAT * 2;
+        let locks = LockChecker::new(shards, (CHECK_EVERY + step * 8 + resend).min(GRACE_MAX));
         let checker = GatewayChecker::new(self.restore_plan(CLUSTER).machine(), shards, locks);
         let checker = Rc::new(RefCell::new(checker));
         self.gateways = Some(Gateways::new(self.options.seed, shards, Rc::clone(&checker)));

@@ -46,7 +46,7 @@ pub(crate) struct LockChecker {
     /// The last time at which a shard resumed after a split. Resuming renews all of the shard's sessions, even those of
     /// a dead gateway. So a dead gateway's lock waits get another `AFTER_DEATH` from this time to end.
     resumed_at: Option<Time>,
-    /// The extra time that deadlines allow for this run's slow disks and delayed messages.
+    /// The extra time that deadlines allow for this run's slow disks, and for delayed or lost messages.
     grace: Duration,
 }
 
