@@ -82,7 +82,7 @@ fn seeds_that_failed_once_run_clean() {
     {
         assert!(sim::run(options).is_ok(), "{options:?}");
     }
-    for seed in [649, 742, 1_618_049_961] {
+    for seed in [649, 742, 1_618_049_961, 3_366_276_818] {
         assert!(sim::run(Options::splits(seed)).is_ok(), "seed {seed} with splits");
     }
 }

@@ -240,7 +240,7 @@ impl World {
             self.on_tenant_bytes(at, index, bytes)?;
         } else if let Some(generation) = self.connected(index, at) {
             let bytes = bytes.clone();
-            let takes = self.delay();
+            let takes = self.reply_delay(index, generation, &bytes);
             self.schedule(takes, Event::Reply { client: index, generation, bytes });
         } else if index == BACKUP_CLIENT
             && let Some(generation) = self.backups.connected(at, incarnation)

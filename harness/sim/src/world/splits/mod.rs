@@ -15,10 +15,11 @@ use engine::limits::CACHE_BYTES_MIN;
 use engine::shard::Shard;
 use engine::shard::state::State;
 use engine::time::{Duration, Time};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use wire::cluster::{Change, Profile};
 use wire::layout::Layout;
-use wire::message::{ClusterConfigure, ClusterSplit};
+use wire::limits::FRAME_BYTES_MAX;
+use wire::message::{ClusterConfigure, ClusterSplit, ShardLayout};
 use wire::random::Random;
 
 /// Settings change in 1 seed of this many. Nodes have zones with the same probability.
@@ -46,6 +47,8 @@ pub(super) struct Growth {
     wants_five_replicas: bool,
     /// The change that is being sent, and its remaining attempts.
     change: Option<(Change, u32)>,
+    /// The time at which the last announcement of a split reaches a client, by connection index and generation.
+    announced_at: BTreeMap<(u32, u32), Time>,
 }
 
 impl Growth {
@@ -63,6 +66,7 @@ impl Growth {
             has_observer,
             wants_five_replicas: changes_settings && !has_observer,
             change: None,
+            announced_at: BTreeMap::new(),
             rng,
         }
     }
@@ -79,7 +83,32 @@ impl Growth {
     }
 }
 
+/// True if one of the frames in `bytes` is a layout in which a shard has split.
+fn announces_split(mut bytes: &[u8]) -> bool {
+    while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
+        if frame.header.kind == ShardLayout::KIND
+            && let Ok(it) = ShardLayout::decode(frame.body)
+            && it.layout().is_some_and(|layout| layout.count() > it.birth)
+        {
+            return true;
+        }
+        bytes = &bytes[frame.used..];
+    }
+    false
+}
+
 impl World {
+    /// Draws the delay of replies on a client's connection. Replies may overtake each other, but not the announcement
+    /// of a split: the protocol relies on TCP to deliver that before the replies that depend on it.
+    pub(super) fn reply_delay(&mut self, index: u32, generation: u32, bytes: &[u8]) -> Duration {
+        let (drawn, conn) = (self.now + self.delay(), (index, generation));
+        let arrival = self.growth.announced_at.get(&conn).map_or(drawn, |at| drawn.max(*at));
+        if self.options.splits && announces_split(bytes) {
+            self.growth.announced_at.insert(conn, arrival);
+        }
+        arrival.since(self.now)
+    }
+
     /// Sends the simulated operator's next requests to split shards or change settings.
     pub(super) fn grow(&mut self) {
         let is_faulty = self.is_faulty();
