@@ -53,6 +53,7 @@ pub struct Cluster {
     across_count: u64,
     /// The replies that have not been taken, by request id.
     pub answers: BTreeMap<u64, Answer>,
+    conn: ConnId,
     request: u64,
     pub notes: Vec<(usize, Note)>,
 }
@@ -75,6 +76,7 @@ impl Cluster {
             across: VecDeque::new(),
             across_count: 0,
             answers: BTreeMap::new(),
+            conn: CONN,
             request: 0,
             notes: Vec::new(),
         };
@@ -130,7 +132,7 @@ impl Cluster {
             let engine = Engine::open(config, self.now, disk, &mut effects).unwrap();
             let (inbox, partial) = Default::default();
             self.running.insert(place, Running { engine, effects, inbox, partial });
-            self.tell(place, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+            self.tell(place, Input::Opened { conn: self.conn, request: 0, version: PROTOCOL_MAX });
             self.send_to(place, 0, LayoutFollow::KIND, |b| LayoutFollow { reserved: 0 }.encode(b));
             for other in (0..self.nodes).filter(|other| *other != node) {
                 if self.running.contains_key(&(other, place.1)) {
@@ -152,9 +154,11 @@ impl Cluster {
 
     /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of an older client.
     pub fn reconnect_without_following(&mut self) {
+        let old = self.conn;
+        self.conn.generation += 1;
         for place in self.running.keys().copied().collect::<Vec<_>>() {
-            self.tell(place, Input::Closed { conn: CONN });
-            self.tell(place, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+            self.tell(place, Input::Closed { conn: old });
+            self.tell(place, Input::Opened { conn: self.conn, request: 0, version: PROTOCOL_MAX });
         }
     }
 
@@ -215,7 +219,7 @@ impl Cluster {
         let mut frame = Vec::new();
         wire::frame(&mut frame, &Header { shard, ..Header::new(kind, self.request) }, body);
         let frame = wire::split(&frame, FRAME_BYTES_MAX).unwrap().unwrap();
-        self.tell(place, Input::Frame { conn: CONN, header: frame.header, body: frame.body });
+        self.tell(place, Input::Frame { conn: self.conn, header: frame.header, body: frame.body });
         self.request
     }
 
