@@ -499,7 +499,7 @@ impl Model {
             // Ignore topic requests. The topic model checks those of the topic workload, and the topics that the fuzzer
             // creates never get a message.
             _ if workload::topics::is_topic_workload(&request)
-                || request.facts().level == workload::topics::LEVEL =>
+                || workload::topics::is_topic_request(request.facts()) =>
             {
                 Answer::Done(None)
             }

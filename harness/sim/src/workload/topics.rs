@@ -2,7 +2,9 @@
 
 use crate::{Options, Shape};
 use wire::Request;
+use wire::message::QueueSendKeyed;
 use wire::queues::{Envelope, Receipt, Row, partition};
+use wire::request::Facts;
 
 /// One seed in this many runs the topic workload.
 const TOPICS_ONE_IN: u64 = 5;
@@ -10,7 +12,7 @@ const TOPICS_ONE_IN: u64 = 5;
 /// partitions are in one shard.
 pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
 /// The feature level that introduced topics.
-pub(crate) const LEVEL: u32 = 12;
+const LEVEL: u32 = 12;
 /// The name of the reader that replays retained messages.
 pub(crate) const READER: &[u8] = b"audit";
 
@@ -21,6 +23,11 @@ pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("* * * * *", "", (60_000, 0)),
     ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
 ];
+
+/// True if requests of this kind address a topic and not a plain queue.
+pub(crate) fn is_topic_request(facts: &Facts) -> bool {
+    facts.level == LEVEL || facts.kind() == QueueSendKeyed::KIND
+}
 
 /// True if a run has the topic workload: one of every five consecutive seeds does, or two in runs with splits. The
 /// position within the five varies, so that topics also combine with the features that are selected by `seed % 5`.

@@ -136,14 +136,17 @@ impl TopicModel {
     /// Applies and checks the part of a log entry that [`TopicModel::begin`] did not apply. `lives` returns true for a
     /// session that survives the entry.
     pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
-        if entry.header.kind != kind::SPLIT {
+        if !matches!(entry.header.kind, kind::SPLIT | kind::OUTAGE) {
             return self.check(entry, lives);
         }
-        // Timers that fired at this entry may have changed the states of messages. Once `shadow` has applied a `SPLIT`
-        // entry, it is frozen and cannot report those changes. So first check them as if this were a `TICK` entry with
-        // the same timestamp, and only then apply the split.
+        // Timers that fired at this entry may have changed the states of messages. Check those changes first, as if this
+        // were a `TICK` entry with the same timestamp: a `SPLIT` freezes `shadow`, which then cannot report them, and an
+        // `OUTAGE` postpones only the deadlines that have not passed.
         let header = EntryHeader { kind: kind::TICK, ..entry.header };
-        self.check(&Entry { header, payload: &[], ..*entry }, lives)?;
+        self.check(&Entry { header, payload: &[], ..*entry }, &lives)?;
+        if entry.header.kind == kind::OUTAGE {
+            return self.check(entry, lives);
+        }
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
         Ok(())
     }
