@@ -76,9 +76,14 @@ impl Search<'_> {
         let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());
         };
-        // Check that the seed passes without the bug. Detectors without seeds run bug-free in `make model` or
-        // `make test`.
-        let Some(seed) = failure.seed else { return Ok(failure.message) };
+        let Some(seed) = failure.seed else {
+            // An exhaustive search takes too long to repeat for each bug. `make model` runs it without bugs.
+            let is_exhaustive = matches!(self.detector, Detector::Raft | Detector::Cache);
+            if !is_exhaustive && self.attempt(None, self.first_seed, 1)?.is_some() {
+                return Err("the detector also fails without the bug".into());
+            }
+            return Ok(failure.message);
+        };
         match self.attempt(None, seed, 1)? {
             None => Ok(format!("seed {seed}: {}", failure.message)),
             Some(_) => Err(format!("seed {seed} also fails without the bug").into()),
