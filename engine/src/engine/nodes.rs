@@ -332,7 +332,10 @@ impl Engine {
             self.shared.scratch.clear();
             for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
                 let members = shard.raft().configuration().members();
-                if members.iter().any(|member| member.node == *peer) {
+                // A node that lost its disk is still a member, but has no replica from which to learn the leader.
+                let mut followers = shard.raft().progress().iter();
+                let is_absent = followers.any(|it| it.node == *peer && it.is_absent());
+                if !is_absent && members.iter().any(|member| member.node == *peer) {
                     continue;
                 }
                 let count = u8::try_from(members.len()).expect("a group has few members");

@@ -43,6 +43,8 @@ pub struct Cluster {
     files: BTreeMap<Place, Files>,
     /// Each node's copy of the meta shard's state.
     manifests: Vec<Vec<u8>>,
+    /// The nodes that have lost their first data directory.
+    wiped: BTreeSet<usize>,
     /// The isolated nodes. All frames between one of them and any other node are dropped.
     pub isolated: BTreeSet<usize>,
     /// The extra delay of a frame between two engines of a node, in addition to the usual step.
@@ -70,6 +72,7 @@ impl Cluster {
             running: BTreeMap::new(),
             files: BTreeMap::new(),
             manifests: vec![Vec::new(); nodes],
+            wiped: BTreeSet::new(),
             isolated: BTreeSet::new(),
             across_delay: Duration::ZERO,
             across_loss: 0,
@@ -92,7 +95,8 @@ impl Cluster {
     }
 
     fn config(&self, (node, engine): Place) -> EngineConfig {
-        let config = trio::config_of_node(node as u32 + 1);
+        let mut config = trio::config_of_node(node as u32 + 1);
+        config.incarnation.0[0] += u8::from(self.wiped.contains(&node));
         EngineConfig {
             engine,
             engines: self.engines,
@@ -150,6 +154,14 @@ impl Cluster {
         for place in self.running.keys().copied().collect::<Vec<_>>() {
             self.tell(place, Input::PeerDown { peer: id(node) });
         }
+    }
+
+    /// Restarts a node with an empty disk.
+    pub fn wipe(&mut self, node: usize) {
+        self.crash(node);
+        self.files.retain(|place, _| place.0 != node);
+        self.wiped.insert(node);
+        self.start(node);
     }
 
     /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of an older client.

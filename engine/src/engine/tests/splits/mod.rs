@@ -169,6 +169,23 @@ fn a_frozen_parent_confirms_no_session_and_takes_nothing_until_its_child_is_live
     load.finish(6);
 }
 
+/// Such a node may come to lead the child, and must then tell the parent's leader that the child is live.
+#[test]
+fn a_member_that_lost_its_disk_learns_who_leads_the_frozen_parent() {
+    let mut load = Load::new(Cluster::new(3, 2, 3));
+    load.split(6);
+    load.until("the cut is proposed", MOMENTS[3].1);
+    load.cluster.across_loss = 1;
+    load.pass(1_000);
+    let leader = load.cluster.leading_node(PARENT).unwrap();
+    load.cluster.wipe((leader + 1) % 3);
+    load.pass(3_000);
+    assert!(is_in(&load.cluster, PARENT, Phase::Frozen));
+    assert_eq!(load.cluster.replicas(PARENT).count(), 2);
+    let leader = Some(NodeId(leader as u32 + 1));
+    assert!(load.cluster.engines().all(|it| it.leader_of(PARENT) == leader));
+}
+
 #[test]
 fn a_follower_that_skips_the_split_by_a_snapshot_is_caught_up_in_both_halves() {
     let mut load = Load::new(Cluster::new(3, 1, 1));
