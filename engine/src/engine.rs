@@ -61,6 +61,9 @@ use wire::peer::{Join, Vote};
 
 /// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
 const MARK_AFTER: Duration = Duration::from_millis(200);
+/// The minimum time between writes to a full WAL, unless they free space. Each write takes at least a page, so frequent
+/// session renewals could otherwise use space as fast as snapshots free it, and leave none for clients.
+const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
 /// The maximum number of snapshots that one engine writes concurrently.
 const SNAPSHOTS_MAX: usize = 4;
 
@@ -222,6 +225,8 @@ pub struct Engine {
     /// The time at which to write an empty WAL batch, or [`Time::MAX`] if that is already done. The empty batch proves
     /// to recovery that the previous batch was synced.
     mark_at: Time,
+    /// The time at which the last WAL write started.
+    written_at: Time,
     pins: Vec<Pin>,
     /// Replicas that are being removed.
     removals: Vec<Removal>,
@@ -298,6 +303,7 @@ impl Engine {
             full: WalFull::No,
             wake_at: now,
             mark_at: Time::MAX,
+            written_at: now,
             pins: Vec::new(),
             removals: Vec::new(),
             last_worked: 0,
@@ -454,9 +460,7 @@ impl Engine {
             self.shards.wake_at().min(self.broadcast_at).min(self.shared.peers.wake_at());
         self.wake_at = self.wake_at.min(self.notifications.wake_at()).min(self.split_at);
         self.reclaim(now, effects);
-        if effects.write.is_none() {
-            effects.write = self.shared.wal.seal();
-        }
+        self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);
         self.shared.wal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
     }
@@ -626,6 +630,22 @@ impl Engine {
             ) {
                 return;
             }
+        }
+    }
+
+    /// Starts to write the pending batch. A full WAL collects records for [`FULL_WRITE_EVERY`] first.
+    fn write_batch(&mut self, now: Time, effects: &mut Effects) {
+        if effects.write.is_some() {
+            return;
+        }
+        let due = self.written_at + FULL_WRITE_EVERY;
+        if now < due && self.shared.wal.would_drain_reserve() {
+            self.wake_at = self.wake_at.min(due);
+            return;
+        }
+        effects.write = self.shared.wal.seal();
+        if effects.write.is_some() {
+            self.written_at = now;
         }
     }
 

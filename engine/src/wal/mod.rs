@@ -21,7 +21,7 @@
 //! # Invariants
 //!
 //! - Only a truncate record shortens a log. A lower index or a higher term never implies truncation.
-//! - A group's replica may be created anew, as a new *incarnation*. All earlier records of that group are then void.
+//! - A group's replica may be recreated, as a new *incarnation*. All earlier records of that group are then void.
 //! - New entries follow the last index of their group's log. Carried entries are already in it, and do not change.
 //! - A synced page is not written again before its segment is freed.
 //! - The high-water mark (see below) never exceeds what was synced. A batch that opens a segment is reported as synced
@@ -481,6 +481,13 @@ impl Wal {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.entries
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
+    }
+
+    /// True if the pending batch would be written to the reserved segments without helping to free any.
+    pub fn would_drain_reserve(&self) -> bool {
+        self.records > 0
+            && !(self.reclaims || self.freeing)
+            && self.segments.live_with(self.pending.len()) > self.segments_max - SEGMENTS_RESERVED
     }
 
     /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be appended now.

@@ -72,7 +72,7 @@ fn seeds_with_splits_run_clean_and_split_busy_shards() {
 #[test]
 fn seeds_that_failed_once_run_clean() {
     let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
-    for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
+    for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027, 3_366_279_008]) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
     let auth = [1_618_059_905, 2_618_100_496, 2_618_100_538, 3_366_279_374].map(Options::auth);
@@ -82,7 +82,9 @@ fn seeds_that_failed_once_run_clean() {
     {
         assert!(sim::run(options).is_ok(), "{options:?}");
     }
-    for seed in [649, 742, 1_618_049_961, 3_366_276_818] {
+    for seed in
+        [649, 742, 1_618_049_961, 3_366_276_818, 3_366_277_366, 3_366_277_851, 3_366_278_833]
+    {
         assert!(sim::run(Options::splits(seed)).is_ok(), "seed {seed} with splits");
     }
 }

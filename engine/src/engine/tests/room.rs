@@ -1,4 +1,4 @@
-//! Tests of which entries a full WAL still accepts.
+//! Tests of which entries a full WAL still accepts, and when it writes them.
 
 use super::*;
 use crate::entry::{EntryHeader, kind};
@@ -6,8 +6,8 @@ use crate::time::Elapsed;
 use crate::wal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
 use wire::peer::Append;
 
-#[test]
-fn a_follower_with_a_full_wal_accepts_internal_entries() {
+/// A follower with the smallest WAL. Its snapshots never finish.
+fn follower() -> Node {
     let config = EngineConfig {
         segment_bytes: SEGMENT_BYTES_MIN,
         segments_max: SEGMENTS_MIN,
@@ -15,40 +15,62 @@ fn a_follower_with_a_full_wal_accepts_internal_entries() {
     };
     let mut effects = Effects::default();
     let engine = trio::open(config, Time(1_000_000_000), &mut effects);
-    let mut node = Node { engine, effects, ..Node::new() };
-    let mut append = |kind: Kind, bytes: usize| {
-        let last = |node: &Node| node.engine.shards()[1].raft().last_index();
-        let index = last(&node).next();
-        let term = Term(1);
-        let time = Elapsed(1);
-        let header = EntryHeader { group: trio::G, kind, term, index, time, principal: 0 };
-        let (mut entries, mut body) = (Vec::new(), Vec::new());
-        entry::write(&header, &vec![0; bytes], &mut entries);
-        let prev_term = u64::from(index.0 > 1);
-        let append = Append {
-            term: 1,
-            prev_index: index.0 - 1,
-            prev_term,
-            commit: 0,
-            sent_at: 1,
-            count: 1,
-            entries: &entries,
-        };
-        append.encode(&mut body);
-        let header = Header { shard: trio::G.0, ..Header::new(Append::KIND, 0) };
-        let input = Input::Peer { peer: NodeId(2), header, body: &body };
-        node.engine.on(node.now, input, &mut node.effects);
-        // Run a fixed number of iterations, because the engine may never become idle: a full WAL keeps copying its
-        // uncommitted entries to newer segments.
-        for _ in 0..4 {
-            node.half_turn();
-        }
-        last(&node) == index
+    Node { engine, effects, ..Node::new() }
+}
+
+/// Sends the follower its next entry, and returns true if it accepts the entry.
+fn append(node: &mut Node, kind: Kind, bytes: usize, is_committed: bool) -> bool {
+    let last = |node: &Node| node.engine.shards()[1].raft().last_index();
+    let (term, index, time) = (Term(1), last(node).next(), Elapsed(1));
+    let header = EntryHeader { group: trio::G, kind, term, index, time, principal: 0 };
+    let (mut entries, mut body) = (Vec::new(), Vec::new());
+    entry::write(&header, &vec![0; bytes], &mut entries);
+    let append = Append {
+        term: 1,
+        prev_index: index.0 - 1,
+        prev_term: u64::from(index.0 > 1),
+        commit: if is_committed { index.0 } else { 0 },
+        sent_at: 1,
+        count: 1,
+        entries: &entries,
     };
+    append.encode(&mut body);
+    let header = Header { shard: trio::G.0, ..Header::new(Append::KIND, 0) };
+    let input = Input::Peer { peer: NodeId(2), header, body: &body };
+    node.engine.on(node.now, input, &mut node.effects);
+    // Run a fixed number of iterations, because the engine may never become idle: a full WAL keeps copying its
+    // uncommitted entries to newer segments.
+    for _ in 0..4 {
+        node.half_turn();
+    }
+    last(node) == index
+}
+
+#[test]
+fn a_follower_with_a_full_wal_accepts_internal_entries() {
+    let mut node = follower();
+    let mut append = |kind, bytes| append(&mut node, kind, bytes, false);
     assert!(append(kind::NOOP, 0), "a term is opened");
     let taken = (0..1_000).take_while(|_| append(CachePut::KIND, 1_000)).count();
     assert!((50..1_000).contains(&taken), "{taken} entries, none of them committed, fill the WAL");
     assert!(append(kind::RENEW, 16));
     assert!(append(kind::NOOP, 0));
     assert!(!append(CachePut::KIND, 1_000), "a client's entry still finds no room");
+}
+
+#[test]
+fn a_full_wal_writes_many_internal_entries_at_once() {
+    let mut node = follower();
+    let is_synced = |it: &Node| it.engine.shared.wal.synced() == it.engine.shared.wal.appended();
+    assert!(append(&mut node, kind::NOOP, 0, true));
+    while node.engine.shared.wal.has_room(0) {
+        assert!(append(&mut node, kind::TICK, 0, true) && is_synced(&node));
+    }
+    for _ in 0..50 {
+        assert!(append(&mut node, kind::TICK, 0, true), "a page for each would use up the reserve");
+    }
+    assert!(!is_synced(&node));
+    node.now = node.now + FULL_WRITE_EVERY;
+    assert!(node.engine.wake_at <= node.now);
+    assert!(node.half_turn() && is_synced(&node));
 }
