@@ -77,9 +77,14 @@ impl Problem {
             return self;
         }
         let code = Code::Unavailable;
-        let status =
-            if self.status == status_of(self.code) { status_of(code) } else { self.status };
-        let detail = "this node had no contact with the shard for too long. Try again".into();
+        let (status, remedy) = match self.status {
+            // `in_part` has set this status.
+            StatusCode::CONFLICT => {
+                (self.status, "Part of the request took effect; repeat only the rest")
+            }
+            _ => (status_of(code), "Try again"),
+        };
+        let detail = format!("this node had no contact with the shard for too long. {remedy}");
         Problem { status, code, detail, ..self }
     }
 

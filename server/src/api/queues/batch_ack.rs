@@ -66,8 +66,9 @@ async fn ack_batch(
     };
     let problem = Problem::from(worst.clone());
     let problem = if failures.len() < count { problem.in_part() } else { problem };
-    let failed = failures.into_iter().map(
-        |(receipt, error)| json!({ "receipt": receipt, "title": Problem::from(error).code.slug() }),
-    );
+    let failed = failures.into_iter().map(|(receipt, error)| {
+        let code = ctx.gateway.attribute_session_loss(error.into()).code;
+        json!({ "receipt": receipt, "title": code.slug() })
+    });
     Err(problem.and("failed", failed.collect::<Value>()))
 }
