@@ -1,7 +1,7 @@
 //! Background futures, which run without a thread of their own.
 //!
-//! A future that is passed to [`spawn`] is polled by whoever wakes it: usually the thread that has read a reply or run
-//! a timer. If it is woken while it is being polled, the polling thread polls it again, so a waker never waits.
+//! A future that is passed to [`spawn`] is polled by the thread that wakes it, usually after a reply or a timer. If it
+//! is woken while it is being polled, the polling thread polls it again, so a waker never waits.
 //!
 //! # Invariants
 //! - A background future does not block.

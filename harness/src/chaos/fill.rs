@@ -15,7 +15,7 @@ use wire::Code;
 use wire::random::Random;
 
 /// The open-file limit of a node, low enough to be reached. It must leave room for the run's own clients. Five nodes
-/// with TLS reserve the most descriptors for gateways, and then allow about 190 clients each.
+/// with TLS reserve the most descriptors for gateways, and then allow about 180 clients each.
 pub const NODE_FILES_MAX: u64 = 640;
 /// The maximum number of connections that are held open at once. It exceeds a node's open-file limit.
 const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;

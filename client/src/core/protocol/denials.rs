@@ -27,7 +27,7 @@ pub(in crate::core) struct Denial {
 
 impl Denial {
     /// Returns an address's record of credential refusals after a connection ended with `why`. It extends `earlier` if
-    /// that is recent, and starts anew otherwise. Returns `None` if `why` is not a denial of access.
+    /// that is recent, and starts a new record otherwise. Returns `None` if `why` is not a denial of access.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
         let node_error = why.denial()?.1.clone();
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);

@@ -48,7 +48,7 @@ pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
 const EPOCH_MS: u64 = 1_735_689_600_000;
 /// The highest timestamp, in milliseconds, that can be encoded in a sequence number.
 const MS_MAX: u64 = wire::Call::WAIT_WINDOW_START / RUN_STEP - 1;
-/// The minimum time for which a proxied session's state is kept after its last use. A session that is attached anew
+/// The minimum time for which a proxied session's state is kept after its last use. A session that is attached again
 /// derives its sequence numbers from the current millisecond. Without this delay, it could get numbers that it has just
 /// used.
 const LINGER: Duration = Duration::from_millis(10);

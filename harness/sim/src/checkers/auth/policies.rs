@@ -93,7 +93,7 @@ impl Policies {
             let is_ahead = matches!(credential, Credential::Delegated(id) if *id > policy.last_id);
             outcomes.extend([window.unix_ms.start(), window.unix_ms.end()].map(
                 |now| match found {
-                    // A gateway vouches for a principal that does not exist yet in this policy version, so the gateway
+                    // A gateway acts for a principal that does not exist yet in this policy version, so the gateway
                     // has a newer policy than the engine. The engine must answer `Unavailable`, and not report the
                     // credential as revoked.
                     None if is_ahead => Err(Code::Unavailable),

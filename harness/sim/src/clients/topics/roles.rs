@@ -53,8 +53,8 @@ pub(crate) struct ClientState {
     /// The deliveries that this client holds, each with the time at which it will be acked or nacked. They are kept
     /// even after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
-    /// The partitions that have reported having no strays, each with the policy version of its report. A *stray* is a
-    /// message whose key maps to another partition since the topic grew. Once all of a topic's partitions are listed,
+    /// The partitions that have reported no unmigrated keys, each with the policy version of its report. Such a key
+    /// has mapped to another partition since the topic grew. Once all of a topic's partitions are listed,
     /// the operator completes the growth by raising `Policy::settled`.
     clean: BTreeSet<(Place, u64)>,
 }
