@@ -82,9 +82,16 @@ fn seeds_that_failed_once_run_clean() {
     {
         assert!(sim::run(options).is_ok(), "{options:?}");
     }
-    for seed in
-        [649, 742, 1_618_049_961, 3_366_276_818, 3_366_277_366, 3_366_277_851, 3_366_278_833]
-    {
+    for seed in [
+        649,
+        742,
+        1_618_049_961,
+        3_366_276_818,
+        3_366_277_366,
+        3_366_277_851,
+        3_366_278_833,
+        3_544_873_367,
+    ] {
         assert!(sim::run(Options::splits(seed)).is_ok(), "seed {seed} with splits");
     }
 }

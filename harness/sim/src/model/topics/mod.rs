@@ -419,7 +419,8 @@ impl Step<'_> {
 
 /// Applies `orders`, the control messages that one log entry delivers from the topic's partition 0. Each must be
 /// followed by the transitions in `claims` that it caused, but the state machine does not report which those are. So
-/// this tries each way to divide the transitions among `orders`, and succeeds if one is legal.
+/// this tries each way to divide the transitions among `orders`, and succeeds if one is legal. The state machine
+/// serves waiters after each control message, so a transition belongs to the earliest one that allows it.
 fn apply_control(
     it: &mut Partition,
     orders: &[Control],
@@ -431,7 +432,7 @@ fn apply_control(
         return it.end_entry(&mut claims);
     }
     let mut why = String::new();
-    for split in 0..=claims.rest.len() {
+    for split in (0..=claims.rest.len()).rev() {
         let (mut tried, (now, rest)) = (it.clone(), claims.rest.split_at(split));
         let followed = tried.follow(&mut Claims { rest: now, ..claims });
         match followed.and_then(|()| apply_control(&mut tried, later, Claims { rest, ..claims })) {
