@@ -27,8 +27,8 @@ use super::SessionId;
 use super::types::request::Reply;
 use alloc::vec::Vec;
 use wire::message::{
-    CacheOnce, LockAcquireAs, LockReleaseAs, LockRequest, QueueReceive, QueueReceiveAs,
-    QueueRequest, QueueRows, QueueSettle, QueueSettleAs, ReleaseScope,
+    CacheOnce, LockAcquireAs, LockAcquireFor, LockReleaseAs, LockRequest, QueueReceive,
+    QueueReceiveAs, QueueRequest, QueueRows, QueueSettle, QueueSettleAs, ReleaseScope,
 };
 use wire::queues::{Envelope, Receipt, Row, Settlement};
 use wire::{Call, Request};
@@ -84,6 +84,19 @@ impl Behalf {
             _ => return None,
         })
     }
+}
+
+/// Returns a retry of an acquire whose reply was lost with the gateway's session, so that the grant can be
+/// [released](undo). Without an idempotency key, the caller cannot retry the acquire itself.
+///
+/// Returns `None` for a transaction of several locks, which may have held this lock before.
+pub fn grant_lookup<'a>(request: &Request<'a>) -> Option<Request<'a>> {
+    let Request::Lock(LockRequest::LockAcquireAs(it)) = *request else { return None };
+    let acquire = LockAcquireFor::decode(it.request).ok()?;
+    // With any key, the shard finds the grant by its transaction number, and does not count a second acquire.
+    let key = u128::from(acquire.transaction).to_be_bytes();
+    let retry = LockAcquireAs { key, ttl_ms: 0, wait_ms: 0, ..it };
+    (it.is_callers_key == 0 && acquire.begun_ms == 0).then(|| retry.into())
 }
 
 /// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that releases the lock or

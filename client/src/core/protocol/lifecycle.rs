@@ -383,9 +383,11 @@ impl<A: ShardRequest> Core<A> {
         self.event(Event::Ended { session: key, id, why: why.clone() });
         let replacement = Session::new(self.rng.session_id(), incarnation.wrapping_add(1));
         self.sessions[key.0 as usize] = replacement;
+        let mut lookups = Vec::new();
         for call_id in self.calls_that(|call| call.session == key) {
             match self.recovery(call_id) {
                 Recovery::Unknown => {
+                    lookups.extend(self.calls[call_id.0].ask.grant_lookup());
                     let doubt = UnknownReason::SessionEnded(why.clone());
                     self.fail(now, call_id, Failure::Unknown(doubt));
                 }
@@ -400,7 +402,15 @@ impl<A: ShardRequest> Core<A> {
         }
         for shard in shards {
             let ask = A::close_session(id);
-            self.register(now, shard, close(ask, key, CLOSE_MAX));
+            self.register(now, shard, background(ask, key, CLOSE_MAX));
+        }
+        // A gateway's grants outlive its session. These calls have no caller, so the grants that they find are released.
+        for ask in lookups {
+            let id = self.submit(now, background(ask, key, Duration::MAX));
+            if let Some(call) = self.calls.get_mut(id.0) {
+                // Such a call is retried only if an earlier attempt may have been applied.
+                call.ambiguous = true;
+            }
         }
     }
 
@@ -425,7 +435,11 @@ impl<A: ShardRequest> Core<A> {
     }
 }
 
-/// Returns the submission for a request that closes a session.
-pub(in crate::core) fn close<A>(ask: A, session: SessionKey, limit: Duration) -> Submission<A> {
+/// Returns the submission for a request that no caller waits for.
+pub(in crate::core) fn background<A>(
+    ask: A,
+    session: SessionKey,
+    limit: Duration,
+) -> Submission<A> {
     Submission { ask, session, shard: None, limit, bound: None, caller: Caller::Nobody }
 }

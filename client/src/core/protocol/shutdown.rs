@@ -1,7 +1,7 @@
 //! Shutdown: the core refuses new calls, closes its sessions, and then drops all calls and
 //! connections.
 
-use super::lifecycle::close;
+use super::lifecycle::background;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{Event, Failure, SessionEnd, UnknownReason};
 use crate::core::types::request::ShardRequest;
@@ -23,7 +23,7 @@ impl<A: ShardRequest> Core<A> {
             let session = &self.sessions[key.0 as usize];
             let id = session.id;
             for shard in session.open_shards() {
-                self.register(now, shard, close(A::close_session(id), key, limit));
+                self.register(now, shard, background(A::close_session(id), key, limit));
             }
         }
         if self.calls.is_empty() {

@@ -19,7 +19,7 @@
 //!   therefore keep checking a grant against the lease of the shard that made it, even after the grant has moved.
 
 use super::calls::FreedEarly;
-use super::lifecycle::close;
+use super::lifecycle::background;
 use super::links::Purpose;
 use crate::core::base::time::Moment;
 use crate::core::types::map::ClusterMap;
@@ -138,7 +138,7 @@ impl<A: ShardRequest> Core<A> {
             if call.shard == child.shard && call.anchor.is_some() {
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
-                let order = close(call.ask.clone(), call.session, call.deadline.since(now));
+                let order = background(call.ask.clone(), call.session, call.deadline.since(now));
                 self.register(now, child.shard, order);
             }
         }

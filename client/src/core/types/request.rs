@@ -36,6 +36,12 @@ pub trait ShardRequest: Clone {
     /// Returns the request that closes a session in a shard.
     fn close_session(session: SessionId) -> Self;
 
+    /// Returns a request whose reply is the grant that this one may have obtained. Only gateways need it: see
+    /// [`grant_lookup`](crate::core::gateway::grant_lookup).
+    fn grant_lookup(&self) -> Option<Self> {
+        None
+    }
+
     /// Returns the message kind.
     #[inline]
     fn kind(&self) -> Kind {

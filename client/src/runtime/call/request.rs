@@ -141,6 +141,11 @@ impl ShardRequest for CallRequest {
         Some(back.into())
     }
 
+    fn grant_lookup(&self) -> Option<CallRequest> {
+        let request = self.op.facts().grants.then(|| self.op.request())?;
+        gateway::grant_lookup(&request).map(|it| Op::new(it).into())
+    }
+
     fn cancel_call(sequence: u64) -> CallRequest {
         Op::new(CallCancel { call: Call::NONE, waits: sequence }).into()
     }

@@ -70,6 +70,10 @@ impl ShardRequest for Encoded {
         (!receipts.is_empty()).then(|| Encoded::of(back))
     }
 
+    fn grant_lookup(&self) -> Option<Encoded> {
+        gateway::grant_lookup(&self.request()).map(Encoded::of)
+    }
+
     fn cancel_call(waits: u64) -> Encoded {
         Encoded::of(CallCancel { call: Call::NONE, waits })
     }
