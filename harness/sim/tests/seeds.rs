@@ -75,11 +75,12 @@ fn seeds_that_failed_once_run_clean() {
     for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027, 3_366_279_008]) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
-    let auth = [1_618_059_905, 2_618_100_496, 2_618_100_538, 3_366_279_374].map(Options::auth);
-    for options in auth
-        .into_iter()
-        .chain([2_618_115_604, 3_366_276_589, 3_366_278_255, 3_366_279_142].map(Options::gateways))
-    {
+    let auth = [1_618_059_905, 2_618_100_496, 2_618_100_538, 3_366_279_374, 3_544_875_078]
+        .map(Options::auth);
+    for options in auth.into_iter().chain(
+        [2_618_115_604, 3_366_276_589, 3_366_278_255, 3_366_279_142, 3_544_872_605, 3_544_876_479]
+            .map(Options::gateways),
+    ) {
         assert!(sim::run(options).is_ok(), "{options:?}");
     }
     for seed in [

@@ -70,6 +70,8 @@ struct Observed {
     asked: BTreeMap<u64, Received>,
     /// The ids of the requests that arrived in the current event loop iteration.
     arrived: Vec<u64>,
+    /// The requests that a quota refused in the current iteration.
+    over_quota: Vec<Received>,
     rates: BTreeMap<PrincipalId, Rates>,
     /// Maps (session id, principal) to the arrival time of that principal's latest request that referred to the
     /// session.
@@ -133,6 +135,7 @@ impl AuthChecker {
             connections: BTreeMap::new(),
             asked: BTreeMap::new(),
             arrived: Vec::new(),
+            over_quota: Vec::new(),
             rates: BTreeMap::new(),
             last_named: BTreeMap::new(),
             renewals: BTreeMap::new(),
@@ -213,6 +216,7 @@ impl AuthChecker {
     ) -> Result<(), String> {
         let mut scope = self.scope(now, at);
         scope.charge_admitted()?;
+        scope.check_quota_refusals()?;
         closes.iter().try_for_each(|conn| scope.on_close(*conn))?;
         scope.check_open_connections()
     }

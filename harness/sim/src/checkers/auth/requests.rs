@@ -204,7 +204,10 @@ impl Scope<'_> {
         let Some(asked) = self.engine.asked.remove(&frame.header.request) else { return Ok(()) };
         let (request, refusal) = (asked.request(), refusal_of(frame)?);
         let checked = match refusal {
-            Some(Refusal { is_quota: true, .. }) => self.check_quota_refusal(&asked),
+            Some(Refusal { is_quota: true, .. }) => {
+                self.engine.over_quota.push(asked);
+                return Ok(());
+            }
             Some(Refusal { code, .. }) if DENIALS.contains(&code) => self.check_denial(&asked),
             Some(Refusal { code: Code::Busy, .. })
                 if asked.is_contested && asked.foreign.is_empty() && request.call().is_some() =>
@@ -253,6 +256,16 @@ impl Scope<'_> {
         };
         self.cells.add(&format!("another's session {how}"), "denied");
         Ok(())
+    }
+
+    /// Checks this iteration's quota refusals. Replies are seen one connection at a time, so a reply that used up a
+    /// byte quota may be seen after the refusal that it caused.
+    pub(super) fn check_quota_refusals(&mut self) -> Result<(), String> {
+        std::mem::take(&mut self.engine.over_quota).iter().try_for_each(|it| {
+            self.check_quota_refusal(it).map_err(|why| {
+                format!("\"{}\" of principal {} gets busy: {why}", it.request(), it.principal.0)
+            })
+        })
     }
 
     fn check_quota_refusal(&mut self, asked: &Received) -> Result<(), String> {

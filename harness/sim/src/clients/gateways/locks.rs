@@ -330,8 +330,9 @@ impl Caller {
             }
             // If the first attempt was refused (`sent == asked`), nothing changed and the hold continues. After a retry
             // or any other answer, an attempt may have upgraded the lock and changed its fencing token without the
-            // caller's knowledge. In that case, end the hold and forget the old token.
-            Answer::Refused(_) if response.sent == asked => {}
+            // caller's knowledge. In that case, end the hold and forget the old token. That includes `OwnerUnknown`:
+            // the owner may have expired after the upgrade, and before the gateway resent the request.
+            Answer::Refused(code) if response.sent == asked && code != Code::OwnerUnknown => {}
             _ => {
                 self.end_hold(held, asked);
                 held.hold.fence = 0;
