@@ -60,8 +60,9 @@ impl Engine {
                 self.renew_stamp(now, effects);
             }
             OutageAsk::KIND => {
-                let (term, time) =
-                    (OutageAsk::view(body)?.term, self.shared.readings.measure(group, now).0);
+                let term = OutageAsk::view(body)?.term;
+                let replica = self.position_of(group).map(|at| &self.shards[at].replica);
+                let time = replica.map_or(0, |it| it.measurement(&self.shared.readings, now).0);
                 let header = Header { shard: group.0, ..Header::new(OutageReply::KIND, 0) };
                 let reply = OutageReply { term, time };
                 wire::frame(effects.peers.to(peer.0), &header, |b| reply.encode(b));

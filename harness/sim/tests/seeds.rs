@@ -86,6 +86,7 @@ fn seeds_that_failed_once_run_clean() {
     for seed in [
         649,
         742,
+        945,
         1_618_049_961,
         3_366_276_818,
         3_366_277_366,

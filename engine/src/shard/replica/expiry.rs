@@ -3,6 +3,7 @@
 use super::Replica;
 use crate::entry::kind;
 use crate::ids::{Index, Term};
+use crate::outage::Readings;
 use crate::shard::step::Step;
 use crate::time::{Elapsed, Time};
 
@@ -29,6 +30,13 @@ impl Replica {
             }
         }
         false
+    }
+
+    /// This voter's measurement of the expiry clock. It is zero if the node missed the reports of a later leader that has
+    /// served requests.
+    pub(crate) fn measurement(&self, readings: &Readings, now: Time) -> Elapsed {
+        let reading = readings.get(self.group).filter(|it| self.was_last_served_in(it.term));
+        reading.map_or(Elapsed::ZERO, |_| readings.measure(self.group, now))
     }
 
     /// True if this node measured an outage that the state machine's expiry clock does not include yet.

@@ -163,7 +163,7 @@ impl Context<'_> {
         let configuration = self.replica.raft.configuration();
         let measure = |node: NodeId| match poll.answers.get(&node) {
             _ if node == self.replica.node => {
-                Some(step.shared.readings.measure(self.replica.group, step.now))
+                Some(self.replica.measurement(&step.shared.readings, step.now))
             }
             Some((Elapsed::ZERO, _)) => Some(Elapsed::ZERO),
             answer => answer.map(|(time, at)| *time + step.now.since(*at)),
