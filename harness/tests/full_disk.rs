@@ -6,6 +6,7 @@
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use harness::cluster::{Cluster, ClusterError};
+use node::storage::wal::segments;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,14 @@ const SMALL: u32 = 2;
 /// The exit code of a node whose disk is full.
 const EXIT_DISK_FULL: i32 = 28;
 const VALUE_BYTES: usize = 200_000;
+const SEGMENT_SIZE: &str = "20MiB";
+
+/// The kind of file for which the small disk has no room.
+#[derive(Clone, Copy, PartialEq)]
+enum NoRoomFor {
+    Segment,
+    Snapshot,
+}
 
 /// A tmpfs in its own mount namespace. Dropping this value removes both.
 struct SmallDisk {
@@ -54,10 +63,22 @@ impl SmallDisk {
 
     /// Enlarges the file system.
     fn grow(&self, mebibytes: u32) {
-        let size = format!("remount,size={mebibytes}m");
+        self.run(&["mount", "-o", &format!("remount,size={mebibytes}m")], &self.at);
+    }
+
+    /// Allocates all blocks of the sparse segments with which a WAL starts. The node itself may do so at any later time.
+    fn allocate_first_segments(&self) {
+        for slot in 0..segments::SEGMENTS_MIN {
+            let path = segments::path(&segments::engine_dir(&self.at, 0), slot);
+            self.run(&["fallocate", "--keep-size", "--length", SEGMENT_SIZE], &path);
+        }
+    }
+
+    /// Runs a program on `path` in this mount namespace.
+    fn run(&self, program: &[&str], path: &Path) {
         let mut command = Command::new(&self.enter[0]);
-        command.args(&self.enter[1..]).args(["mount", "-o", &size]).arg(&self.at);
-        assert!(command.status().expect("mount is installed").success(), "it is made larger");
+        command.args(&self.enter[1..]).args(program).arg(path);
+        assert!(command.status().expect("nsenter is installed").success(), "{command:?}");
     }
 
     /// Writes a wrapper for `tercetd` that runs node [`SMALL`] in this mount namespace.
@@ -84,14 +105,16 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Writes until the node with the small disk exits, and checks that its log contains `says`. Then checks that the other
+/// Writes until the node with the small disk exits, and checks that its log names the file. Then checks that the other
 /// nodes keep serving, and that the node rejoins once it has space.
-///
-/// The first `overwrites` puts go to one key. They fill the WAL, but keep snapshots small.
-fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says: &str) {
+fn fill(file: NoRoomFor) {
+    let (test, mebibytes, segments_max, says) = match file {
+        NoRoomFor::Segment => ("full-segment", 3 * 20 + 8, "12", ".seg: "),
+        NoRoomFor::Snapshot => ("full-snapshot", 4 * 20 + 8, "4", "the snapshot of shard 0 in "),
+    };
     let mut config = three_nodes(test);
     let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), mebibytes);
-    let flags = ["--segment-size", "20MiB", "--segments-max", segments_max, "--wal", "mapped"];
+    let flags = ["--segment-size", SEGMENT_SIZE, "--segments-max", segments_max, "--wal", "mapped"];
     config.flags = flags.map(String::from).into();
     config.tercetd = Some(disk.tercetd(&config.data_dir.join("tercetd")));
     let mut cluster = Cluster::start(config).expect("three nodes start");
@@ -105,7 +128,12 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
             .expect("a put is acknowledged")
     };
 
-    (0..overwrites).for_each(|_| _ = put(0));
+    if file == NoRoomFor::Snapshot {
+        // Give the WAL all of its space first, or a segment could hit the full disk before a snapshot does. Overwriting
+        // one key creates the remaining segments, and keeps snapshots small.
+        disk.allocate_first_segments();
+        (0..(60 << 20) / VALUE_BYTES).for_each(|_| _ = put(0));
+    }
     let mut puts = 0;
     let (status, tail) = loop {
         put(puts);
@@ -168,12 +196,10 @@ fn wait_end(cluster: &mut Cluster) -> (ExitStatus, String) {
 
 #[test]
 fn a_disk_without_room_for_a_segment_stops_its_node_alone_until_there_is_room() {
-    fill("full-segment", 3 * 20 + 8, "12", 0, ".seg: ");
+    fill(NoRoomFor::Segment);
 }
 
 #[test]
 fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room() {
-    // Overwrite one key with 60 MiB first, so that all 4 WAL segments exist while snapshots are still small. Otherwise
-    // a WAL segment could hit the full disk before a snapshot does.
-    fill("full-snapshot", 4 * 20 + 8, "4", (60 << 20) / VALUE_BYTES, "the snapshot of shard 0 in ");
+    fill(NoRoomFor::Snapshot);
 }
