@@ -46,6 +46,7 @@ use alloc::vec::Vec;
 use groups::KnownGroup;
 use open::Placements;
 
+pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
 pub use input::Input;
 use notifications::Notifications;
@@ -177,6 +178,8 @@ pub struct Disk<'a> {
     pub snapshot: &'a mut ReadSnapshot<'a>,
     /// All page files.
     pub pages: &'a [PageFile],
+    /// Stores the message bodies that the replay of the WAL has no memory for. With `None`, all stay in memory.
+    pub page_files: Option<&'a mut dyn PageFiles>,
 }
 
 /// A page file, which stores message bodies.
@@ -310,20 +313,13 @@ impl Engine {
         };
         engine.learn_groups(effects);
         engine.divide_queue_budget();
-        engine.find_pages(now, pages, effects);
+        engine.remove_stray_pages(pages, effects);
         engine.end_turn(now, effects);
         Ok(engine)
     }
 
-    /// Passes each shard the list of its page files. Page files of a group without a local replica are removed.
-    fn find_pages(&mut self, now: Time, files: &[PageFile], effects: &mut Effects) {
-        for shard in self.shards.touch_all() {
-            let group = shard.group();
-            shard.replica.find_pages(
-                now,
-                files.iter().filter(|it| it.group == group).map(|it| (it.page, it.bytes)),
-            );
-        }
+    /// Removes the page files of groups without a local replica.
+    fn remove_stray_pages(&self, files: &[PageFile], effects: &mut Effects) {
         let left = files.iter().filter(|it| self.position_of(it.group).is_none());
         effects
             .pages

@@ -15,6 +15,7 @@ mod growth;
 mod http;
 mod cache;
 mod locks;
+mod memory;
 mod monitoring;
 mod near;
 mod near_async;

@@ -328,7 +328,7 @@ impl Raft {
         );
         restored.check().expect("the caller checked what it restored");
         let (restored_term, restored_vote) = (restored.term, restored.vote);
-        let (commit, snapshot) = (restored.commit, restored.snapshot);
+        let (commit, applied, snapshot) = (restored.commit, restored.applied, restored.snapshot);
         let log = restored_log(restored, config.initial_members);
         let configuration = log.configuration();
         let unknown = *configuration == Configuration::UNKNOWN;
@@ -365,7 +365,7 @@ impl Raft {
             vote,
             log,
             commit,
-            applied: snapshot,
+            applied,
             snapshot,
             durability: Durability::new(last),
             role: Role::Follower(Follower::new(None, commit)),

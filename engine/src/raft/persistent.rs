@@ -3,6 +3,7 @@
 use super::{Configuration, Log};
 use crate::entry::{Entry, kind};
 use crate::ids::{Index, NodeId, Term};
+use crate::limits::LOG_KEPT_BYTES_MAX;
 
 /// One group's state as recovered from the WAL. Pass it every record of the group, oldest first.
 ///
@@ -13,6 +14,7 @@ pub struct PersistentState {
     pub(super) vote: Option<NodeId>,
     pub(super) commit: Index,
     pub(super) snapshot: Index,
+    pub(super) applied: Index,
 }
 
 impl Default for PersistentState {
@@ -23,6 +25,7 @@ impl Default for PersistentState {
             vote: None,
             commit: Index::ZERO,
             snapshot: Index::ZERO,
+            applied: Index::ZERO,
         }
     }
 }
@@ -126,6 +129,7 @@ impl PersistentState {
             return;
         }
         self.snapshot = index;
+        self.applied = self.applied.max(index);
         self.commit = self.commit.max(index);
         if self.log.term_at(index) == Some(term) {
             self.log.drop_to(index);
@@ -136,14 +140,29 @@ impl PersistentState {
         }
     }
 
-    /// Initializes the group's membership from the configuration in the newest snapshot.
+    /// Sets the membership before the log's first entry: that of the newest snapshot, or the group's initial one.
     pub fn on_configuration(&mut self, configuration: Configuration) {
         self.log.init_configuration(configuration);
     }
 
-    /// Replays a commit index. It may be replayed before or after the entries that it covers.
+    /// Replays a commit index. Entries can be applied during the replay only if it precedes them.
     pub fn on_commit(&mut self, commit: Index) {
         self.commit = self.commit.max(commit);
+    }
+
+    /// The highest index that is known to be committed.
+    pub fn commit(&self) -> Index {
+        self.commit
+    }
+
+    /// Notes that the next entry was applied during the replay. Only the newest applied entries stay in memory.
+    pub fn on_applied(&mut self, index: Index) {
+        assert!(index == self.applied.next(), "entries are applied in order");
+        assert!(index <= self.commit, "only what is committed is applied");
+        self.applied = index;
+        if self.log.bytes_after(Index::ZERO) > 2 * LOG_KEPT_BYTES_MAX as u64 {
+            self.log.drop_to(self.log.kept_from(LOG_KEPT_BYTES_MAX).min(index));
+        }
     }
 
     /// The last index included in the newest snapshot; zero if there is none.

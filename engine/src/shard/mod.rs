@@ -30,6 +30,7 @@ mod tests;
 pub use clients::caller::{CallId, Caller};
 pub use leader::base::reads::Query;
 pub use leader::base::stage::{Awaited, Proposal};
+pub use replica::pages::{PageFiles, ReplayedPages};
 pub use replica::{Replica, balance, checks, moves, salvage, state};
 pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
@@ -75,19 +76,19 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Creates a shard from its stored state. `applied` is the last entry that `state` includes.
+    /// Creates a shard from its stored state. `snapshot` is the last entry in its durable snapshot.
     pub fn new(
         node: NodeId,
         raft: Raft,
         placement: (Balance, Moves),
         state: State,
         machine: machine::MachineConfig,
-        applied: (Index, Term),
+        snapshot: (Index, Term),
     ) -> Shard {
         assert!(!raft.is_leader(), "a replica starts as a follower");
         let (balance, moves) = placement;
         Shard {
-            replica: Replica::new(node, raft, balance, moves, state, machine, applied),
+            replica: Replica::new(node, raft, balance, moves, state, machine, snapshot),
             leader: None,
             led: None,
             driver: None,

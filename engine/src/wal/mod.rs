@@ -276,6 +276,19 @@ pub enum Replay<'a> {
     Entry(Entry<'a>),
 }
 
+impl Replay<'_> {
+    /// The group that the item belongs to.
+    pub fn group(&self) -> GroupId {
+        match *self {
+            Replay::Entry(entry) => entry.header.group,
+            Replay::Replica { group, .. }
+            | Replay::Vote { group, .. }
+            | Replay::Snapshot { group, .. }
+            | Replay::Commit { group, .. } => group,
+        }
+    }
+}
+
 /// One write of the WAL, a whole number of 4 KiB pages on a page boundary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Write {

@@ -14,7 +14,8 @@
 //! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
 use super::files::{retry_for_descriptor, sync_dir};
-use engine::engine::PageFile;
+use crate::host::environment::disk_free_bytes;
+use engine::engine::{PageFile, PageFiles};
 use engine::ids::GroupId;
 use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
@@ -24,6 +25,26 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const EXTENSION_NEW: &str = "page.new";
+/// The disk space that the replay of a WAL leaves free for the rest of the start, in bytes.
+const OPENING_RESERVE_BYTES: u64 = 16 << 20;
+
+/// The page files in the directory of an engine that opens. [`sync`] makes the changes durable.
+pub struct Opening<'a>(pub &'a Path);
+
+impl PageFiles for Opening<'_> {
+    fn load(&mut self, group: GroupId, page: u64) -> Option<Vec<u8>> {
+        load(self.0, group, page).ok()
+    }
+
+    fn save(&mut self, group: GroupId, page: u64, file: Vec<u8>) -> bool {
+        disk_free_bytes(self.0).is_none_or(|free| free > OPENING_RESERVE_BYTES)
+            && save(self.0, group, page, &file).is_ok()
+    }
+
+    fn remove(&mut self, group: GroupId, page: u64) -> bool {
+        remove(self.0, group, page).is_ok()
+    }
+}
 
 /// The directory of an engine's pages.
 pub fn dir(engine_dir: &Path) -> PathBuf {

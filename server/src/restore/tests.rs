@@ -95,6 +95,7 @@ pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine 
         segments: &slices,
         sparse: &[],
         pages: &[],
+        page_files: None,
         high_water_mark,
         snapshot: &mut snapshot,
     };

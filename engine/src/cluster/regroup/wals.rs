@@ -89,7 +89,7 @@ pub fn rewrite_wals(
         let unreadable = |error| RegroupError::Unreadable { engine, error };
         let mut copied = Ok(());
         let mut copy = |replay: Replay<'_>| {
-            let group = group_of(&replay);
+            let group = replay.group();
             if engine_of_group(group.0, record.engines) != engine {
                 let what = "the WAL holds a replica that belongs to another engine";
                 return Err(unreadable(WalError::Damaged { slot: 0, offset: 0, what }));
@@ -114,16 +114,6 @@ impl WalShape {
     fn config(self) -> WalConfig {
         let WalShape { segment_bytes, segments_max, .. } = self;
         WalConfig { segment_bytes, segments_max, groups: Vec::new() }
-    }
-}
-
-fn group_of(replay: &Replay<'_>) -> GroupId {
-    match *replay {
-        Replay::Entry(entry) => entry.header.group,
-        Replay::Replica { group, .. }
-        | Replay::Vote { group, .. }
-        | Replay::Snapshot { group, .. }
-        | Replay::Commit { group, .. } => group,
     }
 }
 

@@ -22,6 +22,7 @@ fn one_of_five() -> (Engine, Effects) {
         segments: &segments,
         sparse: &[],
         pages: &[],
+        page_files: None,
         high_water_mark: [None; 2],
         snapshot: &mut |_, _, _| false,
     };

@@ -272,6 +272,7 @@ pub(super) fn open(config: EngineConfig, now: Time, effects: &mut Effects) -> En
         segments: &segments,
         sparse: &[],
         pages: &[],
+        page_files: None,
         high_water_mark: [None; 2],
         snapshot: &mut |_, _, _| false,
     };

@@ -82,7 +82,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates a replica from its stored state. `applied` is the last entry that `state` includes.
+    /// Creates a replica from its stored state. `state` includes the entries that `raft` counts as applied.
     pub(super) fn new(
         node: NodeId,
         raft: Raft,
@@ -90,11 +90,12 @@ impl Replica {
         moves: Moves,
         state: State,
         machine: machine::MachineConfig,
-        applied: (Index, Term),
+        snapshot: (Index, Term),
     ) -> Replica {
         let mut raft = raft;
-        assert!(raft.applied() == applied.0, "the state stands for what is applied");
-        assert!(raft.commit() >= applied.0, "only what is committed is in it");
+        let applied = raft.applied();
+        assert!(applied >= snapshot.0, "the state includes the snapshot");
+        assert!(raft.commit() >= applied, "only what is committed is in it");
         // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no entry from which
         // Raft could take the time.
         raft.raise_time(state.clock());
@@ -105,12 +106,12 @@ impl Replica {
             due: state.next_deadline(),
             state,
             machine,
-            applied: applied.0,
+            applied,
             warm: Prefetched::default(),
             pages: PageStore::default(),
             balance,
             moves,
-            snapshots: Snapshots::new(applied),
+            snapshots: Snapshots::new(snapshot),
             checks: Checks::default(),
             backup: None,
             feeder: None,

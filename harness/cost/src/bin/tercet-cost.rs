@@ -231,6 +231,7 @@ impl Node {
             segments: &segments,
             sparse: &[],
             pages: &[],
+            page_files: None,
             high_water_mark: [None; 2],
             snapshot: &mut |_, _, _| false,
         };

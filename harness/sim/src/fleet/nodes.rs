@@ -128,6 +128,7 @@ impl Nodes {
             segments: &[(0, &blank), (1, &blank)],
             sparse: &[],
             pages: &[],
+            page_files: None,
             high_water_mark: [None; 2],
             snapshot: &mut |_, _, _| false,
         };

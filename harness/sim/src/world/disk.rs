@@ -159,10 +159,18 @@ impl Disk {
             bytes.chunks(SNAPSHOT_PIECE).for_each(each);
             true
         };
-        let high_water_mark = self.copies();
+        let high_water_mark = self.high_water_copies.each_ref().map(Option::as_deref);
         let pages = &self.pages.found();
         let (segments, sparse) = (&segments, &self.sparse);
-        let disk = EngineDisk { segments, sparse, pages, high_water_mark, snapshot: &mut snapshot };
+        let mut files = self.pages.while_opening(config.seed);
+        let disk = EngineDisk {
+            segments,
+            sparse,
+            pages,
+            page_files: Some(&mut files),
+            high_water_mark,
+            snapshot: &mut snapshot,
+        };
         let engine = Engine::open(config, now, disk, effects)?;
         for Torn { slot, offset } in engine.torn() {
             let at = usize::try_from(*offset).expect("an offset fits memory");

@@ -13,7 +13,7 @@ use crate::Options;
 use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::workload::topics;
 use engine::effects::PageJob;
-use engine::engine::{PageFile, QueueBudget};
+use engine::engine::{PageFile, PageFiles, QueueBudget};
 use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -61,7 +61,31 @@ impl Paging {
     }
 }
 
+/// The page files of an engine that opens. Half of the operations fail.
+pub(super) struct Opening<'a> {
+    pages: &'a mut Pages,
+    rng: Random,
+}
+
+impl PageFiles for Opening<'_> {
+    fn load(&mut self, group: GroupId, page: u64) -> Option<Vec<u8>> {
+        self.pages.files.get(&(group, page)).filter(|_| self.rng.bool()).cloned()
+    }
+
+    fn save(&mut self, group: GroupId, page: u64, file: Vec<u8>) -> bool {
+        self.rng.bool().then(|| self.pages.files.insert((group, page), file)).is_some()
+    }
+
+    fn remove(&mut self, group: GroupId, page: u64) -> bool {
+        self.rng.bool().then(|| self.pages.files.remove(&(group, page))).is_some()
+    }
+}
+
 impl Pages {
+    pub(super) fn while_opening(&mut self, seed: u64) -> Opening<'_> {
+        Opening { pages: self, rng: Random::new(seed) }
+    }
+
     /// The page files that a node finds at startup.
     pub(super) fn found(&self) -> Vec<PageFile> {
         let files = self.files.iter();

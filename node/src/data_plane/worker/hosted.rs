@@ -75,15 +75,8 @@ impl Hosted {
         let sparse = &segments::list_sparse(&dir).map_err(failed("listing WAL segments"))?;
         let mut maps = Vec::new();
         for (slot, path) in segments::list(&dir).map_err(failed("listing WAL segments"))? {
-            let map = segments::map(&path, bytes, writer).map_err(|error| match error {
-                ReadError::Lost { offset } => {
-                    let what = "the disk cannot read it";
-                    let error = WalError::Damaged { slot, offset, what };
-                    StartError::Damaged { engine: index, error: error.into() }
-                }
-                ReadError::Io(error) => failed("mapping WAL segments")(error),
-            });
-            maps.push((slot, map?));
+            let map = segments::map(&path, bytes, writer);
+            maps.push((slot, map.map_err(|error| unmapped(&dir, index, slot, error))?));
         }
         let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
         let mut loaded = Ok(Found::No);
@@ -100,8 +93,9 @@ impl Hosted {
         };
         let high_water_mark = marks.copies();
         let pages = &pages::prepare(&dir).map_err(failed("listing pages"))?;
-        let disk =
-            Disk { segments: &slices, sparse, high_water_mark, pages, snapshot: &mut snapshot };
+        let (snapshot, mut files) = (&mut snapshot, pages::Opening(&dir));
+        let page_files = Some(&mut files as _);
+        let disk = Disk { segments: &slices, sparse, high_water_mark, pages, page_files, snapshot };
         let mut effects = Effects::default();
         let mut config = (plan.make_config)(index);
         if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
@@ -109,8 +103,8 @@ impl Hosted {
         }
         let mut engine = Engine::open(config, clock::now(), disk, &mut effects)
             .map_err(|error| refusal(index, error, loaded))?;
+        pages::sync(&dir).map_err(failed("saving pages"))?;
         feed_start(&mut engine, &dir, &mut effects);
-        drop(slices);
         drop(maps);
         segments::erase(&dir, engine.torn())
             .map_err(failed("erasing a torn write from the WAL"))?;
@@ -241,6 +235,19 @@ impl Hosted {
                 learned(update);
             }
             control.note(engine, note);
+        }
+    }
+}
+
+/// Classifies the failure to map a WAL segment as damage or an I/O error.
+fn unmapped(dir: &Path, engine: u32, slot: u32, error: ReadError) -> StartError {
+    match error {
+        ReadError::Lost { offset } => {
+            let error = WalError::Damaged { slot, offset, what: "the disk cannot read it" };
+            StartError::Damaged { engine, error: error.into() }
+        }
+        ReadError::Io(error) => {
+            StartError::Io { what: format!("mapping WAL segments in {}", dir.display()), error }
         }
     }
 }

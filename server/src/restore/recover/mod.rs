@@ -519,6 +519,7 @@ fn open_engine(
         segments: &slices,
         sparse: &[],
         pages: &[],
+        page_files: None,
         high_water_mark,
         snapshot: &mut snapshot,
     };

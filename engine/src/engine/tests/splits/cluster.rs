@@ -128,6 +128,7 @@ impl Cluster {
                 segments: &segments,
                 sparse: &[],
                 pages: &pages.collect::<Vec<_>>(),
+                page_files: None,
                 high_water_mark: [None; 2],
                 snapshot: &mut |group, index, each| {
                     files.snapshots.get(&(group, index)).map(|bytes| each(bytes)).is_some()

@@ -26,9 +26,11 @@
 //! - While a backup is in progress, none of its pages is deleted or loses a body.
 
 mod fetch;
+mod replayed;
 mod unreadable;
 
 pub(in crate::shard) use fetch::ASK_AGAIN;
+pub use replayed::{PageFiles, ReplayedPages};
 
 use super::Replica;
 use super::state::State;
@@ -328,15 +330,6 @@ impl PageStore {
 }
 
 impl Replica {
-    /// Registers the page files found on disk when the replica is opened, as page numbers and sizes.
-    pub fn find_pages(&mut self, now: Time, files: impl Iterator<Item = (u64, u32)>) {
-        assert!(self.pages.files.is_empty(), "it was just opened");
-        self.pages.files.extend(files);
-        if let Some(bodies) = self.state.bodies() {
-            self.pages.reconcile(bodies, now);
-        }
-    }
-
     /// Moves the pages that applied log entries have sealed from the state machine to the page store.
     #[inline]
     pub(in crate::shard) fn take_page_updates(&mut self) {

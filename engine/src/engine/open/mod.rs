@@ -1,24 +1,25 @@
 //! Opens an engine: replays its WAL, loads the snapshots that the WAL names, and builds the shards.
 
+mod replay;
+
 use crate::engine::groups::wanted_for;
 use crate::engine::splits::parent_of;
-use crate::engine::{Disk, EngineConfig, ReadSnapshot};
+use crate::engine::{Disk, EngineConfig, PageFile};
 use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use crate::level::Level;
 use crate::machine::{self, meta};
 use crate::placement::Replicas;
-use crate::raft::{Configuration, PersistentState, Preference, Raft, RaftConfig, RestoreError};
+use crate::raft::{Configuration, PersistentState, Preference, Raft, RaftConfig};
 use crate::secret::Secret;
 use crate::shard::Shard;
 use crate::shard::balance::Balance;
 use crate::shard::moves::Moves;
-use crate::shard::snapshots;
 use crate::shard::state::State;
 use crate::time::Time;
-use crate::wal::{Record, Replay, Wal, WalConfig, WalError, high_water_mark};
-use alloc::collections::BTreeMap;
+use crate::wal::{Record, Wal, WalConfig, WalError, high_water_mark};
 use alloc::vec::Vec;
+use replay::{Recovered, Replayer};
 use wire::Kind;
 use wire::bytes::u32_bytes;
 use wire::topology::engine_of_group;
@@ -74,20 +75,16 @@ pub(crate) struct Placements<'a> {
     pub wanted: &'a [Replicas],
 }
 
-/// A replica's state as recovered from the WAL.
-struct Recovered {
-    incarnation: Incarnation,
-    restored: PersistentState,
-    snapshot: (Index, Term),
-}
-
-impl Recovered {
-    fn new(incarnation: Incarnation) -> Recovered {
-        Recovered {
-            incarnation,
-            restored: PersistentState::default(),
-            snapshot: (Index::ZERO, Term::ZERO),
-        }
+impl Placements<'_> {
+    /// A group's placement at bootstrap, if this `incarnation` of its replica has existed since then.
+    fn founded(
+        &self,
+        config: &EngineConfig,
+        group: GroupId,
+        incarnation: Incarnation,
+    ) -> Option<&Replicas> {
+        let is_initial = config.bootstrap_incarnation() == Some(incarnation);
+        self.initial.get(group.0 as usize).filter(|_| is_initial)
     }
 }
 
@@ -106,25 +103,32 @@ pub(crate) fn open(
         segments_max: config.segments_max,
         groups: groups.clone(),
     };
-    let mut recovered: BTreeMap<GroupId, Recovered> = BTreeMap::new();
-    let mut wrong: Option<(GroupId, RestoreError)> = None;
-    let mut level = Level::OLDEST;
+    let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
+    let empty = |group, incarnation| {
+        let members = initial_configuration(config, places.founded(config, group, incarnation));
+        let state = State::new(group, &machine, bootstrap_entries(config));
+        Recovered::empty(group, incarnation, members, state)
+    };
+    let mut replayer = Replayer {
+        config,
+        machine,
+        empty: &empty,
+        snapshot: disk.snapshot,
+        page_files: disk.page_files,
+        replicas: Vec::new(),
+        pages_bytes: config.queue_budget.pages_bytes,
+        level: Level::OLDEST,
+    };
+    let mut replayed = Ok(());
     let high_water_mark = high_water_mark::read(disk.high_water_mark)?;
     let mut wal =
         Wal::recover(wal_config, config.seed, disk.segments, high_water_mark, &mut |replay| {
-            if let Replay::Entry(entry) = &replay
-                && entry.header.kind == kind::LEVEL
-            {
-                level = level.max(Level::decode(entry.payload).unwrap_or_default());
-            }
-            if let Err(error) = apply_replay(&mut recovered, replay) {
-                wrong.get_or_insert(error);
+            if replayed.is_ok() {
+                replayed = replayer.take(replay);
             }
         })?;
-    if let Some((group, error)) = wrong {
-        return Err(OpenError::Contradiction { group, error });
-    }
-    if !recovered.keys().all(is_ours) {
+    let mut recovered = replayed.and_then(|()| replayer.finish())?;
+    if !recovered.iter().all(|it| is_ours(&it.group)) {
         let what = "the WAL holds a replica that belongs to another engine";
         return Err(WalError::Damaged { slot: 0, offset: 0, what }.into());
     }
@@ -135,95 +139,38 @@ pub(crate) fn open(
         let here = |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
         for group in groups.into_iter().filter(here) {
             wal.append(Record::Replica { group, replica: Some(incarnation) });
-            recovered.insert(group, Recovered::new(incarnation));
+            recovered.push(empty(group, incarnation));
         }
     }
-    let mut shards = Vec::with_capacity(recovered.len());
-    for (group, recovered) in recovered {
-        shards.push(shard(config, places, &wal, group, recovered, now, disk.snapshot)?);
-    }
-    let level = shards.iter().map(|shard| shard.state().level()).fold(level, Level::max);
-    if level > config.level_max {
-        return Err(OpenError::NewerLevel { level, known: config.level_max });
-    }
-    Ok(Opened { wal, shards })
+    let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, disk.pages));
+    Ok(Opened { shards: shards.collect(), wal })
 }
 
-/// Adds one recovered item to the state of its group.
-fn apply_replay(
-    recovered: &mut BTreeMap<GroupId, Recovered>,
-    replay: Replay<'_>,
-) -> Result<(), (GroupId, RestoreError)> {
-    let group = match replay {
-        Replay::Replica { group, replica } => {
-            recovered.insert(group, Recovered::new(replica));
-            return Ok(());
-        }
-        Replay::Entry(entry) => entry.header.group,
-        Replay::Vote { group, .. }
-        | Replay::Snapshot { group, .. }
-        | Replay::Commit { group, .. } => group,
-    };
-    let Some(recovered) = recovered.get_mut(&group) else {
-        return Err((group, RestoreError::NoReplica));
-    };
-    match replay {
-        Replay::Replica { .. } => Ok(()),
-        Replay::Entry(entry) => recovered.restored.on_entry(entry),
-        Replay::Vote { term, vote, .. } => recovered.restored.on_vote(term, vote),
-        Replay::Commit { commit, .. } => {
-            recovered.restored.on_commit(commit);
-            Ok(())
-        }
-        Replay::Snapshot { index, term, .. } => {
-            recovered.snapshot = (index, term);
-            recovered.restored.on_snapshot(index, term);
-            Ok(())
-        }
-    }
-    .map_err(|error| (group, error))
-}
-
-/// Builds a shard from its recovered state and its snapshot.
+/// Builds a shard from its recovered replica.
 fn shard(
     config: &EngineConfig,
     places: &Placements<'_>,
     wal: &Wal,
-    group: GroupId,
     recovered: Recovered,
     now: Time,
-    snapshot: &mut ReadSnapshot<'_>,
-) -> Result<Shard, OpenError> {
-    let Recovered { incarnation, mut restored, snapshot: (index, term) } = recovered;
+    files: &[PageFile],
+) -> Shard {
+    let Recovered { group, incarnation, restored, snapshot, state, pages } = recovered;
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let mut state = State::new(group, &machine, bootstrap_entries(config));
-    if let Err(error) = restored.check() {
-        return Err(OpenError::Contradiction { group, error });
-    }
-    if index > Index::ZERO {
-        let mut source = |each: &mut dyn FnMut(&[u8])| snapshot(group, index, each);
-        let loaded = snapshots::read(&state, &machine, &mut source);
-        if let Ok(Some((configuration, read))) = loaded {
-            restored.on_configuration(configuration);
-            state = read;
-        } else {
-            return Err(OpenError::Snapshot { group, index });
-        }
-    }
-    let at = group.0 as usize;
-    let founds =
-        places.initial.get(at).filter(|_| config.bootstrap_incarnation() == Some(incarnation));
+    let (at, founds) = (group.0 as usize, places.founded(config, group, incarnation));
     let raft = raft_config(config, founds, wal, group, incarnation);
     let raft = Raft::new(raft, restored, now);
     let placement_drivers =
         placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
-    let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, (index, term));
+    let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, snapshot);
+    let files = files.iter().filter(|it| it.group == group);
+    shard.replica.open_pages(now, pages, files.map(|it| (it.page, it.bytes)));
     // `parent` is set if a split created this group and the replica is not yet a member of it. The replica then copies
     // the start of its log from the parent shard's replica on this node. It may do so even if it was created by a
     // `Join` from the group's leader, and not by the split.
     parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
-    Ok(shard)
+    shard
 }
 
 /// Creates an empty replica that is about to join its Raft group.
@@ -259,6 +206,14 @@ pub fn machine_config(
     machine::MachineConfig { cluster, cache_bytes_max, secret }
 }
 
+/// The members of a group before its first entry. Only a replica that `founds` the group knows them.
+fn initial_configuration(config: &EngineConfig, founds: Option<&Replicas>) -> Configuration {
+    founds.map_or(Configuration::UNKNOWN, |replicas| {
+        let voters = config.initial_members.iter().filter(|m| replicas.nodes.contains(&m.node));
+        Configuration::of_voters(voters.map(|m| (m.node, m.incarnation)))
+    })
+}
+
 fn raft_config(
     config: &EngineConfig,
     founds: Option<&Replicas>,
@@ -267,15 +222,11 @@ fn raft_config(
     incarnation: Incarnation,
 ) -> RaftConfig {
     let preferred = founds.is_some_and(|replicas| replicas.preferred == config.node);
-    let initial_members = founds.map_or(Configuration::UNKNOWN, |replicas| {
-        let voters = config.initial_members.iter().filter(|m| replicas.nodes.contains(&m.node));
-        Configuration::of_voters(voters.map(|m| (m.node, m.incarnation)))
-    });
     RaftConfig {
         group,
         node: config.node,
         incarnation,
-        initial_members,
+        initial_members: initial_configuration(config, founds),
         election_timeout_min: config.election_timeout_min,
         election_timeout_max: config.election_timeout_max,
         heartbeat: config.heartbeat,

@@ -1,0 +1,137 @@
+//! Rebuilds an engine's replicas while its WAL is read.
+//!
+//! A committed entry is applied as soon as it is read, and then dropped. So a restart needs memory for the state and
+//! the end of each log, however large the WAL is.
+
+use super::OpenError;
+use crate::engine::{EngineConfig, ReadSnapshot};
+use crate::entry::{Entry, kind};
+use crate::ids::{GroupId, Incarnation, Index, Term};
+use crate::level::Level;
+use crate::machine::MachineConfig;
+use crate::raft::{Configuration, PersistentState, RestoreError};
+use crate::shard::snapshots::{self, Point};
+use crate::shard::state::State;
+use crate::shard::{PageFiles, ReplayedPages};
+use crate::wal::Replay;
+use alloc::vec::Vec;
+
+/// A replica as recovered from the WAL.
+pub(super) struct Recovered {
+    pub group: GroupId,
+    pub incarnation: Incarnation,
+    pub restored: PersistentState,
+    pub snapshot: Point,
+    pub state: State,
+    pub pages: ReplayedPages,
+}
+
+impl Recovered {
+    /// A replica without entries. `members` is the configuration before its first entry.
+    pub fn empty(
+        group: GroupId,
+        incarnation: Incarnation,
+        members: Configuration,
+        state: State,
+    ) -> Recovered {
+        let mut restored = PersistentState::default();
+        restored.on_configuration(members);
+        let (snapshot, pages) = ((Index::ZERO, Term::ZERO), ReplayedPages::default());
+        Recovered { group, incarnation, restored, snapshot, state, pages }
+    }
+
+    fn load(
+        &mut self,
+        (index, term): Point,
+        machine: &MachineConfig,
+        read: &mut ReadSnapshot<'_>,
+    ) -> Result<(), OpenError> {
+        let group = self.group;
+        self.snapshot = (index, term);
+        self.restored.on_snapshot(index, term);
+        let loaded = snapshots::read(&self.state, machine, &mut |each| read(group, index, each));
+        if let Ok(Some((configuration, state))) = loaded {
+            self.restored.on_configuration(configuration);
+            self.state = state;
+        } else {
+            return Err(OpenError::Snapshot { group, index });
+        }
+        Ok(())
+    }
+}
+
+/// The consumer of a WAL's contents.
+pub(super) struct Replayer<'a, 'd> {
+    pub config: &'a EngineConfig,
+    pub machine: MachineConfig,
+    /// Creates a replica without entries.
+    pub empty: &'a dyn Fn(GroupId, Incarnation) -> Recovered,
+    pub snapshot: &'a mut ReadSnapshot<'d>,
+    pub page_files: Option<&'d mut dyn PageFiles>,
+    /// The replicas so far. The WAL reports one after the other, so only the last one is incomplete.
+    pub replicas: Vec<Recovered>,
+    /// The memory that the complete replicas have left for pages of message bodies, in bytes.
+    pub pages_bytes: u64,
+    /// The highest feature level in any snapshot or entry so far.
+    pub level: Level,
+}
+
+impl Replayer<'_, '_> {
+    /// Handles the WAL's next item.
+    pub fn take(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
+        let group = replay.group();
+        if let Replay::Replica { replica, .. } = replay {
+            let used = self.replicas.last().map_or(0, |it| it.pages.memory_bytes());
+            self.pages_bytes = self.pages_bytes.saturating_sub(used);
+            self.replicas.push((self.empty)(group, replica));
+        }
+        let contradiction = |error| OpenError::Contradiction { group, error };
+        let replica = self.replicas.last_mut().filter(|it| it.group == group);
+        let replica = replica.ok_or(RestoreError::NoReplica).map_err(contradiction)?;
+        match replay {
+            Replay::Replica { .. } => {}
+            Replay::Vote { term, vote, .. } => {
+                replica.restored.on_vote(term, vote).map_err(contradiction)?;
+            }
+            Replay::Snapshot { index, term, .. } => {
+                replica.load((index, term), &self.machine, self.snapshot)?;
+                self.level = self.level.max(replica.state.level());
+            }
+            Replay::Commit { commit, .. } => replica.restored.on_commit(commit),
+            Replay::Entry(entry @ Entry { header, payload, .. }) => {
+                if header.kind == kind::LEVEL {
+                    self.level = self.level.max(Level::decode(payload).unwrap_or_default());
+                }
+                // The engine will not open, and cannot apply this entry. Read on only to report the highest level.
+                if self.level > self.config.level_max {
+                    return Ok(());
+                }
+                replica.restored.on_entry(entry).map_err(contradiction)?;
+                if header.index <= replica.restored.commit() {
+                    let kind = self.config.kinds.read(header.kind);
+                    replica.state.apply(header.index, header.time, kind, payload, &mut Vec::new());
+                    replica.restored.on_applied(header.index);
+                    replica.pages.update(
+                        group,
+                        &mut replica.state,
+                        self.pages_bytes,
+                        self.page_files.as_deref_mut(),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas, in the order of their groups.
+    pub fn finish(self) -> Result<Vec<Recovered>, OpenError> {
+        let (level, known) = (self.level, self.config.level_max);
+        if level > known {
+            return Err(OpenError::NewerLevel { level, known });
+        }
+        for &Recovered { group, ref restored, .. } in &self.replicas {
+            restored.check().map_err(|error| OpenError::Contradiction { group, error })?;
+        }
+        Ok(self.replicas)
+    }
+}

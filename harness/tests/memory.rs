@@ -1,0 +1,66 @@
+//! Tests of a node's peak memory.
+
+use crate::common::{servers, three_nodes};
+use client::Client;
+use engine::level::Level;
+use harness::cluster::{Cluster, ClusterConfig};
+use std::time::Duration;
+
+const VALUE_BYTES: usize = 256 << 10;
+/// The number of values that make 200 MiB.
+const VALUES: usize = 800;
+
+fn one_node(test: &str, flags: &[&str]) -> (Cluster, Client) {
+    let flags = flags.iter().map(ToString::to_string).collect();
+    let config = ClusterConfig { nodes: 1, flags, resp: true, ..three_nodes(test) };
+    let cluster = Cluster::start(config).expect("a node starts");
+    cluster.wait_level(Level::NEWEST.0).expect("it reaches the newest level");
+    let client = Client::connect(servers(&cluster)).expect("it answers");
+    (cluster, client)
+}
+
+fn value(number: usize) -> Vec<u8> {
+    number.to_le_bytes().repeat(VALUE_BYTES / size_of::<usize>())
+}
+
+/// A process's resident anonymous memory, in MiB. Mapped WAL segments do not count, because the kernel can evict them.
+fn anonymous_mib(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has memory");
+    kib.trim_end_matches("kB").trim().parse::<u64>().expect("it is a number") >> 10
+}
+
+/// A process's highest memory use while `work` runs, in MiB.
+fn peak_mib(pid: u32, work: impl FnOnce() + Send) -> u64 {
+    std::thread::scope(|scope| {
+        let (work, mut peak) = (scope.spawn(work), 0);
+        while !work.is_finished() {
+            peak = peak.max(anonymous_mib(pid));
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        peak.max(anonymous_mib(pid))
+    })
+}
+
+#[test]
+fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
+    let (mut cluster, client) = one_node("memory-restart", &["--queue-memory", "32MiB"]);
+    let jobs = client.queue("jobs");
+    let take = |number| {
+        let message = jobs
+            .pop(Duration::from_secs(60), Duration::ZERO)
+            .wait()
+            .unwrap()
+            .expect("no message is lost");
+        assert!(message.payload == value(number), "message {number} is intact");
+        message.ack().wait().unwrap();
+    };
+    (0..VALUES).for_each(|number| _ = jobs.push(value(number)).wait().unwrap());
+    // The replay rebuilds these messages too, although their files are gone.
+    (0..VALUES / 2).for_each(take);
+    cluster.kill(1).unwrap();
+    cluster.spawn(1, &[]).unwrap();
+    let peak = peak_mib(cluster.pid(1).unwrap(), || _ = cluster.wait_ready(1).unwrap());
+    assert!(peak < 100, "replaying 200 MiB took {peak} MiB");
+    (VALUES / 2..VALUES).for_each(take);
+}
