@@ -3,16 +3,13 @@
 //!
 //! # How it works
 //!
-//! [`start`] creates two threads. The task thread runs the tasks, and the blocking thread runs the calls passed to
-//! [`unblock`], in order. `async-io` adds one more thread and 3 descriptors to the process. None of these threads is
-//! pinned: each inherits the CPUs of the thread that creates it.
+//! [`start`] creates the thread that runs the tasks. `async-io` adds one more thread and 3 descriptors to the process.
+//! Neither thread is pinned: each inherits the CPUs of the thread that creates it.
 //!
 //! # Invariants
 //!
 //! - Dropping a [`Task`] cancels it, unless it was detached.
-//! - A panic in a task or in a blocking call makes the task thread panic.
-//! - A blocking call that hangs delays only later blocking calls. The task thread keeps serving tasks, timers and
-//!   sockets.
+//! - A panic in a task makes the task thread panic.
 //! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can block or spawn while
 //!   the task thread exits.
 
@@ -28,7 +25,6 @@ use std::cell::OnceCell;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::sync::mpsc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
@@ -48,15 +44,11 @@ pub fn start<F>(
 where
     F: Future<Output: Send> + 'static,
 {
-    // Start the thread for blocking calls now, so that a later call cannot fail because no thread can be created.
-    let (calls, waiting) = mpsc::channel::<Call>();
-    let run_calls = move || waiting.into_iter().for_each(|call| call());
-    Builder::new().name("tercet-blocking".into()).spawn(run_calls)?;
     Builder::new().name(name.into()).spawn(move || {
         let (panics, panicked) = async_channel::bounded(1);
         let tasks = ManuallyDrop::new(LocalExecutor::new());
         CURRENT.with(|current| {
-            let executor = current.get_or_init(|| Executor { tasks, calls, panics });
+            let executor = current.get_or_init(|| Executor { tasks, panics });
             // Spawn `main` as a task so that it is scheduled fairly. `LocalExecutor::run` polls the future that is
             // passed to it only once per 200 polls of its tasks.
             async_io::block_on(executor.tasks.run(spawn(main()).or(resume_first(panicked))))
@@ -85,19 +77,6 @@ pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     })
 }
 
-/// Runs a blocking call on the executor's second thread. Dropping the future does not cancel a call that was queued.
-///
-/// # Panics
-/// On a thread that [`start`] did not create, or if a blocking call panics.
-pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-    let (reply, replied) = async_channel::bounded(1);
-    let call = Box::new(move || drop(reply.try_send(call())));
-    // Ignore a send error. If the thread for blocking calls has died, the call and its `reply` sender are dropped, so
-    // the `expect` below panics.
-    with_current(|executor| drop(executor.calls.send(call)));
-    replied.recv().await.expect("no blocking call panics")
-}
-
 /// Waits for `duration` without blocking the thread.
 pub async fn sleep(duration: Duration) {
     Timer::after(duration).await;
@@ -113,13 +92,10 @@ pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> 
     async { Some(future.await) }.or(expired).await
 }
 
-type Call = Box<dyn FnOnce() + Send>;
 type Panic = Box<dyn Any + Send>;
 
 struct Executor {
     tasks: ManuallyDrop<LocalExecutor<'static>>,
-    /// The queue of blocking calls. It needs no size limit, because each caller waits for its call to finish.
-    calls: mpsc::Sender<Call>,
     panics: Sender<Panic>,
 }
 
@@ -165,23 +141,6 @@ mod tests {
             sleep(LONG).await;
         });
         assert_eq!(thread.unwrap().join().unwrap_err().downcast_ref(), Some(&"planted"));
-    }
-
-    #[test]
-    fn a_panic_in_a_blocking_call_ends_the_thread() {
-        assert!(start("test", || unblock(|| panic!("planted"))).unwrap().join().is_err());
-    }
-
-    #[test]
-    fn a_blocking_call_that_hangs_delays_neither_tasks_nor_the_end() {
-        let (release, released) = mpsc::channel::<()>();
-        let thread = start("test", || async {
-            let hung = spawn(unblock(move || released.recv()));
-            assert_eq!(timeout(LONG, spawn(sleep(SHORT))).await, Some(()));
-            assert_eq!(timeout(SHORT, hung).await, None);
-        });
-        thread.unwrap().join().unwrap();
-        release.send(()).expect("the call still waits");
     }
 
     #[test]

@@ -322,6 +322,15 @@ impl Writing {
             .sync_all()
     }
 
+    /// Removes the incomplete file.
+    ///
+    /// # Errors
+    /// Any error from the operating system.
+    pub fn abandon(self) -> io::Result<()> {
+        fs::remove_file(&self.new)?;
+        free_in_steps(self.file.file)
+    }
+
     fn header(&self) -> [u8; HEADER_BYTES] {
         let mut head = [0; HEADER_BYTES];
         head[..8].copy_from_slice(MAGIC);

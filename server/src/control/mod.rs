@@ -3,8 +3,8 @@
 //! # How it works
 //!
 //! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the mailbox that the engines
-//! fill, and then waits on the mailbox's wake-up descriptor. Other tasks queue snapshot writes, and answer probes and
-//! the console from the start of the process. Blocking work has its own threads: one writes snapshots, one creates WAL
+//! fill, and then waits on the mailbox's wake-up descriptor. Other tasks answer probes and
+//! the console from the start of the process. Blocking work has its own threads: some write snapshots, one creates WAL
 //! segments (64 MiB of zeros each), one writes the manifest, two handle pages of messages, and one exports spans. A
 //! graceful shutdown first transfers the leadership of every shard.
 //!
@@ -18,6 +18,7 @@
 mod headroom;
 mod pages;
 mod queries;
+mod snapshots;
 mod systemd;
 mod timings;
 mod writers;
@@ -42,6 +43,7 @@ use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::storage::data_dir::{DataDir, Manifest};
 use pages::Pagers;
 use queries::Queries;
+use snapshots::{Job, SnapshotWriters};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -52,7 +54,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
-use writers::{Job, Writers};
+use writers::Writers;
 
 /// The minimum interval between warnings that a peer's round-trip time is too long.
 const ROUND_TRIP_WARN_EVERY: Duration = Duration::from_secs(60);
@@ -208,7 +210,8 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(&writers.data_dir, &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
+    let snapshots = SnapshotWriters::start(dir.path(), &cores, state.facts.threads)
+        .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     http::spawn(await_policy(Rc::clone(&state)));
@@ -224,12 +227,9 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         while let Some(message) = inbox.take() {
             match message {
                 ToControl::MakeSegment { engine, slot } => deliver(&segments, (engine, slot)).await,
-                ToControl::SaveSnapshot { engine, part } => {
-                    // If `jobs` is full, this loop waits and stops draining the mailbox. That slows the engines down.
-                    let _ = jobs.send(Job::Save { engine, part }).await;
-                }
+                ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
                 ToControl::DropSnapshot { engine, group, index } => {
-                    let _ = jobs.send(Job::Drop { engine, group, index }).await;
+                    snapshots.send(engine, Job::Drop(group, index));
                 }
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => state.on_note(engine, note, &mut leaders),
@@ -255,7 +255,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 
     cores.stop();
     observer.await;
-    snapshots.cancel().await;
+    snapshots.join();
     drop((segments, manifests));
     // Each writer exits after its current file. Ignore join errors: the panic hook has already reported any panic.
     let _ = maker.join();

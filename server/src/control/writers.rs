@@ -1,30 +1,21 @@
-//! The background writers of WAL segments, snapshots and the manifest.
+//! The background writers of WAL segments and the manifest.
 
-use super::{Cores, FULL_RETRY, State};
+use super::{Cores, FULL_RETRY};
 use crossbeam::channel::{Receiver, Select, Sender};
-use engine::effects::SnapshotPart;
-use engine::ids::{GroupId, Index};
 use node::fatal::Fatal;
-use node::io::executor::{self, Task, unblock};
 use node::mailbox::ToCore;
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::files;
-use node::storage::snapshots::{self, Writing};
 use node::storage::wal::segments::Pace;
 use node::storage::wal::{self, Writer, segments};
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 /// The capacity of the queue of segments to create.
 const SEGMENTS_WAITING_MAX: usize = 256;
-/// The capacity of the queue of snapshot jobs.
-const JOBS_WAITING_MAX: usize = 256;
-
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
@@ -33,14 +24,6 @@ pub type Slot = (u32, u32);
 
 /// The cluster's membership, as a snapshot of the meta shard's state.
 pub type Nodes = Arc<[u8]>;
-
-/// A snapshot to write or to remove.
-pub enum Job {
-    /// Write one part of a snapshot.
-    Save { engine: u32, part: SnapshotPart },
-    /// Remove a snapshot.
-    Drop { engine: u32, group: GroupId, index: Index },
-}
 
 /// The settings of the background writers.
 #[derive(Clone)]
@@ -97,44 +80,6 @@ impl Writers {
         select.recv(wanted);
         slot + 1 >= self.segments_max || select.try_ready().is_ok()
     }
-
-    /// Starts the task that writes and removes snapshots, in the order of the jobs.
-    pub fn start_snapshots(&self, state: Rc<State>) -> (async_channel::Sender<Job>, Task<()>) {
-        let (sender, receiver) = async_channel::bounded(JOBS_WAITING_MAX);
-        let writers = self.clone();
-        let task = executor::spawn(async move { writers.write_snapshots(receiver, &state).await });
-        (sender, task)
-    }
-
-    async fn write_snapshots(&self, jobs: async_channel::Receiver<Job>, state: &State) {
-        let mut unfinished = BTreeMap::new();
-        while let Ok(job) = jobs.recv().await {
-            match job {
-                Job::Save { engine, part } => {
-                    let dir = segments::engine_dir(&self.data_dir, engine);
-                    let (group, index, last) = (part.group, part.index, part.last);
-                    let bytes = part.bytes.len() as u64;
-                    let (file, into) = (unfinished.remove(&(engine, group)), dir.clone());
-                    match unblock(move || write_part(file, &into, &part)).await {
-                        Ok(file) => unfinished.extend(file.map(|file| ((engine, group), file))),
-                        Err(e) => return state.cores.fail(engine, cannot_save(&dir, group, &e)),
-                    }
-                    state.cores.wrote(engine, bytes);
-                    if last {
-                        let saved = ToCore::SnapshotSaved { engine, group, index };
-                        state.send_to_engine(engine, saved).await;
-                    }
-                }
-                Job::Drop { engine, group, index } => {
-                    let dir = segments::engine_dir(&self.data_dir, engine);
-                    if let Err(e) = unblock(move || snapshots::remove(&dir, group, index)).await {
-                        // Only log a failed removal: the leftover file just wastes space until the next start.
-                        tracing::warn!(%group, shard = %group.label(), %index, engine, "cannot remove a snapshot: {e}");
-                    }
-                }
-            }
-        }
-    }
 }
 
 /// Starts the thread that writes membership updates to the manifest. The thread ends when the returned sender is
@@ -158,35 +103,11 @@ pub fn start_manifest(
     Ok((sender, thread))
 }
 
-/// Writes one part of a snapshot, and returns the open file if more parts follow. The first part creates the file, and
-/// the last one finishes it.
-fn write_part(
-    file: Option<Writing>,
-    engine_dir: &Path,
-    part: &SnapshotPart,
-) -> io::Result<Option<Writing>> {
-    let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
-    let mut file = match part.offset {
-        0 => files::retry_for_descriptor("a snapshot", begin)?,
-        _ => file.expect("a snapshot's first part comes first"),
-    };
-    file.add(&part.bytes)?;
-    if part.last { file.finish().map(|()| None) } else { Ok(Some(file)) }
-}
-
 fn manifest_error(data_dir: &Path, e: &io::Error) -> Fatal {
     let text = format!("the MANIFEST in {}: {e}", data_dir.display());
     match e.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
         _ => Fatal::ManifestWrite(text),
-    }
-}
-
-fn cannot_save(engine_dir: &Path, group: GroupId, e: &io::Error) -> Fatal {
-    let text = format!("the snapshot of {} in {}: {e}", group.shard_name(), engine_dir.display());
-    match e.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
-        _ => Fatal::SnapshotWrite(text),
     }
 }
 

@@ -1,0 +1,138 @@
+//! The threads that write and remove snapshot files. Each data thread has its own, so none waits for another's files.
+
+use super::{Cores, FULL_RETRY};
+use crossbeam::channel::Sender;
+use engine::effects::SnapshotPart;
+use engine::ids::{GroupId, Index};
+use node::fatal::Fatal;
+use node::mailbox::ToCore;
+use node::storage::files;
+use node::storage::snapshots::{self, Writing};
+use node::storage::wal::segments;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::JoinHandle;
+
+/// A snapshot to write or to remove.
+pub enum Job {
+    /// Write one part of a snapshot.
+    Save(SnapshotPart),
+    /// Remove a snapshot, which may be incomplete.
+    Drop(GroupId, Index),
+}
+
+/// The handle of the writer threads.
+pub struct SnapshotWriters {
+    cores: Cores,
+    /// Each thread's jobs, with their engines. The queues need no limit, because a data thread stops making snapshots
+    /// while too many of its bytes are unwritten.
+    queues: Vec<Sender<(u32, Job)>>,
+    threads: Vec<JoinHandle<()>>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl SnapshotWriters {
+    pub fn start(data_dir: &Path, cores: &Cores, count: u32) -> io::Result<SnapshotWriters> {
+        let (mut queues, mut threads, is_stopping) = (Vec::new(), Vec::new(), Arc::default());
+        for _ in 0..count {
+            let (queue, jobs) = crossbeam::channel::unbounded();
+            let writer = Writer {
+                data_dir: data_dir.to_owned(),
+                cores: cores.clone(),
+                is_stopping: Arc::clone(&is_stopping),
+                unfinished: BTreeMap::new(),
+            };
+            let thread = std::thread::Builder::new().name("tercet-snapshot".into());
+            threads.push(thread.spawn(move || writer.run(jobs))?);
+            queues.push(queue);
+        }
+        Ok(SnapshotWriters { cores: cores.clone(), queues, threads, is_stopping })
+    }
+
+    /// Queues a job. An engine's jobs run in order.
+    pub fn send(&self, engine: u32, job: Job) {
+        if let Some(plane) = self.cores.0.upgrade() {
+            // A writer ends early only after a fatal error, which it has reported.
+            let _ = self.queues[plane.thread_of(engine)].send((engine, job));
+        }
+    }
+
+    /// Waits for the jobs in progress, and drops the others. The next start removes the files that this leaves.
+    pub fn join(self) {
+        self.is_stopping.store(true, Relaxed);
+        drop(self.queues);
+        // The panic hook has already reported any panic.
+        self.threads.into_iter().for_each(|thread| _ = thread.join());
+    }
+}
+
+struct Writer {
+    data_dir: PathBuf,
+    cores: Cores,
+    is_stopping: Arc<AtomicBool>,
+    /// The files whose last part has not arrived.
+    unfinished: BTreeMap<(GroupId, Index), Writing>,
+}
+
+impl Writer {
+    fn run(mut self, jobs: impl IntoIterator<Item = (u32, Job)>) {
+        for (engine, job) in jobs {
+            let dir = segments::engine_dir(&self.data_dir, engine);
+            match job {
+                _ if self.is_stopping.load(Relaxed) => return,
+                Job::Save(part) => match self.write(&dir, &part) {
+                    Ok(()) => self.report(engine, &part),
+                    Err(e) => return self.cores.fail(engine, cannot_save(&dir, part.group, &e)),
+                },
+                Job::Drop(group, index) => {
+                    let removed = match self.unfinished.remove(&(group, index)) {
+                        Some(file) => file.abandon(),
+                        None => snapshots::remove(&dir, group, index),
+                    };
+                    if let Err(e) = removed {
+                        // Only log a failed removal: the leftover file just wastes space until the next start.
+                        tracing::warn!(%group, shard = %group.label(), %index, engine, "cannot remove a snapshot: {e}");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes one part of a snapshot. The first part creates the file, and the last one finishes it.
+    fn write(&mut self, engine_dir: &Path, part: &SnapshotPart) -> io::Result<()> {
+        let name = (part.group, part.index);
+        let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
+        let mut file = match part.offset {
+            0 => files::retry_for_descriptor("a snapshot", begin)?,
+            _ => self.unfinished.remove(&name).expect("a snapshot's first part comes first"),
+        };
+        file.add(&part.bytes)?;
+        if part.last {
+            return file.finish();
+        }
+        self.unfinished.insert(name, file);
+        Ok(())
+    }
+
+    fn report(&self, engine: u32, part: &SnapshotPart) {
+        self.cores.wrote(engine, part.bytes.len() as u64);
+        let saved = || ToCore::SnapshotSaved { engine, group: part.group, index: part.index };
+        while part.last
+            && self.cores.try_send(engine, saved()).is_err()
+            && !self.is_stopping.load(Relaxed)
+        {
+            std::thread::sleep(FULL_RETRY);
+        }
+    }
+}
+
+fn cannot_save(engine_dir: &Path, group: GroupId, e: &io::Error) -> Fatal {
+    let text = format!("the snapshot of {} in {}: {e}", group.shard_name(), engine_dir.display());
+    match e.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
+        _ => Fatal::SnapshotWrite(text),
+    }
+}
