@@ -36,7 +36,7 @@ pub struct Effects {
     pub segments: Vec<u32>,
     /// Snapshot parts to write to disk, in order. Report `Input::SnapshotSaved` once a whole snapshot is written and synced.
     pub saves: Vec<SnapshotPart>,
-    /// Obsolete snapshots to delete.
+    /// Obsolete snapshots to delete. One that was abandoned lacks its last part.
     pub drops: Vec<(GroupId, Index)>,
     /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,

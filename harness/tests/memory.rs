@@ -1,9 +1,10 @@
 //! Tests of a node's peak memory.
 
-use crate::common::{servers, three_nodes};
+use crate::common::{program, servers, three_nodes};
 use client::Client;
 use engine::level::Level;
 use harness::cluster::{Cluster, ClusterConfig};
+use std::process::Command;
 use std::time::Duration;
 
 const VALUE_BYTES: usize = 256 << 10;
@@ -63,4 +64,19 @@ fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
     let peak = peak_mib(cluster.pid(1).unwrap(), || _ = cluster.wait_ready(1).unwrap());
     assert!(peak < 100, "replaying 200 MiB took {peak} MiB");
     (VALUES / 2..VALUES).for_each(take);
+}
+
+#[test]
+fn a_split_takes_little_more_than_one_copy_of_the_shard() {
+    let (cluster, client) = one_node("memory-split", &["--cache-size", "1GiB"]);
+    let (cache, pid) = (client.cache(), cluster.pid(1).unwrap());
+    (0..VALUES).for_each(|number| _ = cache.put(number.to_string(), value(number)).wait().unwrap());
+    let (before, mut split) = (anonymous_mib(pid), Command::new(program("tercet")));
+    split.args(["--servers", &servers(&cluster)[0], "cluster", "split", "--shards", "2"]);
+    let peak = peak_mib(pid, || assert!(split.status().unwrap().success()));
+    assert!(peak - before <= before * 5 / 4, "the split took {peak} MiB, from {before} MiB");
+    for number in 0..VALUES {
+        let entry = cache.get(number.to_string()).wait().unwrap().expect("no key is lost");
+        assert!(entry.value == value(number), "key {number} is intact");
+    }
 }

@@ -77,7 +77,7 @@ impl Survey {
 
 impl Findings {
     /// Checks that a split can start. A split copies one shard at a time, so each of a shard's nodes needs room for one
-    /// copy of that shard.
+    /// copy of that shard, and a quarter more memory for the log and the snapshot pieces in transit.
     pub(super) fn check_split(&self, meta: &Meta) -> Result<(), Refusal> {
         self.check_complete(meta)?;
         if let Some(moving) = self.shards.values().find(|usage| usage.is_moving != 0) {
@@ -89,7 +89,8 @@ impl Findings {
         }
         let shards = meta.placement().into_iter().flat_map(|groups| &groups[1..]);
         for (replicas, usage) in shards.zip(self.shards.values()) {
-            let needs = Headroom { memory_bytes: usage.memory_bytes, disk_bytes: usage.disk_bytes };
+            let memory_bytes = usage.memory_bytes.saturating_add(usage.memory_bytes / 4);
+            let needs = Headroom { memory_bytes, disk_bytes: usage.disk_bytes };
             for node in &replicas.nodes {
                 self.check_room(*node, needs, &format!("to split shard {}", usage.shard))?;
             }

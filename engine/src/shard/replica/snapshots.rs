@@ -14,8 +14,8 @@
 //!
 //! - A snapshot captures the applied state as of the snapshot's start. It is passed to the disk piece by piece while it
 //!   is made. A snapshot for followers stays in memory until none of them needs it.
-//! - A snapshot received from the leader is decoded into a second state machine, and written to disk piece by piece.
-//!   The new state machine then replaces the old one, which is also freed in slices.
+//! - A snapshot received from the leader is decoded into a second state machine. Each piece goes to the disk, and leaves
+//!   memory, once it is decoded. The new state machine then replaces the old one, which is also freed in slices.
 //!
 //! One snapshot is made at a time. Followers that need another one meanwhile are served next, before a
 //! [backup](super::backup) or the new shard of a split. A request to compact the log (`make_snapshot`) is not queued,
@@ -91,9 +91,6 @@ struct Making {
 
 struct Saving {
     point: Point,
-    /// The pieces not yet passed to the disk. The first of them starts at `offset`.
-    unsent: VecDeque<Vec<u8>>,
-    offset: u64,
     /// For a snapshot received from the leader: the members and state to install once the snapshot is on disk.
     installs: Option<(Configuration, State)>,
     /// True once the snapshot file is on disk, and only the queue pages that it refers to remain to be saved.
@@ -125,7 +122,10 @@ struct Installing {
     restoring: Restoring,
     /// The pieces that have not been fed to the restore yet.
     unread: VecDeque<Vec<u8>>,
-    read: Vec<Vec<u8>>,
+    /// The piece that was fed last. It is held back, so that the file is completed only if the state is usable.
+    read: Vec<u8>,
+    /// The size of the earlier pieces, which have been passed to the disk, in bytes.
+    saved: u64,
 }
 
 impl Snapshots {
@@ -167,12 +167,11 @@ impl Snapshots {
         self.recording.is_some()
     }
 
-    /// True if a snapshot is being made, restored, written or freed, all of which happen in slices.
+    /// True if a snapshot is being made, restored or freed, all of which happen in slices.
     pub fn has_work(&self) -> bool {
         let (making, installing) = (self.making.is_some(), self.installing.is_some());
-        let unsent = self.saving.as_ref().is_some_and(|saving| !saving.unsent.is_empty());
         let discarded = !self.replaced.is_empty() || !self.discarded.is_empty();
-        making || self.wanted || installing || unsent || discarded
+        making || self.wanted || installing || discarded
     }
 
     /// Frees the in-memory snapshots that Raft no longer uses. `offered` is the snapshot that Raft is offering to
@@ -259,19 +258,22 @@ impl OutgoingSnapshot {
     }
 
     /// Returns the bytes from `offset` to the end of the piece that contains it, or `None` if `offset` is past the end
-    /// of the snapshot.
+    /// of the snapshot or that piece was freed.
     pub(in crate::shard) fn piece_at(&self, offset: u64) -> Option<&[u8]> {
         let offset = usize::try_from(offset).ok()?;
-        let size = self.pieces[0].len();
-        self.pieces.get(offset / size)?.get(offset % size..).filter(|bytes| !bytes.is_empty())
+        self.pieces.get(offset / PIECE)?.get(offset % PIECE..).filter(|bytes| !bytes.is_empty())
+    }
+
+    /// Frees the pieces before the one that contains `offset`.
+    pub(in crate::shard) fn free_before(&mut self, offset: u64) {
+        let before = self.pieces.iter_mut().take((offset / PIECE as u64) as usize);
+        before.rev().take_while(|piece| !piece.is_empty()).for_each(|piece| *piece = Vec::new());
     }
 
     /// Returns the snapshot's bytes in `range`.
     fn read(&self, range: core::ops::Range<usize>) -> Cow<'_, [u8]> {
         assert!(range.end as u64 <= self.total, "a piece lies in its snapshot");
-        let size = self.pieces[0].len();
-        let at = range.start / size;
-        let from = range.start % size;
+        let (at, from) = (range.start / PIECE, range.start % PIECE);
         let end = from + range.len();
         if let Some(bytes) = self.pieces[at].get(from..end) {
             return Cow::Borrowed(bytes);
@@ -301,7 +303,7 @@ impl Replica {
             || self.checks.is_running()
     }
 
-    /// Does a bounded amount of the replica's background work: checking the state's hash, or making, installing, saving
+    /// Does a bounded amount of the replica's background work: checking the state's hash, or making, installing
     /// or freeing a snapshot.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
         if self.checks.is_running() {
@@ -319,7 +321,7 @@ impl Replica {
             self.snapshots.make(Goal::Seed);
         } else if self.snapshots.installing.is_some() {
             self.continue_restoring(step, slice);
-        } else if !self.continue_saving(step) {
+        } else {
             self.snapshots.free(slice);
         }
     }
@@ -400,11 +402,9 @@ impl Replica {
     fn made(&mut self, step: &mut Step<'_>, point: Point, bytes: u64) {
         let (index, _) = point;
         step.effects.notes.push(Note::SnapshotMade { group: self.group, index, bytes });
-        let unsent = VecDeque::new();
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
         assert!(bytes > 0, "a snapshot has bytes");
-        self.snapshots.saving =
-            Some(Saving { point, unsent, offset: 0, installs: None, is_written: false });
+        self.snapshots.saving = Some(Saving { point, installs: None, is_written: false });
     }
 
     fn save(&self, step: &mut Step<'_>, point: Point, offset: u64, bytes: Vec<u8>, last: bool) {
@@ -624,67 +624,56 @@ impl Replica {
             restoring: self.state.restore_begin(&self.machine),
             unread: incoming.pieces.into(),
             read: Vec::new(),
+            saved: 0,
         });
     }
 
     fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
         let restored = installing.restoring.slice(slice);
-        if restored == Ok(Restored::NeedsInput)
+        // Feed a complete state too: the checksum that follows it may lie in a further piece.
+        if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
             && let Some(piece) = installing.unread.pop_front()
         {
             // Skip the Raft configuration at the start of the first piece, which is already decoded.
             let split = Configuration::split(&piece).filter(|_| installing.read.is_empty());
             installing.restoring.feed(split.map_or(&piece[..], |(_, state)| state));
-            installing.read.push(piece);
+            let (previous, offset) =
+                (core::mem::replace(&mut installing.read, piece), installing.saved);
+            installing.saved += previous.len() as u64;
+            if !previous.is_empty() {
+                self.save(step, installing.point, offset, previous, false);
+            }
             self.snapshots.installing = Some(installing);
         } else if restored == Ok(Restored::More) {
             self.snapshots.installing = Some(installing);
         } else {
-            let Installing { point, configuration, restoring, read, .. } = installing;
-            match restoring.finish() {
-                Ok(state) if state.level() <= self.raft.level_max() => {
-                    self.restored(step, point, (configuration, state), read)
-                }
-                unfit => {
-                    self.snapshots.discarded.extend(read);
-                    self.snapshots.replaced.extend(unfit);
-                    self.raft.on_snapshot_refused(); // Its version or level is unsupported.
-                }
-            }
+            self.finish_restoring(step, installing);
         }
     }
 
-    /// Starts saving the leader's snapshot after it was restored in memory. The restored state replaces the current one
-    /// once the snapshot is on disk.
-    fn restored(
-        &mut self,
-        step: &mut Step<'_>,
-        point: Point,
-        installs: (Configuration, State),
-        pieces: Vec<Vec<u8>>,
-    ) {
+    /// Completes the file of the leader's snapshot. The restored state replaces the current one once that is on disk.
+    fn finish_restoring(&mut self, step: &mut Step<'_>, installing: Installing) {
+        let Installing { point, configuration, restoring, unread, read, saved } = installing;
+        let (group, index, bytes) = (self.group, point.0, saved + read.len() as u64);
+        let state = match restoring.finish() {
+            Ok(state) if state.level() <= self.raft.level_max() => state,
+            unfit => {
+                step.effects.drops.extend((saved > 0).then_some((group, index)));
+                self.snapshots.discarded.extend(unread);
+                self.snapshots.replaced.extend(unfit);
+                return self.raft.on_snapshot_refused(); // Its version or level is unsupported.
+            }
+        };
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        let (group, index) = (self.group, point.0);
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes });
-        if let Some(bodies) = installs.1.bodies() {
+        if let Some(bodies) = state.bodies() {
             self.pages.reconcile(bodies, step.now);
             self.pages.save_below(bodies.open_page());
         }
-        let (unsent, installs) = (pieces.into(), Some(installs));
-        self.snapshots.saving =
-            Some(Saving { point, unsent, offset: 0, installs, is_written: false });
-    }
-
-    /// Queues the next piece of the leader's snapshot to be written to disk. Returns false if no piece is left.
-    fn continue_saving(&mut self, step: &mut Step<'_>) -> bool {
-        let Some(saving) = &mut self.snapshots.saving else { return false };
-        let Some(piece) = saving.unsent.pop_front() else { return false };
-        let (point, offset, last) = (saving.point, saving.offset, saving.unsent.is_empty());
-        saving.offset += piece.len() as u64;
-        self.save(step, point, offset, piece, last);
-        true
+        self.save(step, point, saved, read, true);
+        let installs = Some((configuration, state));
+        self.snapshots.saving = Some(Saving { point, installs, is_written: false });
     }
 
     /// Encodes a peer message as a frame. Log entries and snapshot pieces are copied directly from the log or the

@@ -319,8 +319,9 @@ impl Disk {
     }
 
     pub fn drop_snapshot(&mut self, group: GroupId, index: Index) {
-        let dropped = self.snapshots.remove(&(group, index));
-        assert!(dropped.is_some(), "a snapshot is dropped once, and after it was saved");
+        let name = &(group, index);
+        let dropped = self.saving.remove(name).or_else(|| self.snapshots.remove(name));
+        assert!(dropped.is_some(), "a snapshot is dropped once, and after it was begun");
     }
 
     /// Injects one of the following corruptions at random. Returns false if the disk has no data yet.

@@ -165,6 +165,14 @@ impl Cluster {
         self.start(node);
     }
 
+    /// Deletes all replicas of a group.
+    pub fn remove_replicas(&mut self, group: GroupId) {
+        for Running { engine, effects, .. } in self.running.values_mut() {
+            let Some(at) = engine.position_of(group) else { continue };
+            engine.remove_replica(group, engine.shards[at].raft().incarnation(), effects);
+        }
+    }
+
     /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of an older client.
     pub fn reconnect_without_following(&mut self) {
         let old = self.conn;

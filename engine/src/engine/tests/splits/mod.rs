@@ -60,8 +60,9 @@ const MOMENTS: [Moment; 10] = [
     ("a child installs its seed", |it| it.replicas(CHILD).any(|it| it.1.raft().is_installing())),
     ("a child follows", |it| it.replicas(CHILD).any(|it| it.1.raft().durable() > Index::ZERO)),
     ("the cut is proposed", |it| {
-        let log = it.leader(PARENT).unwrap().raft().log();
-        log.entry(log.last_index()).is_some_and(|it| it.header.kind == entry::kind::SPLIT)
+        let raft = it.leader(PARENT).unwrap().raft();
+        let mut unapplied = (raft.applied().0 + 1..).map_while(|at| raft.log().entry(Index(at)));
+        unapplied.any(|it| it.header.kind == entry::kind::SPLIT)
     }),
     ("the parent is frozen", |it| is_in(it, PARENT, Phase::Frozen)),
     ("a child is a member", |it| it.replicas(CHILD).any(|it| !it.1.is_forming())),
@@ -241,4 +242,16 @@ fn a_session_from_before_a_split_is_confirmed_only_to_a_client_that_follows_spli
     assert!(is_confirmed(&mut load.cluster));
     load.cluster.reconnect_without_following();
     assert!(!is_confirmed(&mut load.cluster));
+}
+
+#[test]
+fn a_child_that_starts_over_gets_the_pieces_that_its_parent_had_freed() {
+    let mut load = Load::new(Cluster::new(1, 1, 1));
+    (0..100).for_each(|number| load.put(&name("filler", number), 20_000));
+    load.split(2);
+    let has_half = |it: &Cluster| it.replicas(CHILD).any(|it| it.1.raft().received() > 1 << 20);
+    load.until("the child has half of its seed", has_half);
+    load.cluster.remove_replicas(CHILD);
+    load.until("the child has lost its pieces", |it| !has_half(it));
+    load.finish(2);
 }

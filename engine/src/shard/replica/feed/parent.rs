@@ -75,6 +75,12 @@ impl Feeder {
     }
 }
 
+/// The offset in `seed` of the piece that the child needs next.
+fn next_offset(seed: &OutgoingSnapshot, ask: &FeedAsk) -> u64 {
+    let has_begun = Index(ask.seed) == seed.point().0 && ask.received < seed.total();
+    if has_begun { ask.received } else { 0 }
+}
+
 impl Replica {
     /// Starts or continues copying data to the child shard. Called while the meta shard's state says that `range` is to
     /// be split.
@@ -183,7 +189,10 @@ impl Replica {
         feeder.follows_since = follows.then(|| feeder.follows_since.unwrap_or(step.now));
         match &feeder.seed {
             _ if follows || ask.accepts != ACCEPTS_ALL => self.set_seed(Seed::None),
-            Seed::Made(seed) if continues(seed.point().0) => {}
+            // A child that starts over needs a new seed, because the pieces that it had received were freed.
+            Seed::Made(seed)
+                if continues(seed.point().0) && seed.piece_at(next_offset(seed, ask)).is_some() => {
+            }
             Seed::Making(_) if self.snapshots.is_seeding() => {}
             _ => self.set_seed(Seed::Due),
         }
@@ -204,10 +213,11 @@ impl Replica {
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
-        } else if let Seed::Made(seed) = &feeder.seed {
+        } else if let Seed::Made(seed) = &mut feeder.seed {
             assert!(!follows && ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
             let ((Index(index), Term(term)), total) = (seed.point(), seed.total());
-            let offset = if ask.seed == index && ask.received < total { ask.received } else { 0 };
+            let offset = next_offset(seed, ask);
+            seed.free_before(offset);
             let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
             let piece = FeedPiece { index, term, offset, total, leads, bytes };
             envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
