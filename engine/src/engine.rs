@@ -12,6 +12,7 @@ mod levels;
 mod nodes;
 mod open;
 mod outages;
+mod pacing;
 mod envelopes;
 mod policy;
 mod notifications;
@@ -23,7 +24,7 @@ mod splits;
 #[cfg(test)]
 mod tests;
 
-use crate::effects::{Effects, Note, PageJob};
+use crate::effects::{Effects, PageJob};
 use crate::entry;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
 use crate::level::{Kinds, Level};
@@ -39,12 +40,13 @@ use crate::shard::{Shard, Shared, Step};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
+use crate::wal::Torn;
 use crate::wal::high_water_mark::{Copies, HighWaterMark};
-use crate::wal::{Pin, Torn};
 use access::Greeting;
 use alloc::vec::Vec;
 use groups::KnownGroup;
 use open::Placements;
+use pacing::Pacing;
 
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
@@ -59,14 +61,6 @@ use shards::Shards;
 use wire::Header;
 use wire::layout::Layout;
 use wire::peer::{Join, Vote};
-
-/// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
-const MARK_AFTER: Duration = Duration::from_millis(200);
-/// The minimum time between writes to a full WAL, unless they free space. Each write takes at least a page, so frequent
-/// session renewals could otherwise use space as fast as snapshots free it, and leave none for clients.
-const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
-/// The maximum number of snapshots that one engine writes concurrently.
-const SNAPSHOTS_MAX: usize = 4;
 
 /// An engine's startup settings, which do not change while it runs.
 #[derive(Clone, Debug)]
@@ -222,15 +216,8 @@ pub struct Engine {
     notifications: Notifications,
     survey: Survey,
     liveness: Liveness,
-    /// Records that a full WAL was reported, so that it is reported only once.
-    full: WalFull,
     wake_at: Time,
-    /// The time at which to write an empty WAL batch, or [`Time::MAX`] if that is already done. The empty batch proves
-    /// to recovery that the previous batch was synced.
-    mark_at: Time,
-    /// The time at which the last WAL write started.
-    written_at: Time,
-    pins: Vec<Pin>,
+    pacing: Pacing,
     /// Replicas that are being removed.
     removals: Vec<Removal>,
     /// The position in `shards` of the shard that did the last slice of background work.
@@ -253,12 +240,6 @@ fn initial_placement(config: &EngineConfig) -> Vec<Replicas> {
     let initial_members: Vec<NodeId> =
         config.initial_members.iter().map(|initial_member| initial_member.node).collect();
     place(config.shards + 1, &initial_members, config.replication, Level::OLDEST)
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WalFull {
-    No,
-    Reported,
 }
 
 impl Engine {
@@ -303,11 +284,8 @@ impl Engine {
             notifications,
             survey: Survey::NONE,
             liveness: Liveness::default(),
-            full: WalFull::No,
             wake_at: now,
-            mark_at: Time::MAX,
-            written_at: now,
-            pins: Vec::new(),
+            pacing: Pacing::new(now),
             removals: Vec::new(),
             last_worked: 0,
         };
@@ -594,69 +572,6 @@ impl Engine {
         self.shared.held.release(position, &mut effects.peers);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch_awaiting().for_each(|shard| shard.on_synced(step, position));
-    }
-
-    /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a snapshot, or copies
-    /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
-    /// and at most [`SNAPSHOTS_MAX`] run at a time.
-    fn reclaim(&mut self, now: Time, effects: &mut Effects) {
-        let full = if self.shared.wal.has_room(0) { WalFull::No } else { WalFull::Reported };
-        if full == WalFull::Reported && self.full == WalFull::No {
-            let segments = self.shared.wal.status().segments_live;
-            effects.notes.push(Note::WalFull { segments });
-        }
-        self.full = full;
-        self.pins.clear();
-        let pins = &mut self.pins;
-        self.shared.wal.reclaim(&mut |pin| pins.push(pin));
-        if self.pins.is_empty()
-            || self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
-                >= SNAPSHOTS_MAX
-        {
-            return;
-        }
-        for at in 0..self.pins.len() {
-            let pin = self.pins[at];
-            let Some(place) = self.position_of(pin.group) else { continue };
-            let shard = self.shards.touch(place);
-            if shard.replica.unpin(
-                &mut Step { now, shared: &mut self.shared, effects },
-                pin.first,
-                pin.last,
-            ) {
-                return;
-            }
-        }
-    }
-
-    /// Starts to write the pending batch. A full WAL collects records for [`FULL_WRITE_EVERY`] first.
-    fn write_batch(&mut self, now: Time, effects: &mut Effects) {
-        if effects.write.is_some() {
-            return;
-        }
-        let due = self.written_at + FULL_WRITE_EVERY;
-        if now < due && self.shared.wal.would_drain_reserve() {
-            self.wake_at = self.wake_at.min(due);
-            return;
-        }
-        effects.write = self.shared.wal.seal();
-        if effects.write.is_some() {
-            self.written_at = now;
-        }
-    }
-
-    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. A batch is written only after the previous
-    /// one is synced, so the empty batch proves that the last batch with data was synced. If that data is damaged
-    /// later, recovery reports the damage instead of discarding the batch as a torn write.
-    fn mark_idle_wal(&mut self, now: Time, effects: &mut Effects) {
-        if effects.write.is_some() || self.shared.wal.appended() > self.shared.wal.synced() {
-            self.mark_at = now + MARK_AFTER;
-        } else if now >= self.mark_at {
-            self.mark_at = Time::MAX;
-            self.shared.wal.mark();
-            effects.write = self.shared.wal.seal();
-        }
-        self.wake_at = self.wake_at.min(self.mark_at);
     }
 
     fn position_of(&self, group: GroupId) -> Option<usize> {

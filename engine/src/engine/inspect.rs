@@ -1,7 +1,7 @@
 //! Accessors and operations that only the simulator and tests use.
 
-use super::{Engine, Note, Step};
-use crate::effects::Effects;
+use super::{Engine, Step};
+use crate::effects::{Effects, Note};
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{ConnId, GroupId, NodeId};
 use crate::machine::AcceptedMessage;

@@ -20,7 +20,7 @@ mod time;
 mod trio;
 
 use super::*;
-use crate::effects::{EngineUpdate, ReportWanted};
+use crate::effects::{EngineUpdate, Note, ReportWanted};
 use crate::ids::{ConnId, Incarnation, Term};
 use crate::limits::{CREDIT_FRAMES, STATUS_WAITERS_MAX};
 use crate::machine::Machine;

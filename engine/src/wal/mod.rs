@@ -496,11 +496,23 @@ impl Wal {
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
     }
 
-    /// True if the pending batch would be written to the reserved segments without helping to free any.
-    pub fn would_drain_reserve(&self) -> bool {
-        self.records > 0
-            && !(self.reclaims || self.freeing)
-            && self.segments.live_with(self.pending.len()) > self.segments_max - SEGMENTS_RESERVED
+    /// True if the pending batch has records, and does not help to free a segment.
+    pub fn only_grows(&self) -> bool {
+        self.records > 0 && !(self.reclaims || self.freeing)
+    }
+
+    /// The unwritten bytes of the segments that client entries may use. `None` if the pending batch needs a reserved
+    /// segment.
+    pub fn room_left(&self) -> Option<u64> {
+        let (segments, usable) = (&self.segments, self.segments_max - SEGMENTS_RESERVED);
+        (segments.live_with(self.pending.len()) <= usable).then(|| {
+            u64::from(usable - count(segments.live.len())) * segments.bytes() + segments.rest()
+        })
+    }
+
+    /// The number of the oldest segment that is still needed.
+    pub fn oldest_needed(&self) -> u64 {
+        self.first_live
     }
 
     /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be appended now.

@@ -83,8 +83,12 @@ impl Segments {
 
     /// Whether a batch of `batch_bytes` fits in the last live segment.
     pub fn fits(&self, batch_bytes: usize) -> bool {
-        let room = self.live.back().map_or(0, |last| last.bytes - self.end);
-        (pages(batch_bytes) * PAGE_BYTES) as u64 <= room
+        (pages(batch_bytes) * PAGE_BYTES) as u64 <= self.rest()
+    }
+
+    /// The unwritten bytes of the last live segment.
+    pub fn rest(&self) -> u64 {
+        self.live.back().map_or(0, |last| last.bytes - self.end)
     }
 
     /// The number of live segments after a batch of `batch_bytes` is written.

@@ -1,6 +1,7 @@
 //! Tests of which entries a full WAL still accepts, and when it writes them.
 
 use super::*;
+use crate::engine::pacing::FULL_WRITE_EVERY;
 use crate::entry::{EntryHeader, kind};
 use crate::time::Elapsed;
 use crate::wal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
@@ -73,4 +74,27 @@ fn a_full_wal_writes_many_internal_entries_at_once() {
     node.now = node.now + FULL_WRITE_EVERY;
     assert!(node.engine.wake_at <= node.now);
     assert!(node.half_turn() && is_synced(&node));
+}
+
+#[test]
+fn a_writer_slows_down_gradually_while_a_snapshot_is_late() {
+    let mut node =
+        Node::with(EngineConfig { segment_bytes: 4 << 20, segments_max: SEGMENTS_MIN, ..config() });
+    // The snapshot begins with the second segment, and never finishes. Each write takes one of a segment's 1,024 pages.
+    let mut write = |sequence| {
+        let (began, put) = (node.now, put_of(SESSION, sequence, b"key", b"value"));
+        node.send(CachePut::KIND, 0, |b| put.encode(b));
+        loop {
+            node.now = node.now + Duration::from_micros(100);
+            match node.codes()[..] {
+                [] => {}
+                [None] => return node.now.since(began).as_micros(),
+                ref refused => panic!("write {sequence} got {refused:?}"),
+            }
+        }
+    };
+    let micros = Vec::from_iter((1..1_950).map(&mut write));
+    assert!(micros[..1_500].iter().all(|it| *it == 100), "half of the room is used at full speed");
+    assert!(micros.windows(2).all(|it| (it[0]..=2 * it[0]).contains(&it[1])), "{micros:?}");
+    assert!(micros.last() > Some(&2_000), "{micros:?}");
 }

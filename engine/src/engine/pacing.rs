@@ -1,0 +1,130 @@
+//! Decides when the WAL is written, and when snapshots start that free its segments.
+//!
+//! Snapshots race the log for the WAL's remaining space. If they fall behind, the engine pauses between WAL writes, and
+//! spends the pauses on the snapshots. Writers then slow down gradually, and reads are not delayed. The rule needs no
+//! estimate of the state's size or the disk's speed: the remaining space must last as long as the snapshots have run so
+//! far. At a steady rate, no write waits until half of the space is used.
+
+use super::Engine;
+use crate::effects::{Effects, Note};
+use crate::shard::Step;
+use crate::time::{Duration, Time};
+use crate::wal::Pin;
+use alloc::vec::Vec;
+
+/// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
+const MARK_AFTER: Duration = Duration::from_millis(200);
+/// The minimum time between writes to a full WAL, unless they free space. Each write takes at least a page, so frequent
+/// session renewals could otherwise use space as fast as snapshots free it, and leave none for clients.
+pub(super) const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
+/// The maximum number of snapshots that one engine writes concurrently.
+const SNAPSHOTS_MAX: usize = 4;
+
+/// The timing of an engine's WAL writes.
+pub(super) struct Pacing {
+    /// True if the WAL is full, and that was reported.
+    is_full: bool,
+    /// The time at which to write an empty WAL batch, or [`Time::MAX`] if that is already done.
+    mark_at: Time,
+    /// The start of the last WAL write, and its size in bytes.
+    written: (Time, usize),
+    /// The entries that keep the oldest segment from being freed, if it should be.
+    pins: Vec<Pin>,
+    /// The number of the segment that is being freed, and the time at which that began.
+    reclaiming: Option<(u64, Time)>,
+}
+
+impl Pacing {
+    pub fn new(now: Time) -> Pacing {
+        Pacing {
+            is_full: false,
+            mark_at: Time::MAX,
+            written: (now, 0),
+            pins: Vec::new(),
+            reclaiming: None,
+        }
+    }
+
+    /// The earliest time of the next write that frees no space, if `room` bytes are left for client entries.
+    fn next_write_at(&self, room: Option<u64>) -> Time {
+        let (at, bytes) = self.written;
+        let Some(room) = room else { return at + FULL_WRITE_EVERY };
+        let Some((_, since)) = self.reclaiming else { return at };
+        let nanos = (at.since(since).as_nanos() as u64).saturating_mul(bytes as u64) / room.max(1);
+        at + Duration::from_nanos(nanos).min(FULL_WRITE_EVERY)
+    }
+}
+
+impl Engine {
+    /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a snapshot, or copies
+    /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
+    /// and at most [`SNAPSHOTS_MAX`] run at a time.
+    pub(super) fn reclaim(&mut self, now: Time, effects: &mut Effects) {
+        let is_full = !self.shared.wal.has_room(0);
+        if is_full && !self.pacing.is_full {
+            let segments = self.shared.wal.status().segments_live;
+            effects.notes.push(Note::WalFull { segments });
+        }
+        self.pacing.is_full = is_full;
+        self.pacing.pins.clear();
+        let pins = &mut self.pacing.pins;
+        self.shared.wal.reclaim(&mut |pin| pins.push(pin));
+        if pins.is_empty() {
+            self.pacing.reclaiming = None;
+            return;
+        }
+        let oldest = self.shared.wal.oldest_needed();
+        if self.pacing.reclaiming.is_none_or(|(segment, _)| segment != oldest) {
+            self.pacing.reclaiming = Some((oldest, now));
+        }
+        if self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
+            >= SNAPSHOTS_MAX
+        {
+            return;
+        }
+        for at in 0..self.pacing.pins.len() {
+            let pin = self.pacing.pins[at];
+            let Some(place) = self.position_of(pin.group) else { continue };
+            let shard = self.shards.touch(place);
+            if shard.replica.unpin(
+                &mut Step { now, shared: &mut self.shared, effects },
+                pin.first,
+                pin.last,
+            ) {
+                return;
+            }
+        }
+    }
+
+    /// Starts to write the pending batch, unless it must wait for snapshots.
+    pub(super) fn write_batch(&mut self, now: Time, effects: &mut Effects) {
+        if effects.write.is_some() {
+            return;
+        }
+        if self.shared.wal.only_grows() {
+            let due = self.pacing.next_write_at(self.shared.wal.room_left());
+            if now < due {
+                self.wake_at = self.wake_at.min(due);
+                return;
+            }
+        }
+        effects.write = self.shared.wal.seal();
+        if let Some(write) = &effects.write {
+            self.pacing.written = (now, write.length);
+        }
+    }
+
+    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. A batch is written only after the previous
+    /// one is synced, so the empty batch proves that the last batch with data was synced. If that data is damaged
+    /// later, recovery reports the damage instead of discarding the batch as a torn write.
+    pub(super) fn mark_idle_wal(&mut self, now: Time, effects: &mut Effects) {
+        if effects.write.is_some() || self.shared.wal.appended() > self.shared.wal.synced() {
+            self.pacing.mark_at = now + MARK_AFTER;
+        } else if now >= self.pacing.mark_at {
+            self.pacing.mark_at = Time::MAX;
+            self.shared.wal.mark();
+            effects.write = self.shared.wal.seal();
+        }
+        self.wake_at = self.wake_at.min(self.pacing.mark_at);
+    }
+}
