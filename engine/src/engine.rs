@@ -119,6 +119,8 @@ pub struct EngineConfig {
     pub cache_bytes_max: u64,
     /// The memory and disk budget for the queues of all of the engine's shards.
     pub queue_budget: QueueBudget,
+    /// The memory for the log entries that all of the engine's shards keep for lagging followers, in bytes.
+    pub log_bytes: u64,
     /// Selects the requests that are reported in `Effects::timings`.
     pub observed: Observed,
 }

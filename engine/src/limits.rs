@@ -20,6 +20,9 @@ pub const STAGED_RESERVED: usize = 256;
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
 /// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
+/// The value to which a small memory budget may lower [`LOG_PINNED_BYTES_MAX`]. A follower that keeps up can lag by the
+/// uncommitted entries and those in flight, and must not need a snapshot for that.
+pub const LOG_PINNED_BYTES_MIN: usize = UNCOMMITTED_BYTES_MAX + IN_FLIGHT_BYTES_MAX;
 /// The maximum bytes of log that the parent of a split keeps in memory for its child. A child that lags further gets
 /// another snapshot.
 pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;

@@ -3,6 +3,7 @@
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use engine::level::Level;
+use harness::cluster::resp::Resp;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::process::Command;
 use std::time::Duration;
@@ -79,4 +80,25 @@ fn a_split_takes_little_more_than_one_copy_of_the_shard() {
         let entry = cache.get(number.to_string()).wait().unwrap().expect("no key is lost");
         assert!(entry.value == value(number), "key {number} is intact");
     }
+}
+
+#[test]
+fn scripts_share_a_part_of_the_memory_budget() {
+    let (cluster, _client) = one_node("memory-scripts", &["--memory", "512MiB"]);
+    let (address, credentials) = (cluster.nodes()[0].resp.unwrap(), cluster.credentials());
+    let run = |bytes: &str| {
+        let mut redis = Resp::connect(address, credentials, Duration::from_secs(60)).unwrap();
+        let script = "local text = string.rep('x', ARGV[1]) for i = 1, 1e5 do end return #text";
+        format!("{:?}", redis.call(&["EVAL", script, "0", bytes]).unwrap())
+    };
+    assert!(run("17000000").contains("memory limit of 16777216 bytes"));
+    let pid = cluster.pid(1).unwrap();
+    let before = anonymous_mib(pid);
+    let peak = peak_mib(pid, || {
+        std::thread::scope(|scope| {
+            (0..16)
+                .for_each(|_| _ = scope.spawn(|| assert_eq!(run("15000000"), "Integer(15000000)")));
+        });
+    });
+    assert!(peak - before < 128, "the scripts took {peak} MiB, from {before} MiB");
 }

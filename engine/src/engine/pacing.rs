@@ -19,6 +19,8 @@ const MARK_AFTER: Duration = Duration::from_millis(200);
 pub(super) const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
 /// The maximum number of snapshots that one engine writes concurrently.
 const SNAPSHOTS_MAX: usize = 4;
+/// The growth of the WAL after which the memory for logs is divided again.
+const DIVIDE_EVERY_BYTES: u64 = 1 << 20;
 
 /// The timing of an engine's WAL writes.
 pub(super) struct Pacing {
@@ -111,6 +113,9 @@ impl Engine {
         effects.write = self.shared.wal.seal();
         if let Some(write) = &effects.write {
             self.pacing.written = (now, write.length);
+            if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
+                self.divide_log_budget();
+            }
         }
     }
 

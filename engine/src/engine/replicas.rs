@@ -14,6 +14,7 @@ use super::Engine;
 use super::open;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
+use crate::limits::LOG_KEPT_BYTES_MAX;
 use crate::shard::Step;
 use crate::time::Time;
 use crate::wal::Record;
@@ -85,6 +86,18 @@ impl Engine {
     pub(super) fn divide_queue_budget(&mut self) {
         let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
         self.shared.queue_share = self.config.queue_budget.among(shards);
+    }
+
+    /// Divides the engine's memory for logs equally among the shards that keep entries for a lagging follower.
+    #[cold]
+    pub(super) fn divide_log_budget(&mut self) {
+        let is_long = |at: &usize| {
+            self.shards[*at].raft().log().bytes_after(Index::ZERO) > 2 * LOG_KEPT_BYTES_MAX as u64
+        };
+        let long = Vec::from_iter((0..self.shards.len()).filter(is_long));
+        for at in &long {
+            self.shards.touch(*at).replica.set_log_limit(self.config.log_bytes / long.len() as u64);
+        }
     }
 
     /// True while the group's local replica is being deleted and the deletion is not yet durable.

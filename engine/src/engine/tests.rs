@@ -229,6 +229,7 @@ fn config() -> EngineConfig {
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
         queue_budget: crate::engine::QueueBudget::AMPLE,
+        log_bytes: u64::MAX,
         observed: crate::timing::Observed::NOTHING,
         balance_after: Duration::from_secs(5),
         profile: wire::cluster::Profile::plain(1),

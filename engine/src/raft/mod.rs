@@ -385,7 +385,14 @@ impl Raft {
 
     /// Replaces [`RaftConfig::append_bytes_max`] and [`RaftConfig::uncommitted_bytes_max`].
     pub fn set_limits(&mut self, append_bytes_max: usize, uncommitted_bytes_max: usize) {
-        self.limits = Limits::of(append_bytes_max, uncommitted_bytes_max);
+        let log_pinned = self.limits.log_pinned;
+        self.limits = Limits { log_pinned, ..Limits::of(append_bytes_max, uncommitted_bytes_max) };
+    }
+
+    /// Limits the log that a leader keeps in memory for a responsive follower. A follower that lags further gets a snapshot.
+    pub fn set_log_limit(&mut self, bytes: u64) {
+        let (least, most) = (limits::LOG_PINNED_BYTES_MIN as u64, LIMITS.log_pinned as u64);
+        self.limits.log_pinned = bytes.clamp(least, most) as usize;
     }
 
     /// Handles expired timers. Call it no later than [`Raft::deadline`], and then call [`Raft::flush`] to send the resulting messages.

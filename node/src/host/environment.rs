@@ -91,6 +91,7 @@ fn memory_limit(root: &Path, groups: &str) -> u64 {
     let files = groups.flat_map(|group| {
         [
             root.join(group).join("memory.max"),
+            root.join(group).join("memory.high"),
             root.join("memory").join(group).join("memory.limit_in_bytes"),
         ]
     });
@@ -116,6 +117,7 @@ mod tests {
         let root = crate::testing::TempDir::new();
         for (file, limit) in [
             ("pod/memory.max", "512\n"),
+            ("pod/unit/memory.high", "128\n"),
             ("pod/box/memory.max", "max\n"),
             ("memory/old/memory.limit_in_bytes", "256\n"),
         ] {
@@ -123,8 +125,8 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, limit).unwrap();
         }
-        let limits = ["0::/pod/box", "4:memory:/old", "0::/"]
+        let limits = ["0::/pod/box", "0::/pod/unit", "4:memory:/old", "0::/"]
             .map(|groups| memory_limit(root.path(), groups));
-        assert_eq!(limits, [512, 256, u64::MAX]);
+        assert_eq!(limits, [512, 128, 256, u64::MAX]);
     }
 }

@@ -47,7 +47,7 @@ mod throttle;
 pub use conn::Role;
 pub use output::{Overflow, code_of, write_error};
 pub use secure::Socket;
-pub use sweep::{Backpressure, Overdue};
+pub use sweep::{Backpressure, BufferLimits, Overdue};
 
 use crate::io::ring::{BufferRing, Completion, Ring};
 use crate::io::token::{Op, token};
@@ -84,15 +84,12 @@ pub const CLIENT_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 pub const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// The time limit for receiving a client's frame, from its first byte to its last.
 pub const FRAME_MAX: Duration = Duration::from_secs(20);
-/// The memory limit for all incomplete frames of one thread. Above it, the connections with the oldest frames are
-/// closed.
+/// The highest value of [`BufferLimits::input`].
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
-/// The limit on the total output queued for all clients of one thread. Once the total exceeds the limit, large replies
-/// are deferred until it falls to half the limit. While it exceeds half the limit, the per-client output limit is
-/// lowered.
+/// The highest value of [`BufferLimits::output`].
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
 /// The time after which a client that does not read its queued output is disconnected. It applies only under
-/// backpressure, which begins when the thread's total queued output exceeds [`OUTBOXES_BYTES_MAX`].
+/// backpressure, which begins when the thread's total queued output exceeds [`BufferLimits::output`].
 pub const STUCK_MAX: Duration = Duration::from_secs(5);
 /// The time that the other side gets to read the last frame during a graceful close.
 const LINGER_MAX: Duration = Duration::from_millis(500);
@@ -160,6 +157,7 @@ pub struct Net {
     listener: RawFd,
     accept_at: Time,
     limits: ConnectionLimits,
+    buffer_limits: BufferLimits,
     clients: usize,
     newcomers: usize,
     /// The newcomers (connections that have not sent a hello, or are closing), oldest first. Entries that are no longer
@@ -181,7 +179,7 @@ pub struct Net {
     carry_bytes: usize,
     /// The total size of the output queued for all clients, in bytes.
     queued_bytes: usize,
-    /// True from when the clients' total queued output exceeds [`OUTBOXES_BYTES_MAX`] until it falls to half of that.
+    /// True from when the clients' total queued output exceeds [`BufferLimits::output`] until it falls to half of that.
     is_backpressured: bool,
     tls: secure::Tls,
     plain_peers: usize,
@@ -204,6 +202,7 @@ impl Net {
             listener,
             accept_at: Time::MAX,
             limits,
+            buffer_limits: BufferLimits::MOST,
             clients: 0,
             newcomers: 0,
             arrivals: VecDeque::new(),

@@ -39,7 +39,34 @@ pub enum Overdue {
     TrustWithdrawn,
 }
 
+/// The memory limits of one thread's connections, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BufferLimits {
+    /// The limit for all incomplete frames. Above it, the connections with the oldest frames are closed.
+    pub input: usize,
+    /// The limit on the output queued for all clients. Above it, large replies are deferred until the output falls to half
+    /// the limit. While it exceeds half the limit, each client's own limit is lowered.
+    pub output: usize,
+}
+
+impl BufferLimits {
+    /// The highest limits that a thread can have.
+    pub const MOST: BufferLimits =
+        BufferLimits { input: UNFINISHED_BYTES_MAX, output: OUTBOXES_BYTES_MAX };
+
+    /// Divides `bytes` between input and output. Each gets room for several of the largest frames.
+    pub fn within(bytes: usize) -> BufferLimits {
+        let half = (bytes / 2).max(2 * CLIENT_FULL_BYTES);
+        BufferLimits { input: half.min(Self::MOST.input), output: half.min(Self::MOST.output) }
+    }
+}
+
 impl Net {
+    /// Sets the memory limits of the connections.
+    pub fn set_buffer_limits(&mut self, limits: BufferLimits) {
+        self.buffer_limits = limits;
+    }
+
     /// Appends the connections that must be closed to `overdue`. One call reports at most `CLOSES_MAX` missed
     /// deadlines. If there are more, the next sweep is due at once.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
@@ -57,7 +84,7 @@ impl Net {
         if now >= self.check_at {
             self.check_timeouts(now, overdue);
         }
-        if self.carry_bytes > UNFINISHED_BYTES_MAX {
+        if self.carry_bytes > self.buffer_limits.input {
             self.evict_incomplete_frames(overdue);
         }
     }
@@ -94,7 +121,7 @@ impl Net {
         }
     }
 
-    /// Brings the memory that buffers incomplete frames down to three quarters of `UNFINISHED_BYTES_MAX`. Frees the
+    /// Brings the memory that buffers incomplete frames down to three quarters of its limit. Frees the
     /// empty buffers first. If that is not enough, appends the clients with the oldest incomplete frames to `overdue`,
     /// for the caller to close.
     fn evict_incomplete_frames(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
@@ -110,7 +137,7 @@ impl Net {
         unfinished.sort_unstable();
         let mut left = self.carry_bytes;
         for (_, index) in unfinished {
-            if left <= UNFINISHED_BYTES_MAX / 4 * 3 {
+            if left <= self.buffer_limits.input / 4 * 3 {
                 break;
             }
             let conn = &self.conns[index as usize];
@@ -159,18 +186,18 @@ impl Net {
 
     /// The limit on one client's queued output. It shrinks once all clients together use half of the thread's limit.
     fn full_bytes(&self) -> usize {
-        let is_backpressured = self.queued_bytes > OUTBOXES_BYTES_MAX / 2;
+        let is_backpressured = self.queued_bytes > self.buffer_limits.output / 2;
         if is_backpressured { CLIENT_FULL_BYTES_CROWDED } else { CLIENT_FULL_BYTES }
     }
 
     /// Returns `Begins` when the clients' total queued output exceeds its limit, and `Ends` when it falls back to half
     /// the limit. Each transition is returned only once.
     pub fn backpressure_change(&mut self) -> Option<Backpressure> {
-        if !self.is_backpressured && self.queued_bytes > OUTBOXES_BYTES_MAX {
+        if !self.is_backpressured && self.queued_bytes > self.buffer_limits.output {
             self.is_backpressured = true;
             return Some(Backpressure::Begins);
         }
-        if self.is_backpressured && self.queued_bytes <= OUTBOXES_BYTES_MAX / 2 {
+        if self.is_backpressured && self.queued_bytes <= self.buffer_limits.output / 2 {
             self.is_backpressured = false;
             return Some(Backpressure::Ends);
         }

@@ -31,8 +31,6 @@ pub const JSON: &str = "application/json";
 pub const RAW: &str = "application/octet-stream";
 /// The maximum size of a request body, in bytes. It is large enough for the largest value encoded as base64.
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
-/// The maximum total body size of all unanswered requests, in bytes.
-pub const BODIES_BYTES_MAX: usize = 64 << 20;
 /// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
 
@@ -198,7 +196,8 @@ impl Route {
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let mut share = Share { all: &api.limits.bodies_bytes, bytes: 0 };
+        let all_max = api.gateway.memory().http_requests();
+        let mut share = Share { all: &api.limits.bodies_bytes, all_max, bytes: 0 };
         let body = share.read(body).await?;
         if !body.is_empty() {
             check_whole_and_plain(&head)?;
@@ -235,6 +234,7 @@ impl RequestContext {
 /// One request's reservation in the memory budget for request bodies.
 struct Share<'a> {
     all: &'a AtomicUsize,
+    all_max: usize,
     bytes: usize,
 }
 
@@ -271,7 +271,7 @@ impl Share<'_> {
     }
 
     /// Checks the size limits before `to_come` more bytes of the body are read. Fails with `TooLarge` if this body
-    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if the node's request bodies together exceed `BODIES_BYTES_MAX`.
+    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if the node's request bodies together exceed `all_max`.
     /// Otherwise it returns true, so that the call can be part of a loop condition.
     fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
         if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
@@ -280,7 +280,7 @@ impl Share<'_> {
                 format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one"),
             ));
         }
-        if self.all.load(Relaxed) > BODIES_BYTES_MAX {
+        if self.all.load(Relaxed) > self.all_max {
             return Err(Problem::of(
                 Code::Busy,
                 "this node's memory for request bodies is full. Retry later",

@@ -11,9 +11,6 @@ use rustix::process::{Resource, getrlimit};
 /// node a WAL of up to 768 MiB, and every client a connection.
 const ENGINES_DEFAULT_MAX: u32 = 32;
 /// The memory assumed per engine when choosing the default engine count, in bytes.
-///
-/// An engine has 3 shards, and each keeps up to 64 MiB of Raft log. In addition, the cache takes 12.5 % of the host's
-/// memory by default, and queues take 25 %.
 const MEMORY_BYTES_PER_ENGINE: u64 = 512 << 20;
 /// The number of file descriptors assumed per engine when choosing the default engine count: enough for its files, its
 /// peers and 250 clients.
@@ -44,6 +41,11 @@ impl Host {
             memory_bytes: environment::memory_max(),
             files: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         }
+    }
+
+    /// This host as a node sees it that may use `memory_bytes`.
+    pub(super) fn with_memory(&self, memory_bytes: u64) -> Host {
+        Host { memory_bytes, ..self.clone() }
     }
 
     /// The default number of threads: one per engine, up to the available CPUs. If `engines` is `None`, it assumes as
@@ -102,6 +104,7 @@ mod tests {
             (1536, "--cores 1", 64),
             (96 << 10, "--cores 4", 1024),
             (1536, five, 64),
+            (96 << 10, "--memory 768MiB", 32),
             (64, "--cores 1 --shards 100", 1),
             (1536, "--cache-size 5MiB", 5),
         ] {

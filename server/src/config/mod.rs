@@ -9,11 +9,13 @@
 //! - An empty environment variable counts as unset.
 //! - After [`Config::load`], every value that the server needs is present.
 
+mod addresses;
 mod check;
 mod collector;
 mod error;
 mod filter;
 mod host;
+mod memory;
 mod misspelt;
 mod security;
 mod sources;
@@ -22,11 +24,12 @@ mod values;
 pub use collector::Collector;
 pub use error::ConfigError;
 pub use host::Host;
-use node::host::interfaces;
+pub use memory::MemoryBudget;
 pub use security::SecurityConfig;
 pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, SecurityMode, Wal};
 
 use crate::descriptors;
+use addresses::Addresses;
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;
@@ -34,7 +37,7 @@ use engine::limits::WAL_BATCH_BYTES_MAX;
 use engine::raft;
 use engine::timing::{Observed, Traced};
 use serde::Serialize;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use wire::text::{HTTP_PORT, PORT};
@@ -48,9 +51,6 @@ pub use engine::cluster::limits::*;
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// The default limit on the segments of a WAL.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
-/// By default, a new cluster's cache takes `1 / MEMORY_PER_CACHE` of a node's memory. The initial member with the
-/// lowest ID supplies the memory size for all nodes.
-const MEMORY_PER_CACHE: u64 = 8;
 /// The minimum memory budget for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 /// The maximum memory budget for queues, in bytes. It keeps a shard far below 2^32 messages.
@@ -384,6 +384,10 @@ settings! {
     /// a new cluster uses at most 32, and one per 512MiB of memory and per 512 open files]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32 = values::number,
+    /// The node's memory budget, from which the defaults for the cache and queues, and the limits on logs, buffers and
+    /// scripts follow [default: the memory of the host, or the limit of its container or systemd unit]
+    #[arg(long, env = "TERCET_MEMORY", value_name = "BYTES", help_heading = "Machine")]
+    memory: Bytes,
     /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With auto, threads are
     /// pinned only if there are as many threads as available CPUs and no CPU quota applies [default: auto]
     #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
@@ -403,13 +407,13 @@ settings! {
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
     /// The memory budget for cache entries, per shard, of a new cluster. `tercet cluster config set` changes it later
-    /// [default: 1/8 of the memory of the initial member with the lowest id, divided among the shards on a node]
+    /// [default: 1/8 of --memory on the initial member with the lowest id, divided among the shards on a node]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
 
     /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per message; when that is
     /// full, pushes are refused. The other 25% holds message bodies; bodies that do not fit are kept on disk
-    /// [default: 1/4 of the host's or container's memory]
+    /// [default: 1/4 of --memory]
     #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
     queue_memory: Bytes,
     /// The node's disk budget for message bodies; when it is full, pushes are refused. The files can occupy up to twice
@@ -477,8 +481,8 @@ pub struct Config {
     pub zone: Option<String>,
     /// False if the node's replicas never vote.
     pub is_voting: bool,
-    /// The memory of the host or container, in bytes.
-    pub memory_bytes: u64,
+    /// The node's memory budget.
+    pub memory: MemoryBudget,
     /// The listen address for clients and peers.
     pub listen: SocketAddr,
     /// The advertised address, if one was configured.
@@ -514,9 +518,9 @@ pub struct Config {
     pub has_segment_size: bool,
     /// The maximum number of segments in each WAL.
     pub segments_max: u32,
-    /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from the host's memory.
+    /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from `memory`.
     pub cache_bytes_max: Option<u64>,
-    /// The memory budget for queues, in bytes; `None` derives it from the host's memory.
+    /// The memory budget for queues, in bytes; `None` derives it from `memory`.
     pub queue_memory: Option<u64>,
     /// The disk budget for queues, in bytes; `None` derives it from the size of the file system.
     pub queue_disk: Option<u64>,
@@ -557,26 +561,19 @@ impl Config {
 
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
+        let mut warnings = Vec::from_iter(security.ignored());
+        let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
+        let host = host.with_memory(memory.0);
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
         // Cap the default engine count at the shard count, because each engine needs at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
-        let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.unwrap_or_default());
+        let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.clone().unwrap_or_default());
         let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
         let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
-        // Without an advertised address or peers, the node listens only on loopback.
-        let is_local = s.advertise.is_none() && peers.is_empty();
-        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
-        let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
-        let port = if listen.port() == 0 { PORT } else { listen.port() };
-        let advertise = s.advertise.map(|text| wire::text::address(&text, port)).transpose();
-        let mut warnings = Vec::from_iter(security.ignored());
         let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
-        let is_unknown = is_local && listen.ip().is_unspecified();
-        let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
-        warnings.extend(detected.map(|ip| format!(
-            "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
-        )));
+        let Addresses { listen, advertise, detected } =
+            Addresses::resolve(&s, node, &peers, &mut warnings)?;
         let config = Config {
             node,
             peers,
@@ -587,10 +584,9 @@ impl Config {
             shards_asked: s.shards,
             zone: s.zone,
             is_voting: s.non_voting != Some(true),
-            memory_bytes: host.memory_bytes,
+            memory,
             listen,
-            advertise: advertise
-                .map_err(|why| invalid("advertise", format!("advertise: {why}")))?,
+            advertise,
             detected,
             http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
             http_connections: s.http_connections,
@@ -657,23 +653,6 @@ impl Config {
         self.resp.map_or(0, |_| self.resp_connections.unwrap_or_else(default))
     }
 
-    /// The cache budget of one shard if this node bootstraps a cluster, in bytes. By default it is a whole number of
-    /// MiB.
-    pub fn cache_bytes(&self) -> u64 {
-        self.cache_bytes_max.unwrap_or_else(|| {
-            let (replicas, nodes) = (REPLICATION as u64, self.peers.len().max(REPLICATION) as u64);
-            let shards_here = (u64::from(self.shards) * replicas).div_ceil(nodes).max(1);
-            let share = self.memory_bytes / MEMORY_PER_CACHE / shards_here;
-            (share - share % CACHE_BYTES_MIN).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
-        })
-    }
-
-    /// The memory budget for queues, in bytes.
-    pub fn queue_bytes(&self) -> u64 {
-        self.queue_memory
-            .unwrap_or_else(|| (node::host::environment::memory_max() / 4).min(QUEUE_MEMORY_MAX))
-    }
-
     /// The disk budget for queues in bytes, given the maximum total size of the WALs.
     pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
         self.queue_disk.unwrap_or_else(|| {
@@ -714,6 +693,7 @@ impl Config {
             resp_connections: self.resp_connections,
             cors_origins: self.cors_origins.clone(),
             cores: Some(self.cores),
+            memory: Some(Bytes(self.memory.0)),
             pin: Some(self.pin.clone()),
             io: Some(self.io),
             wal: Some(self.wal),
@@ -735,15 +715,6 @@ impl Config {
             trace_one_in: Some(self.trace_one_in),
             ..self.security.settings()
         }
-    }
-}
-
-/// Chooses the IP address to listen on when `--listen` is not given. `advertised` is the node's advertised address.
-fn default_ip(advertised: Option<&str>, is_local: bool) -> IpAddr {
-    match advertised.and_then(|it| wire::text::address(it, PORT).ok()?.parse().ok()) {
-        Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        _ if is_local => Ipv4Addr::LOCALHOST.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
     }
 }
 

@@ -2,6 +2,7 @@
 //! has room for a shard split, or for more replicas.
 
 use super::Cores;
+use crate::config::MemoryBudget;
 use engine::engine::Headroom;
 use node::host::environment;
 use node::io::executor;
@@ -13,8 +14,8 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// Periodically measures free memory and disk space, and sends them to engine 0, which runs the meta shard. Returns
 /// once the data plane has been dropped.
-pub(super) async fn measure(cores: Cores, data_dir: PathBuf) {
-    let memory_max = environment::memory_max();
+pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
+    let memory_max = environment::memory_max().min(memory.0);
     while cores.0.strong_count() > 0 {
         let headroom = Headroom {
             memory_bytes: environment::memory_free_bytes(memory_max),

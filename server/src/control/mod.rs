@@ -216,7 +216,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     http::spawn(await_policy(Rc::clone(&state)));
     let observer = timings::observe(&state);
-    http::spawn(headroom::measure(cores.clone(), dir.path().to_owned()));
+    http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
 
     let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();

@@ -56,11 +56,18 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
         ));
     }
     let needs = cache.saturating_mul(shards_here(manifest, meta));
-    if needs > config.memory_bytes / 100 * CACHE_MEMORY_PERCENT_MAX {
+    if needs > config.memory.0 / 100 * CACHE_MEMORY_PERCENT_MAX {
         warnings.push(format!(
             "this node's share of the cache can grow to {} MiB, and it has {} MiB of memory. Add memory, or run `tercet cluster config set cache-size` with a smaller size",
             needs >> 20,
-            config.memory_bytes >> 20
+            config.memory.0 >> 20
+        ));
+    } else if needs.saturating_add(config.queue_bytes()) > config.memory.0 {
+        warnings.push(format!(
+            "queues can grow to {} MiB and this node's share of the cache to {} MiB, and it has {} MiB of memory. Add memory, or lower --queue-memory",
+            config.queue_bytes() >> 20,
+            needs >> 20,
+            config.memory.0 >> 20
         ));
     }
     warnings

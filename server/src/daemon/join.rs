@@ -148,8 +148,9 @@ fn start_control(
     let origins = config.cors_origins.clone().unwrap_or_default();
     let handlers = router::handlers(origins, console::Configured::of(config));
     let connections = config.http_connections_max() as usize;
-    let mut port = Port::open(listener, connections, startup, Arc::new(guard), handlers)
-        .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+    let mut port =
+        Port::open(listener, connections, config.memory, startup, Arc::new(guard), handlers)
+            .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
     if let Some(listener) = redis {
         let admit = redis::admit(Arc::clone(&port.site), config.resp_connections_max() as usize);
         port.add_redis(listener, admit)

@@ -92,7 +92,7 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
     let profile = wire::cluster::Profile {
         engines: manifest.engines,
         is_voting: config.is_voting,
-        memory_bytes: config.memory_bytes,
+        memory_bytes: config.memory.0,
         disk_bytes: Some(environment::disk_bytes(&config.data_dir))
             .filter(|it| *it < u64::MAX)
             .unwrap_or(0),
@@ -123,6 +123,7 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         segments_max: config.segments_max,
         cache_bytes_max: manifest.cache_bytes_max,
         queue_budget: queues.among(manifest.engines as usize),
+        log_bytes: config.memory.logs() / u64::from(manifest.engines),
         observed: config.observed(),
     })
 }

@@ -64,6 +64,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         peers: node.config.peers.addresses().into_iter().collect(),
         to_control: node.post.clone(),
         connection_limits: limits,
+        buffer_limits: node.config.memory.wire_buffers(threads),
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,

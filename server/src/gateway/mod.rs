@@ -25,6 +25,7 @@ mod tests;
 pub use problem::Problem;
 pub use tenants::Tenants;
 
+use crate::config::MemoryBudget;
 use crate::http::{self, Serving, Site};
 use crate::security::Guard;
 use crate::telemetry::status::GATEWAY_NAME;
@@ -99,6 +100,11 @@ impl Gateway {
     pub fn serving(&self) -> Result<&Serving, Problem> {
         let starts = || Problem::of(Code::NotReady, self.site.startup.why());
         self.site.serving.get().ok_or_else(starts)
+    }
+
+    /// The node's memory budget.
+    pub fn memory(&self) -> MemoryBudget {
+        self.site.memory
     }
 
     /// The node's access control.

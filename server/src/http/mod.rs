@@ -42,6 +42,7 @@ pub use site::{Gather, Serving, Site};
 pub use stream::{Handshakes, Stream};
 pub use threads::{is_gateway_thread, sleep, spawn};
 
+use crate::config::MemoryBudget;
 use crate::security::{Caller, Guard};
 use forward::Requests;
 use futures_lite::future::or;
@@ -103,6 +104,7 @@ impl Port {
     pub fn open(
         listener: TcpListener,
         connections: usize,
+        memory: MemoryBudget,
         startup: Startup,
         guard: Arc<Guard>,
         Handlers { front, pages }: Handlers,
@@ -110,7 +112,7 @@ impl Port {
         // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are only delayed.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
         let (forwarder, forwarded) = forward::channel();
-        let site = Arc::new(Site::new(startup, guard, connections, forwarder));
+        let site = Arc::new(Site::new(startup, guard, connections, memory, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
         Ok(Port { site, listener: Async::new(listener)?, redis: None, threads, forwarded, pages })
     }

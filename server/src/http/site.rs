@@ -4,6 +4,7 @@ use super::Later;
 use super::forward::Forwarder;
 use super::response::Answer;
 use super::slots::Usage;
+use crate::config::MemoryBudget;
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
 use async_channel::{Receiver, Sender};
@@ -23,6 +24,8 @@ pub struct Site {
     pub startup: Startup,
     /// The node's access control.
     pub guard: Arc<Guard>,
+    /// The node's memory budget.
+    pub memory: MemoryBudget,
     /// The state of the running node; unset until startup completes.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
@@ -50,11 +53,13 @@ impl Site {
         startup: Startup,
         guard: Arc<Guard>,
         connections: usize,
+        memory: MemoryBudget,
         control: Forwarder,
     ) -> Site {
-        let (serving, usage) = (OnceLock::new(), Arc::new(Usage::new(connections)));
+        let (serving, usage) =
+            (OnceLock::new(), Arc::new(Usage::new(connections, memory.http_responses())));
         let (others_busy, stop) = (AtomicUsize::new(0), async_channel::bounded(1));
-        Site { startup, guard, serving, usage, others_busy, control, stop }
+        Site { startup, guard, memory, serving, usage, others_busy, control, stop }
     }
 
     /// Begins the shutdown: each connection closes after its current response.
@@ -72,7 +77,7 @@ impl Site {
         let _closed = self.stop.1.recv().await;
     }
 
-    /// True if the total size of unwritten responses exceeds `ANSWERS_BYTES_MAX`.
+    /// True if the total size of unwritten responses exceeds its share of the memory budget.
     pub fn is_clogged(&self) -> bool {
         self.usage.is_clogged()
     }

@@ -27,8 +27,6 @@ pub const IDLE_MAX: Duration = Duration::from_secs(75);
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
 /// The write timeout. A connection is closed if its client reads none of a pending response for this long.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// The limit on the total size of unwritten responses, in bytes. Above this limit, large responses are refused.
-pub const ANSWERS_BYTES_MAX: usize = 256 << 20;
 /// The minimum idle time before a connection can be evicted. A connection that only just became idle may have an unread
 /// request.
 const GRACE: Duration = Duration::from_millis(100);
@@ -43,6 +41,8 @@ pub struct Usage {
     taken: AtomicUsize,
     busy: AtomicUsize,
     answers_bytes: AtomicUsize,
+    /// The value of `answers_bytes` above which large responses are refused.
+    answers_bytes_max: usize,
     freed: Event,
 }
 
@@ -97,10 +97,10 @@ pub enum Evicted {
 }
 
 impl Usage {
-    pub fn new(most: usize) -> Usage {
+    pub fn new(most: usize, answers_bytes_max: usize) -> Usage {
         assert!(most > SLOTS_RESERVED, "the front has a slot");
         let (taken, busy, answers_bytes, freed) = Default::default();
-        Usage { most, taken, busy, answers_bytes, freed }
+        Usage { most, taken, busy, answers_bytes, answers_bytes_max, freed }
     }
 
     /// The number of busy slots.
@@ -113,9 +113,9 @@ impl Usage {
         Fill::of(self.busy(), self.most - SLOTS_RESERVED)
     }
 
-    /// True if the unwritten responses exceed [`ANSWERS_BYTES_MAX`].
+    /// True if the unwritten responses exceed their limit.
     pub fn is_clogged(&self) -> bool {
-        self.answers_bytes.load(Relaxed) > ANSWERS_BYTES_MAX
+        self.answers_bytes.load(Relaxed) > self.answers_bytes_max
     }
 
     fn is_full(&self) -> bool {

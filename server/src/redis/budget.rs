@@ -9,12 +9,16 @@ use wire::auth::PrincipalId;
 
 /// The number of bytes that each `Share` may use without being charged to the budget.
 pub const FREE_BYTES: usize = 128 << 10;
-/// The node-wide limit on the total size of all `Share` reservations, not counting the first `FREE_BYTES` of each.
-const NODE_BYTES_MAX: usize = 512 << 20;
+/// The highest value of [`Budget::read_bytes_max`].
+const READ_BYTES_MAX: usize = 64 << 20;
 
-/// Maps each principal to the number of bytes charged to it. Principals with no charge have no entry.
-#[derive(Default)]
-pub struct Budget(Mutex<HashMap<PrincipalId, usize>>);
+/// The memory that the connections have reserved.
+pub struct Budget {
+    /// The limit on the total size of all `Share` reservations, not counting the first `FREE_BYTES` of each.
+    bytes_max: usize,
+    /// Maps each principal to the number of bytes charged to it. Principals with no charge have no entry.
+    used: Mutex<HashMap<PrincipalId, usize>>,
+}
 
 /// A memory reservation in the `Budget`: for one connection's buffers, or for the values that one command has read so
 /// far.
@@ -25,6 +29,15 @@ pub struct Share<'a> {
 }
 
 impl Budget {
+    pub fn new(bytes_max: usize) -> Budget {
+        Budget { bytes_max, used: Mutex::default() }
+    }
+
+    /// The most that one command may read. Any principal can reserve this much while the node is otherwise idle.
+    pub fn read_bytes_max(&self) -> usize {
+        READ_BYTES_MAX.min(self.bytes_max / 2)
+    }
+
     pub fn share(&self, principal: PrincipalId) -> Share<'_> {
         Share { budget: self, principal, charged: 0 }
     }
@@ -32,9 +45,9 @@ impl Budget {
     /// Changes the bytes that one `Share` charges to `principal` from `old` to `new`, even if that exceeds the
     /// principal's limit. Returns true if the principal was below its limit before the change.
     fn replace(&self, principal: PrincipalId, old: usize, new: usize) -> bool {
-        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         let own = used.remove(&principal).unwrap_or(0);
-        let left = NODE_BYTES_MAX.saturating_sub(used.values().sum());
+        let left = self.bytes_max.saturating_sub(used.values().sum());
         used.extend(Some((principal, own - old + new)).filter(|(_, bytes)| *bytes > 0));
         own < if principal == PrincipalId::ANONYMOUS { left } else { left / 4 * 3 }
     }
@@ -80,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_spent_budget_refuses_only_growth_beyond_the_free_bytes() {
-        let budget = Budget::default();
+        let budget = Budget::new(512 << 20);
         let [mut large, mut small] = [PrincipalId::ANONYMOUS; 2].map(|it| budget.share(it));
         assert_eq!(fill(&mut large), 512);
         assert!(small.resize(FREE_BYTES));
@@ -91,16 +104,16 @@ mod tests {
 
     #[test]
     fn a_principal_at_its_limit_leaves_some_to_each_other() {
-        let budget = Budget::default();
+        let budget = Budget::new(512 << 20);
         let mut shares = [2, 2, 3, 4].map(|id| budget.share(PrincipalId(id)));
         assert_eq!(shares.each_mut().map(fill), [384, 0, 96, 24]);
         drop(shares);
-        assert!(budget.0.lock().unwrap().is_empty());
+        assert!(budget.used.lock().unwrap().is_empty());
     }
 
     #[test]
     fn a_connection_takes_its_bytes_to_its_next_principal() {
-        let budget = Budget::default();
+        let budget = Budget::new(512 << 20);
         let [mut moved, mut other] = [2, 3].map(|id| budget.share(PrincipalId(id)));
         assert!(moved.resize(FREE_BYTES + (300 << 20)));
         moved.assign(PrincipalId(3));

@@ -75,9 +75,10 @@ thread_local! {
 /// Returns the callback that accepts or refuses each Redis connection. It allows up to `connections` concurrent
 /// clients.
 pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
-    let (gateways, scripts, budget) = Default::default();
+    let scripts = Arc::new(Scripts::new(site.memory.scripts()));
+    let budget = Arc::new(Budget::new(site.memory.redis_buffers()));
     let clients = Arc::new(Clients::new(connections));
-    let port = Arc::new(Port { site, gateways, clients, scripts, budget });
+    let port = Arc::new(Port { site, gateways: Arc::default(), clients, scripts, budget });
     Box::new(move |mut socket| {
         let addresses = [socket.peer_addr().ok()?, socket.local_addr().ok()?];
         let Some(registration) = port.clients.register(addresses) else {

@@ -1,16 +1,11 @@
 //! The order in which the Lua threads take tasks.
 //!
 //! Scheduling is round-robin among principals, and among the connections of each principal. A connection runs one task
-//! at a time. A principal runs at most `PRINCIPAL_THREADS_MAX` tasks, so its slow scripts cannot occupy every thread.
+//! at a time. A principal gets at most three quarters of the threads, so its slow scripts cannot occupy all.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use wire::auth::PrincipalId;
-
-/// The number of Lua threads.
-pub const THREADS_MAX: usize = 8;
-/// The maximum number of Lua threads that one principal may use at once. Anonymous callers may use all.
-const PRINCIPAL_THREADS_MAX: usize = THREADS_MAX * 3 / 4;
 
 /// The principal and the connection that submitted a task.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -26,15 +21,17 @@ pub struct Scheduler<T> {
     /// The owners that have a waiting task and no running one, grouped by principal. No group is empty.
     ready: VecDeque<VecDeque<Owner>>,
     running: Vec<Owner>,
-}
-
-impl<T> Default for Scheduler<T> {
-    fn default() -> Scheduler<T> {
-        Scheduler { tasks: HashMap::new(), ready: VecDeque::new(), running: Vec::new() }
-    }
+    /// The number of threads that one principal may use at once. Anonymous callers may use all.
+    principal_threads: usize,
 }
 
 impl<T> Scheduler<T> {
+    /// Creates a scheduler for at least two threads.
+    pub fn new(threads: usize) -> Scheduler<T> {
+        let (tasks, ready, running) = Default::default();
+        Scheduler { tasks, ready, running, principal_threads: threads * 3 / 4 }
+    }
+
     /// Adds a task. Returns true if the owner had no other task, so that one more thread can be put to work.
     pub fn push(&mut self, owner: Owner, task: T) -> bool {
         match self.tasks.entry(owner) {
@@ -85,13 +82,15 @@ impl<T> Scheduler<T> {
 
     fn has_room(&self, principal: PrincipalId) -> bool {
         let running = self.running.iter().filter(|it| it.principal == principal);
-        principal == PrincipalId::ANONYMOUS || running.count() < PRINCIPAL_THREADS_MAX
+        principal == PrincipalId::ANONYMOUS || running.count() < self.principal_threads
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const THREADS: usize = 8;
 
     fn owner(principal: u32, connection: u64) -> Owner {
         Owner { principal: PrincipalId(principal), connection }
@@ -103,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_connection_runs_its_tasks_one_at_a_time_in_order() {
-        let (mut scheduler, [first, second]) = (Scheduler::default(), [owner(2, 1), owner(2, 2)]);
+        let (mut scheduler, [first, second]) =
+            (Scheduler::new(THREADS), [owner(2, 1), owner(2, 2)]);
         let tasks = [(first, 'a'), (first, 'b'), (second, 'c')];
         assert_eq!(tasks.map(|(owner, task)| scheduler.push(owner, task)), [true, false, true]);
         assert_eq!(start_all(&mut scheduler), ['a', 'c']);
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_principal_leaves_threads_to_the_others() {
-        let mut scheduler = Scheduler::default();
+        let mut scheduler = Scheduler::new(THREADS);
         for connection in 0..100 {
             scheduler.push(owner(2, connection), connection);
         }
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn principals_take_turns_however_many_connections_they_have() {
-        let mut scheduler = Scheduler::default();
+        let mut scheduler = Scheduler::new(THREADS);
         for (connection, principal) in (0..).zip([2, 2, 2, 3, 3, 4]) {
             scheduler.push(owner(principal, connection), principal);
         }
@@ -139,10 +139,10 @@ mod tests {
 
     #[test]
     fn anonymous_callers_may_use_every_thread() {
-        let mut scheduler = Scheduler::default();
-        for connection in 0..THREADS_MAX as u64 {
+        let mut scheduler = Scheduler::new(THREADS);
+        for connection in 0..THREADS as u64 {
             scheduler.push(Owner { principal: PrincipalId::ANONYMOUS, connection }, ());
         }
-        assert_eq!(start_all(&mut scheduler).len(), THREADS_MAX);
+        assert_eq!(start_all(&mut scheduler).len(), THREADS);
     }
 }

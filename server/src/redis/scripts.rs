@@ -20,7 +20,6 @@ const ENTRY_BYTES: usize = 256;
 const DIGEST_BYTES: usize = 40;
 
 /// A node's Lua threads and its cache of scripts.
-#[derive(Default)]
 pub struct Scripts {
     pub workers: Arc<Workers>,
     cache: Mutex<Cache>,
@@ -33,6 +32,11 @@ struct Cache {
 }
 
 impl Scripts {
+    /// Prepares to run scripts that take at most `memory_bytes` together.
+    pub fn new(memory_bytes: usize) -> Scripts {
+        Scripts { workers: Arc::new(Workers::new(memory_bytes)), cache: Mutex::default() }
+    }
+
     /// Caches a script on this node.
     pub fn remember(&self, source: &[u8]) -> Script {
         // Copy the source, so that the cache does not keep a connection's input buffer alive.

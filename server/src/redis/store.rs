@@ -38,7 +38,7 @@ pub struct Store {
     pub gateway: Rc<Gateway>,
     pub scripts: Arc<Scripts>,
     pub queues: Queues,
-    budget: Arc<Budget>,
+    pub budget: Arc<Budget>,
     writes: Batches<Vec<Outcome>>,
     reads: Batches<Snapshot>,
 }

@@ -134,6 +134,11 @@ impl Replica {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
 
+    /// Sets the memory for the log that this replica keeps for lagging followers, in bytes.
+    pub fn set_log_limit(&mut self, bytes: u64) {
+        self.raft.set_log_limit(bytes);
+    }
+
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {

@@ -174,6 +174,7 @@ impl Nodes {
             segments_max: 64,
             cache_bytes_max: 64 << 20,
             queue_budget: QueueBudget::AMPLE,
+            log_bytes: u64::MAX,
             observed: Observed { slow_after: None, traced: Traced::None },
         }
     }

@@ -519,6 +519,7 @@ impl World {
             segments_max: self.conditions.segments_max,
             cache_bytes_max: self.conditions.cache_bytes_max,
             queue_budget: self.paging.memory,
+            log_bytes: u64::MAX,
             observed: timings::observed(self.options.seed),
         }
     }

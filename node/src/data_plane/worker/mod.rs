@@ -132,6 +132,7 @@ impl Worker {
         }
         let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
             .map_err(ring_failed)?;
+        net.set_buffer_limits(plan.buffer_limits);
         net.set_security(plan.security.clone());
         let mut core = Worker {
             ring,

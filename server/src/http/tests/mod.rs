@@ -185,7 +185,9 @@ pub fn serving_site(guard: Arc<Guard>) -> Arc<Site> {
 fn start(leader: Option<u32>, guard: Arc<Guard>, handlers: Handlers) -> (SocketAddr, Arc<Site>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let port = Port::open(listener, SLOTS, Startup::default(), guard, handlers).unwrap();
+    let port =
+        Port::open(listener, SLOTS, MemoryBudget(u64::MAX), Startup::default(), guard, handlers)
+            .unwrap();
     let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
     port.site.serving.get_or_init(|| Serving {
         facts: facts().into(),

@@ -71,6 +71,7 @@ impl World {
             level_max: Level::NEWEST,
             kinds: Kinds::REAL,
             queue_budget: QueueBudget { pages_bytes: 0, ..QueueBudget::AMPLE },
+            log_bytes: u64::MAX,
             ..base.clone()
         };
         (1..=nodes).map(config).collect()

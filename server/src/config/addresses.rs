@@ -1,0 +1,48 @@
+//! The defaults of the addresses that a node listens on and advertises.
+
+use super::{ConfigError, Peers, Settings, invalid};
+use engine::ids::NodeId;
+use node::host::interfaces;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use wire::text::PORT;
+
+/// The fields of [`Config`](super::Config) with these names.
+pub(super) struct Addresses {
+    pub listen: SocketAddr,
+    pub advertise: Option<String>,
+    pub detected: Option<IpAddr>,
+}
+
+impl Addresses {
+    pub fn resolve(
+        s: &Settings,
+        node: NodeId,
+        peers: &Peers,
+        warnings: &mut Vec<String>,
+    ) -> Result<Addresses, ConfigError> {
+        // Without an advertised address or peers, the node listens only on loopback.
+        let is_local = s.advertise.is_none() && peers.is_empty();
+        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
+        let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
+        let port = if listen.port() == 0 { PORT } else { listen.port() };
+        let advertise =
+            s.advertise.as_ref().map(|text| wire::text::address(text, port)).transpose();
+        let advertise =
+            advertise.map_err(|why| invalid("advertise", format!("advertise: {why}")))?;
+        let is_unknown = is_local && listen.ip().is_unspecified();
+        let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
+        warnings.extend(detected.map(|ip| format!(
+            "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
+        )));
+        Ok(Addresses { listen, advertise, detected })
+    }
+}
+
+/// Chooses the IP address to listen on when `--listen` is not given. `advertised` is the node's advertised address.
+fn default_ip(advertised: Option<&str>, is_local: bool) -> IpAddr {
+    match advertised.and_then(|it| wire::text::address(it, PORT).ok()?.parse().ok()) {
+        Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if is_local => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
