@@ -96,3 +96,9 @@ tests:
       - { series: 'tercet_raft_diverged{group="1",replica="3"}', values: '0x40 1x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetReplicaDiverged, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count by (replica) (ALERTS{alertname="TercetReplicaDiverged", alertstate="firing"})', exp_samples: [{ labels: '{replica="3"}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_disk_size_bytes', values: '1000x80' }
+      - { series: 'tercet_disk_free_bytes', values: '150x40 50x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetDiskNearlyFull, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetDiskNearlyFull", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

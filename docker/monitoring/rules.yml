@@ -76,6 +76,14 @@ groups:
           summary: "The WAL of {{ $labels.instance }} was full, and took no writes."
           description: Use a faster disk, or raise --segments-max.
 
+      - alert: TercetDiskNearlyFull
+        expr: tercet_disk_free_bytes / tercet_disk_size_bytes < 0.1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has less than 10 % free. A full disk stops the node."
+          description: Enlarge the volume, or consume messages.
+
       - alert: TercetDiskSlow
         expr: instance:tercet_journal_sync_seconds:p99_1m > 0.1
         for: 5m

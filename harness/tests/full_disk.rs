@@ -203,3 +203,45 @@ fn a_disk_without_room_for_a_segment_stops_its_node_alone_until_there_is_room() 
 fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room() {
     fill(NoRoomFor::Snapshot);
 }
+
+/// Starts three nodes with `flags`, of which one has a disk of 256 MiB.
+fn on_small_disk(test: &str, flags: &[&str]) -> (SmallDisk, Cluster) {
+    let mut config = three_nodes(test);
+    let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), 256);
+    config.flags = flags.iter().map(ToString::to_string).collect();
+    config.tercetd = Some(disk.tercetd(&config.data_dir.join("tercetd")));
+    (disk, Cluster::start(config).expect("three nodes start"))
+}
+
+/// Overwrites eight keys with 400 MiB in all, unless the node with the small disk exits first.
+fn overwrite(cluster: &mut Cluster) -> Option<(ExitStatus, String)> {
+    let client = Client::connect(servers(cluster)).expect("the cluster answers");
+    (0..(400 << 20) / VALUE_BYTES).find_map(|key| {
+        let put = client.cache().put(format!("key/{}", key % 8), vec![1; VALUE_BYTES]).wait();
+        put.expect("a put is acknowledged");
+        ended(cluster)
+    })
+}
+
+#[test]
+fn the_default_wal_fits_a_small_disk() {
+    let (_disk, mut cluster) = on_small_disk("small-disk", &[]);
+    cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
+    assert_eq!(overwrite(&mut cluster), None);
+    cluster.kill(SMALL).expect("it is killed");
+    cluster.restart(SMALL, &[]).expect("it starts again");
+}
+
+#[test]
+fn a_wal_that_has_filled_its_disk_serves_again_with_the_default_limit() {
+    let (_disk, mut cluster) = on_small_disk("filled-disk", &["--segment-size", "40MiB"]);
+    cluster.stop_node(SMALL).expect("it stops");
+    cluster.restart(SMALL, &["--segments-max", "12"]).expect("it starts");
+    let log = std::fs::read_to_string(&cluster.nodes()[1].log).expect("it has a log");
+    assert!(log.contains("the WALs can grow to 480 MiB"), "{log}");
+    let (status, tail) = overwrite(&mut cluster).expect("the disk fills");
+    assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
+    cluster.restart(SMALL, &[]).expect("it starts on the full disk");
+    cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
+    assert_eq!(overwrite(&mut cluster), None);
+}

@@ -185,9 +185,11 @@ impl Segments {
     }
 
     /// Takes a sparse segment for zero-filling. The WAL cannot use the segment meanwhile, so one is taken only if
-    /// another free segment remains.
+    /// another free segment remains. A segment beyond a lowered maximum stays sparse, because the disk may be full.
     fn take_sparse(&mut self) -> Option<u32> {
-        if self.free() > 1 { self.sparse.pop_back() } else { None }
+        let is_allowed =
+            count(self.live.len() + self.ready.len() + self.preparing.len()) < self.max;
+        if self.free() > 1 && is_allowed { self.sparse.pop_back() } else { None }
     }
 
     /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number of slots.

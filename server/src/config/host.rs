@@ -1,11 +1,13 @@
 //! The host's resources, and the defaults for `--cores` and `--pin auto` that follow from them.
 //!
-//! Only [`Host::of_process`] queries the operating system. The defaults are pure functions of the `Host` that it
-//! returns.
+//! The defaults are pure functions of a [`Host`].
 
 use super::ENGINES_MAX;
+use super::disk::DISK_BYTES_PER_ENGINE;
 use node::host::environment;
+use node::storage::wal::segments;
 use rustix::process::{Resource, getrlimit};
+use std::path::Path;
 
 /// The upper limit on the default number of engines in a new cluster. It is limited because each engine costs every
 /// node a WAL of up to 768 MiB, and every client a connection.
@@ -27,6 +29,8 @@ pub struct Host {
     /// affinity mask.
     parallelism: u32,
     pub(super) memory_bytes: u64,
+    /// The disk space that is available to the WALs, or `u64::MAX` if that is unknown.
+    pub(super) disk_bytes: u64,
     /// The hard open-file limit, to which the node raises its soft limit.
     files: u64,
 }
@@ -39,8 +43,14 @@ impl Host {
             cpus: environment::usable_cpus(),
             parallelism: u32::try_from(parallelism).unwrap_or(u32::MAX),
             memory_bytes: environment::memory_max(),
+            disk_bytes: u64::MAX,
             files: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         }
+    }
+
+    /// Reads the space that is available to the WALs of a data directory.
+    pub(super) fn with_disk_of(self, data_dir: &Path) -> Host {
+        Host { disk_bytes: segments::available_bytes(data_dir), ..self }
     }
 
     /// This host as a node sees it that may use `memory_bytes`.
@@ -49,9 +59,10 @@ impl Host {
     }
 
     /// The default number of threads: one per engine, up to the available CPUs. If `engines` is `None`, it assumes as
-    /// many engines as memory and file descriptors allow.
+    /// many engines as memory, disk space and file descriptors allow.
     pub fn cores(&self, engines: Option<u32>) -> u32 {
         let fitting = (self.memory_bytes / MEMORY_BYTES_PER_ENGINE)
+            .min(self.disk_bytes / DISK_BYTES_PER_ENGINE)
             .min(self.files / FILES_PER_ENGINE)
             .clamp(1, ENGINES_DEFAULT_MAX.into());
         let fitting = u32::try_from(fitting).expect("it was clamped to a u32");
@@ -88,6 +99,7 @@ mod tests {
             cpus: (0..cpus as usize).collect(),
             parallelism: cpus,
             memory_bytes: 1 << 40,
+            disk_bytes: 1 << 40,
             files: 1 << 19,
         }
     }
@@ -121,6 +133,7 @@ mod tests {
             (Host { parallelism: 4, ..host(384) }, 4),
             (Host { memory_bytes: 4 << 30, ..host(384) }, 8),
             (Host { memory_bytes: 256 << 20, ..host(384) }, 1),
+            (Host { disk_bytes: 256 << 20, ..host(384) }, 1),
             (Host { files: 1024, ..host(384) }, 2),
         ] {
             assert_eq!(host.cores(None), cores, "{host:?}");

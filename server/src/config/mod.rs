@@ -12,6 +12,7 @@
 mod addresses;
 mod check;
 mod collector;
+mod disk;
 mod error;
 mod filter;
 mod host;
@@ -22,6 +23,7 @@ mod sources;
 mod values;
 
 pub use collector::Collector;
+pub use disk::WalSpace;
 pub use error::ConfigError;
 pub use host::Host;
 pub use memory::MemoryBudget;
@@ -44,12 +46,13 @@ use wire::text::{HTTP_PORT, PORT};
 
 /// The default port for `--resp`.
 const RESP_PORT: u16 = 6379;
+const DATA_DIR_DEFAULT: &str = "tercet-data";
 
 pub use engine::cluster::limits::*;
 
-/// The default size of a WAL segment, in bytes. Twelve segments stay under 1 GiB.
+/// The default size of a WAL segment on a large disk, in bytes. Twelve segments stay under 1 GiB.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// The default limit on the segments of a WAL.
+/// The default limit on the segments of a WAL on a large disk.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
 /// The minimum memory budget for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
@@ -381,7 +384,7 @@ settings! {
     #[arg(long, env = "TERCET_AUDIT_LOG", value_name = "FILE", help_heading = "Security")]
     audit_log: PathBuf,
     /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs;
-    /// a new cluster uses at most 32, and one per 512MiB of memory and per 512 open files]
+    /// a new cluster uses at most 32, and one per 512MiB of memory, 204MiB of free disk space and 512 open files]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32 = values::number,
     /// The node's memory budget, from which the defaults for the cache and queues, and the limits on logs, buffers and
@@ -400,10 +403,12 @@ settings! {
     /// short benchmark. It is fixed when the data directory is created [default: auto]
     #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
     wal: Wal,
-    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a cluster [default: 64MiB]
+    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a cluster [default: 64MiB,
+    /// or less on a small disk]
     #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
     segment_size: Bytes,
-    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12]
+    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12, or as many as fit
+    /// in a third of the available disk space]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
     /// The memory budget for cache entries, per shard, of a new cluster. `tercet cluster config set` changes it later
@@ -518,6 +523,8 @@ pub struct Config {
     pub has_segment_size: bool,
     /// The maximum number of segments in each WAL.
     pub segments_max: u32,
+    /// True if the number of segments was set explicitly.
+    pub has_segments_max: bool,
     /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from `memory`.
     pub cache_bytes_max: Option<u64>,
     /// The memory budget for queues, in bytes; `None` derives it from `memory`.
@@ -556,7 +563,8 @@ impl Config {
     /// # Errors
     /// [`ConfigError::Setting`] if a setting is invalid.
     pub fn resolve(s: Settings) -> Result<Config, ConfigError> {
-        Config::resolve_on(&Host::of_process(), s)
+        let data_dir = s.data_dir.as_deref().unwrap_or(DATA_DIR_DEFAULT.as_ref());
+        Config::resolve_on(&Host::of_process().with_disk_of(data_dir), s)
     }
 
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
@@ -574,10 +582,12 @@ impl Config {
         let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let Addresses { listen, advertise, detected } =
             Addresses::resolve(&s, node, &peers, &mut warnings)?;
+        let wal = WalSpace::of(host.disk_bytes, engines);
+        let segment_bytes = s.segment_size.map_or(wal.segment_bytes(), |b| b.0);
         let config = Config {
             node,
             peers,
-            data_dir: s.data_dir.unwrap_or_else(|| PathBuf::from("tercet-data")),
+            data_dir: s.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             engines,
             engines_asked: s.engines,
             shards: s.shards.unwrap_or_else(shards),
@@ -599,9 +609,10 @@ impl Config {
             pin: s.pin.unwrap_or_default(),
             io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
-            segment_bytes: s.segment_size.map_or(SEGMENT_BYTES_DEFAULT, |b| b.0),
+            segment_bytes,
             has_segment_size: s.segment_size.is_some(),
-            segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
+            segments_max: s.segments_max.unwrap_or(wal.segments(segment_bytes, 0)),
+            has_segments_max: s.segments_max.is_some(),
             cache_bytes_max: s.cache_size.map(|b| b.0),
             queue_memory: s.queue_memory.map(|b| b.0),
             queue_disk: s.queue_disk.map(|b| b.0),
@@ -651,16 +662,6 @@ impl Config {
     pub fn resp_connections_max(&self) -> u32 {
         let default = || descriptors::http_connections(descriptors::files_max());
         self.resp.map_or(0, |_| self.resp_connections.unwrap_or_else(default))
-    }
-
-    /// The disk budget for queues in bytes, given the maximum total size of the WALs.
-    pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
-        self.queue_disk.unwrap_or_else(|| {
-            let disk = node::host::environment::disk_bytes(&self.data_dir);
-            // Give queues a third of the space that the WALs leave, but at least 1/12 of the disk. On a small disk this
-            // minimum may overcommit space, on the assumption that the WALs stay below their maximum size.
-            disk.saturating_sub(wal_bytes).max(disk / 4) / 3
-        })
     }
 
     /// The address to advertise, given the address that the listener is bound to.

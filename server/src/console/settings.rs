@@ -63,7 +63,8 @@ impl Configured {
     pub(super) fn effective(&self, key: &str, overview: &Overview) -> Option<String> {
         let (facts, shards) = (&overview.facts, overview.layout.count());
         let (config, segment) = (&self.config, facts.settings.segment_size?);
-        let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
+        let segments = facts.settings.segments_max?;
+        let wal_bytes = u64::from(facts.engines * segments) * segment.0;
         Some(match key {
             "engines" => facts.engines.to_string(),
             "shards" => shards.to_string(),
@@ -78,6 +79,7 @@ impl Configured {
             "io" => facts.io.into(),
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
+            "segments-max" => segments.to_string(),
             "cache-size" => match overview.cache_total_bytes {
                 Some(total) => Bytes(total / u64::from(shards)).to_string(),
                 None => facts.settings.cache_size?.to_string(),

@@ -14,6 +14,7 @@ mod regroup;
 mod restore;
 mod security_mode;
 mod serve;
+mod wal_size;
 
 use crate::config::{Arguments, Command, Config, Io};
 use crate::restore::recover;
@@ -90,7 +91,13 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         return restore::restore(&config, arguments);
     }
     if let Some(Command::Recover(arguments)) = &arguments.command {
-        let make = |manifest: &Manifest| plan::make_config(&config, manifest);
+        let make = |manifest: &Manifest| {
+            plan::make_config(
+                &config,
+                manifest,
+                vec![config.segments_max; manifest.engines as usize],
+            )
+        };
         let security = if arguments.others_are_gone { None } else { config.load_security()? };
         return Ok(recover::recover(
             &config.data_dir,

@@ -83,10 +83,14 @@ pub(super) fn divide_files(
     Ok((limits, gateways as usize, descriptors::principals(files, needs) as usize))
 }
 
-pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {
+/// `segment_limits` has the maximum number of WAL segments of each engine.
+pub(super) fn make_config(
+    config: &Config,
+    manifest: &Manifest,
+    segment_limits: Vec<u32>,
+) -> Box<data_plane::MakeConfig> {
     let (config, manifest) = (config.clone(), manifest.clone());
-    let wal_bytes =
-        u64::from(manifest.engines) * u64::from(config.segments_max) * manifest.segment_bytes;
+    let wal_bytes = u64::from(segment_limits.iter().sum::<u32>()) * manifest.segment_bytes;
     let queues =
         engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
     let profile = wire::cluster::Profile {
@@ -120,7 +124,7 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         check_every: config.check_every,
         reads: config.reads,
         segment_bytes: manifest.segment_bytes,
-        segments_max: config.segments_max,
+        segments_max: segment_limits[engine as usize],
         cache_bytes_max: manifest.cache_bytes_max,
         queue_budget: queues.among(manifest.engines as usize),
         log_bytes: config.memory.logs() / u64::from(manifest.engines),

@@ -4,10 +4,11 @@
 use super::LOG_TARGET;
 use super::failure::Failure;
 use super::plan::file_needs;
-use crate::config::Config;
+use crate::config::{Config, WalSpace};
 use crate::descriptors;
 use engine::cluster::regroup::{Decision, Wanted, decide};
 use node::storage::data_dir::{DataDir, Manifest};
+use node::storage::wal::segments;
 use std::time::Instant;
 use tracing::{info, warn};
 
@@ -38,7 +39,9 @@ pub(super) fn regroup(
         return Ok(manifest);
     }
     info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
-    let regrouped = match dir.regroup(&manifest, record, config.segments_max)? {
+    let space = WalSpace::of(segments::available_bytes(dir.path()), engines);
+    let segments_max = config.segments_in(space, manifest.segment_bytes, 0);
+    let regrouped = match dir.regroup(&manifest, record, segments_max)? {
         Ok(regrouped) => regrouped,
         Err(why) => {
             keep(&format_args!("{why}. The next start tries again"));

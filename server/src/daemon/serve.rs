@@ -7,6 +7,7 @@ use super::failure::Failure;
 use super::join::Node;
 use super::plan::{divide_files, make_config, place};
 use super::regroup::regroup;
+use super::wal_size;
 use crate::config::Config;
 use crate::control::Setup;
 use crate::telemetry::status::Facts;
@@ -34,6 +35,8 @@ const EXIT_NOT_STOPPED: i32 = 75;
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     ensure_durable_writer(&mut node.manifest, node.dir.path());
     node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
+    let segment_limits = wal_size::fit(&node.config, &node.manifest);
+    node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
     let threads = node.config.threads(node.manifest.engines);
     if threads < node.config.cores {
         info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
@@ -47,7 +50,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     for engine_dir in &engine_dirs {
         snapshots::prepare(engine_dir).map_err(|e| snapshots_failed(engine_dir, &e))?;
     }
-    let make_config = make_config(&node.config, &node.manifest);
+    let make_config = make_config(&node.config, &node.manifest, segment_limits);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
     let (limits, gateway_threads, principals_max) = divide_files(&node.config, &node.manifest)?;

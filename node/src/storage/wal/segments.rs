@@ -1,6 +1,7 @@
 //! WAL segment files: their paths, their creation, and how recovery reads them.
 
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
+use crate::host::environment::disk_free_bytes;
 use engine::wal::{Torn, start_bytes};
 use memmap2::{Advice, Mmap, MmapMut};
 use std::fs::{self, File, OpenOptions};
@@ -208,6 +209,30 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
         zero(temporary, file, bytes, writer, pace)?;
         file.set_len(bytes)
     })
+}
+
+/// The disk space that is free or belongs to the WALs, in bytes, or `u64::MAX` if that is unknown. The data directory need
+/// not exist yet.
+pub fn available_bytes(data_dir: &Path) -> u64 {
+    let path = Path::new(".").join(data_dir);
+    let free = path.ancestors().find(|it| it.exists()).and_then(disk_free_bytes);
+    let files = (0..).map_while(|engine| list(&engine_dir(data_dir, engine)).ok()).flatten();
+    let allocated = files.filter_map(|(_, path)| Some(path.metadata().ok()?.blocks() * 512));
+    free.map_or(u64::MAX, |free| allocated.fold(free, u64::saturating_add))
+}
+
+/// Removes the temporary files of segments whose creation was cut short, for example by a full disk.
+///
+/// # Errors
+/// Any error from the operating system.
+pub fn remove_unfinished(engine_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(engine_dir.join("wal"))? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "tmp") {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates a segment atomically: calls `write` to fill a temporary file, then syncs that file and renames it to `path`.

@@ -1,0 +1,32 @@
+//! Fits the WALs to the disk at each start.
+
+use super::LOG_TARGET;
+use crate::config::{Config, WalSpace};
+use node::storage::data_dir::Manifest;
+use node::storage::wal::segments;
+use tracing::warn;
+
+/// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the disk.
+pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
+    let existing = Vec::from_iter((0..manifest.engines).map(|engine| {
+        // A new engine has no directory yet. Other errors are reported when the engine opens.
+        let dir = segments::engine_dir(&config.data_dir, engine);
+        let _ = segments::remove_unfinished(&dir);
+        let sparse = segments::list_sparse(&dir).map_or(0, |slots| slots.len());
+        segments::list(&dir).map_or(0, |files| files.len().saturating_sub(sparse) as u32)
+    }));
+    let available = segments::available_bytes(&config.data_dir);
+    let space = WalSpace::of(available, manifest.engines);
+    let limit = |existing| config.segments_in(space, manifest.segment_bytes, existing);
+    let limits = Vec::from_iter(existing.into_iter().map(limit));
+    let needed = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
+    if needed > available {
+        warn!(
+            target: LOG_TARGET,
+            "the WALs can grow to {} MiB, which would fill the disk and stop the node. Free {} MiB, and more for the data, or lower --segments-max or --engines",
+            needed >> 20,
+            (needed - available).div_ceil(1 << 20)
+        );
+    }
+    limits
+}
