@@ -194,9 +194,7 @@ pub const OBSERVERS_MAX: usize = 6;
 pub const CACHE_BYTES_MIN: u64 = 1 << 20;
 /// The largest cache budget of one shard, in bytes.
 pub const CACHE_BYTES_MAX: u64 = 1 << 40;
-/// The maximum percentage of a node's memory that a settings change may give to the cache. It leaves room for queues,
-/// which take a quarter by default.
-pub const CACHE_MEMORY_PERCENT_MAX: u64 = 70;
+pub use wire::cluster::CACHE_MEMORY_PERCENT_MAX;
 /// The default limit on the number of lock grants plus waiting acquires in one group.
 pub const GRANTS_MAX: usize = 4_000_000;
 /// The default limit on the number of locks in one group.

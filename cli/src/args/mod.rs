@@ -464,7 +464,7 @@ pub enum Cluster {
     Status,
     /// Show the replicas that are still to move, and recommend the next steps
     ///
-    /// The steps are to add nodes, to split shards, to restart nodes with more cores, and to use
+    /// The steps are to add memory or nodes, to split shards, to restart nodes with more cores, and to use
     /// zones. The command changes nothing.
     #[command(after_help = "Examples:\n  tercet cluster plan\n  \
         tercet cluster plan --json | jq -r '.next[].step'")]

@@ -190,7 +190,7 @@ impl Tool<'_> {
         }
         self.join(&candidate, address, JoinMode::New)?;
         self.advise_peers(&topology, id, address)?;
-        let warning = self.warn_if_idle(id)?;
+        let warning = self.warn_if_idle(id)?.or(self.warn_of_overloads()?.pop());
         let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
         outcome.document["warning"] = json!(warning);
         Ok(outcome)

@@ -7,7 +7,7 @@ use client::survey::{Group, Growth, View, statuses};
 use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use wire::cluster::{Member, State, Wanted};
+use wire::cluster::{CACHE_MEMORY_PERCENT_MAX, Member, State, Wanted};
 use wire::layout::SHARDS_MAX;
 
 /// The feature level from which a cluster can grow.
@@ -28,6 +28,14 @@ struct Move {
 type Step = (&'static str, String);
 
 impl Tool<'_> {
+    /// Prints and returns a warning for each node to which the placement gives more cache than fits its memory.
+    pub(super) fn warn_of_overloads(&mut self) -> Result<Vec<String>, Failure> {
+        // Older releases do not report their placement.
+        let warnings = Vec::from_iter(self.state().iter().flat_map(overloads));
+        warnings.iter().try_for_each(|text| self.output.note(&format!("warning: {text}")))?;
+        Ok(warnings)
+    }
+
     pub(super) fn plan(&mut self) -> Result<Outcome, Failure> {
         let topology = self.topology()?;
         let probes = probe_all(self.transport, &topology.nodes)?;
@@ -92,7 +100,27 @@ impl Move {
 
 /// Returns true if the placement assigns no data shard to `node`, either as a voter or as an observer.
 pub(super) fn is_idle(state: &State, node: u32) -> bool {
-    !state.groups.iter().skip(1).any(|it| it.voters.contains(&node) || it.observers.contains(&node))
+    shards_on(state, node) == 0
+}
+
+fn shards_on(state: &State, node: u32) -> u64 {
+    let is_there = |it: &&Wanted| it.voters.contains(&node) || it.observers.contains(&node);
+    state.groups.iter().skip(1).filter(is_there).count() as u64
+}
+
+/// Describes each node whose share of the cache is more than `tercet cluster config set` would give it.
+fn overloads(state: &State) -> impl Iterator<Item = String> {
+    let per_shard = state.settings.cache_total_bytes / u64::from(state.target_shards.max(1));
+    state.nodes.iter().filter_map(move |&Member { id, ref profile, .. }| {
+        let (shards, memory) = (shards_on(state, id), profile.memory_bytes);
+        let (needs, allowed) = (shards * per_shard, memory / 100 * CACHE_MEMORY_PERCENT_MAX);
+        (memory > 0 && needs > allowed).then(|| format!(
+            "node {id} has {} MiB of memory, and its share of the cache can grow to {} MiB. Give it more memory, or run: tercet cluster config set cache-size {}MiB",
+            memory >> 20,
+            needs >> 20,
+            ((allowed / shards) >> 20).max(1)
+        ))
+    })
 }
 
 /// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its host's CPU count.
@@ -114,7 +142,7 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
     let nodes = || state.nodes.iter().filter(|node| !node.is_drained);
     let voting: Vec<&Member> = nodes().filter(|node| node.profile.is_voting).collect();
     let cores = |node: &Member| cpus.get(&node.id).map_or(0, |it| *it).max(node.profile.engines);
-    let mut steps = Vec::new();
+    let mut steps = Vec::from_iter(overloads(state).map(|text| ("memory", text)));
     if voting.len() < replicas {
         let text = format!(
             "add {} nodes, so that each shard has {replicas} replicas: tercet cluster add-node HOST:PORT",
@@ -223,6 +251,18 @@ mod tests {
     fn a_node_without_replicas_is_a_reason_to_split() {
         let steps = steps(&state(1, &["a", "b", "c", "d"]), &BTreeMap::new());
         assert!(steps[0].1.ends_with("nodes 4 store nothing: tercet cluster split --shards 4"));
+    }
+
+    #[test]
+    fn a_node_that_is_too_small_for_its_cache_is_named_with_a_size_that_fits() {
+        let mut state = state(3, &["a", "b", "c"]);
+        state.settings.cache_total_bytes = 768 << 20;
+        state.nodes[0].profile.memory_bytes = 2 << 30;
+        state.nodes[1].profile.memory_bytes = 256 << 20;
+        let [("memory", text)] = &steps(&state, &BTreeMap::new())[..] else { panic!("one step") };
+        assert!(text.starts_with("node 2 has 256 MiB") && text.ends_with("size 59MiB"), "{text}");
+        state.settings.cache_total_bytes = 3 * (59 << 20);
+        assert_eq!(kinds(&state, &[]), [""; 0]);
     }
 
     #[test]

@@ -27,6 +27,7 @@ impl Tool<'_> {
         for id in &ids {
             self.explained(self.transport.node_drain(&self.servers, *id))?;
         }
+        self.warn_of_overloads()?;
         let outcome = |is_removed: bool, state: &str| Outcome {
             document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),
             text: Vec::from_iter(ids.iter().map(|id| format!("node {id} is {state}"))).join("\n"),

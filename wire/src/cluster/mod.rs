@@ -11,7 +11,7 @@
 
 mod settings;
 
-pub use settings::{Change, REPLICAS, Settings};
+pub use settings::{CACHE_MEMORY_PERCENT_MAX, Change, REPLICAS, Settings};
 
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;

@@ -14,6 +14,9 @@ use core::fmt;
 
 /// The replication factors that a cluster can be set to.
 pub const REPLICAS: [u32; 3] = [1, 3, 5];
+/// The maximum percentage of a node's memory that a settings change may give to the cache. It leaves room for queues,
+/// which take a quarter by default.
+pub const CACHE_MEMORY_PERCENT_MAX: u64 = 70;
 
 /// The values of all cluster settings.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
