@@ -172,11 +172,29 @@ impl<A: ShardRequest> Core<A> {
 /// Adds the shards of a later layout to a cluster map. Each new shard starts on the nodes of the shard that it was
 /// split from.
 pub(super) fn extend(map: &mut ClusterMap, layout: Layout) {
-    for shard in map.layout().count()..layout.count() {
-        let parent = map.placement.get(&(shard - layout.range(shard).modulus / 2));
+    let mut known = map.layout();
+    while known.count() < layout.count() {
+        let (shard, parent) = (known.count(), map.placement.get(&known.split()));
         let (leader, replicas) =
             parent.map(|it| (it.leader, it.replicas.clone())).unwrap_or_default();
         map.placement.insert(shard, Placement { shard, leader, replicas });
+        known = known.next();
     }
     map.shards = map.shards.max(layout.base());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_that_is_two_doublings_behind_places_each_shard_with_its_ancestor() {
+        let row = |shard| (shard, Placement { shard, leader: shard + 1, replicas: [].into() });
+        let placement = (0..2).map(row).collect();
+        let mut map =
+            ClusterMap { epoch: 1, cluster: [1; 16], shards: 2, nodes: [].into(), placement };
+        extend(&mut map, Layout::even(8));
+        assert_eq!(map.layout(), Layout::even(8));
+        assert!(map.placement.values().map(|it| it.leader).eq([1, 2, 1, 2, 1, 2, 1, 2]));
+    }
 }
