@@ -8,9 +8,9 @@ use harness::cluster::{Cluster, ClusterConfig};
 use std::process::Command;
 use std::time::Duration;
 
-const VALUE_BYTES: usize = 256 << 10;
-/// The number of values that make 200 MiB.
-const VALUES: usize = 800;
+/// Just under the size of a snapshot slice, so that each slice overshoots by a whole value.
+const VALUE_BYTES: usize = 65_000;
+const VALUES: usize = (200 << 20) / VALUE_BYTES;
 
 fn one_node(test: &str, flags: &[&str]) -> (Cluster, Client) {
     let flags = flags.iter().map(ToString::to_string).collect();

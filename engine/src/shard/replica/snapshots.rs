@@ -25,7 +25,7 @@ use super::Replica;
 use super::state::{Restoring, State, Unreadable};
 use crate::effects::{Note, SnapshotPart};
 use crate::ids::{Index, Position, Term};
-use crate::limits::{SLICE_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX};
+use crate::limits::SNAPSHOT_PIECE_BYTES_MAX;
 use crate::machine::{self, Checksum, Restored, Slice, SliceProgress};
 use crate::raft::{Body, Configuration, Install};
 use crate::shard::step::Step;
@@ -223,17 +223,10 @@ impl Making {
     /// Removes the complete pieces from the buffer `piece`, and returns each with its offset in the snapshot. If
     /// `progress` is `Done`, also returns the final piece, which may be shorter.
     fn cut(&mut self, progress: SliceProgress) -> Vec<(u64, Vec<u8>)> {
-        let mut cut = Vec::new();
         let rest = (self.piece.len().saturating_sub(1) / PIECE) * PIECE;
-        if rest > 0 {
-            let mut last = Vec::with_capacity(PIECE + SLICE_BYTES_MAX);
-            last.extend_from_slice(&self.piece[rest..]);
-            // The first piece keeps the existing buffer. Only further complete pieces are copied, and there rarely are
-            // any.
-            cut.extend(self.piece[PIECE..rest].chunks(PIECE).map(<[u8]>::to_vec));
-            self.piece.truncate(PIECE);
-            cut.insert(0, core::mem::replace(&mut self.piece, last));
-        }
+        // Copy the pieces, because a large row can make the buffer take twice the memory that a piece needs.
+        let mut cut = Vec::from_iter(self.piece[..rest].chunks(PIECE).map(<[u8]>::to_vec));
+        self.piece.drain(..rest);
         if progress == SliceProgress::Done {
             cut.push(core::mem::take(&mut self.piece));
         }
