@@ -24,6 +24,8 @@ const STALE_AFTER: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// The estimated memory of a session, lock, grant or waiter, in bytes.
 const ROW_BYTES: u64 = 128;
+/// The memory of a split's snapshot pieces that wait for the disk, or that the allocator cannot reuse at once, in bytes.
+const SPLIT_SLACK_BYTES: u64 = 128 << 20;
 
 /// A node's free resources.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +79,7 @@ impl Survey {
 
 impl Findings {
     /// Checks that a split can start. A split copies one shard at a time, so each of a shard's nodes needs room for one
-    /// copy of that shard, and a quarter more memory for the log and the snapshot pieces in transit.
+    /// copy of that shard, and at least a quarter more memory for the log and the snapshot pieces in transit.
     pub(super) fn check_split(&self, meta: &Meta) -> Result<(), Refusal> {
         self.check_complete(meta)?;
         if let Some(moving) = self.shards.values().find(|usage| usage.is_moving != 0) {
@@ -89,7 +91,8 @@ impl Findings {
         }
         let shards = meta.placement().into_iter().flat_map(|groups| &groups[1..]);
         for (replicas, usage) in shards.zip(self.shards.values()) {
-            let memory_bytes = usage.memory_bytes.saturating_add(usage.memory_bytes / 4);
+            let slack = (usage.memory_bytes / 4).max(usage.memory_bytes.min(SPLIT_SLACK_BYTES));
+            let memory_bytes = usage.memory_bytes.saturating_add(slack);
             let needs = Headroom { memory_bytes, disk_bytes: usage.disk_bytes };
             for node in &replicas.nodes {
                 self.check_room(*node, needs, &format!("to split shard {}", usage.shard))?;
