@@ -6,6 +6,7 @@ use client::Client;
 use engine::wal::batch;
 use engine::wal::batch::BATCH_HEADER_BYTES;
 use harness::cluster::{Cluster, ClusterConfig};
+use node::storage::{snapshots, wal::segments};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -231,4 +232,28 @@ fn incarnations(cluster: &Cluster) -> Incarnations {
         }
     }
     incarnations
+}
+
+#[test]
+fn a_hung_snapshot_write_does_not_block_a_shutdown() {
+    let flags = ["--segment-size", "17MiB", "--segments-max", "4"].map(String::from).into();
+    let config = ClusterConfig { nodes: 1, flags, ..three_nodes("hung-snapshot") };
+    let mut cluster = Cluster::start(config).expect("a node starts");
+    // Opening a FIFO blocks. Put one under each name that the next snapshot may have.
+    let dir = snapshots::dir(&segments::engine_dir(&cluster.nodes()[0].data_dir, 0));
+    for index in 0..500 {
+        let path = dir.join(format!("g1-{index}.snap.new"));
+        rustix::fs::mkfifoat(rustix::fs::CWD, path, rustix::fs::Mode::RWXU).expect("it is made");
+    }
+    let client = cluster.servers().config().deadline(Duration::from_secs(10)).connect().unwrap();
+    let is_refused = |_| client.cache().put("key", vec![0; 1_000_000]).wait().is_err();
+    assert!((0..200).any(is_refused), "the WAL fills without a snapshot");
+
+    cluster.signal(1, rustix::process::Signal::TERM).unwrap();
+    let since = Instant::now();
+    while !cluster.log_tail(1).contains("did not stop within 10 s") {
+        assert!(since.elapsed().as_secs() < 60, "the node still waits for its snapshot");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(cluster.stop_node(1).unwrap().is_some_and(|status| !status.success()));
 }

@@ -128,6 +128,8 @@ pub struct Setup {
     pub peers: PeerAddresses,
     /// The shutdown request.
     pub stop: Stop,
+    /// Limits the time of a shutdown. It is called before waiting for other threads.
+    pub start_watchdog: fn(),
     /// The time for which a shutdown waits for leadership transfers.
     pub resign_within: Duration,
     /// The maximum number of gateway threads.
@@ -197,7 +199,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let tls = site.guard.tls().cloned();
     let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
-    let Setup { resign_within, gateway_threads, principals_max, .. } = setup;
+    let Setup { resign_within, start_watchdog, gateway_threads, principals_max, .. } = setup;
     let (node, cores) = (facts.node, Cores(plane));
     let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
     let Manifest { writer, segment_bytes, .. } = manifest;
@@ -253,6 +255,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         wait_for_message(&state, &mut bell).await;
     }
 
+    start_watchdog();
     cores.stop();
     observer.await;
     snapshots.join();

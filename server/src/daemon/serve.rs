@@ -88,13 +88,13 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         nodes,
         peers: node.config.peers.addresses(),
         stop: node.stop,
+        start_watchdog,
         gateway_threads,
         principals_max,
         // A shutdown waits one election timeout for the leadership transfer, and another for an election in case the
         // transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
-    plane.stop();
     finish(ended, plane)?;
     if let Some(halt) = node.dir.halt()? {
         return Err(node.dir.explain_halt(halt, &manifest).into());
@@ -184,13 +184,13 @@ fn log_ready(facts: &Facts) {
     );
 }
 
-/// Waits for the data plane to end, for at most [`STOP_WITHIN`].
-fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
+/// Ends the process [`STOP_WITHIN`] after the first call, in case a thread hangs in disk I/O.
+fn start_watchdog() {
     let watchdog = std::thread::Builder::new().name("tercet-stop".into()).spawn(|| {
         std::thread::sleep(STOP_WITHIN);
         error!(
             target: LOG_TARGET,
-            "the data plane did not stop within {} s; exiting immediately",
+            "the node did not stop within {} s; exiting immediately. Check the disk",
             STOP_WITHIN.as_secs()
         );
         std::process::exit(EXIT_NOT_STOPPED);
@@ -198,6 +198,12 @@ fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result
     if let Err(e) = watchdog {
         warn!(target: LOG_TARGET, "cannot start the shutdown watchdog thread: {e}");
     }
+}
+
+/// Stops the data plane and waits for it, for at most [`STOP_WITHIN`].
+fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
+    start_watchdog();
+    plane.stop();
     let plane = Arc::into_inner(plane).expect("the control plane has ended and held it weakly");
     let joined = plane.join();
     match ended.map_err(Failure::System)? {
