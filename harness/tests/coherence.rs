@@ -206,6 +206,10 @@ fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Clie
             assert!(read(Freshness::AtMost(LONG)) >= version);
             beside.wait().expect("both are written");
         }
+        // A follower that is short of CPU time catches up only once the writes pause.
+        let version = read(Freshness::Linearizable);
+        std::thread::sleep(Duration::from_millis(100));
+        assert!((0..20).all(|_| read(Freshness::AtLeast(version)) >= version));
         hits().iter().zip(before).all(|(now, before)| *now > before)
     });
 }
