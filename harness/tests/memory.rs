@@ -3,8 +3,10 @@
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use engine::level::Level;
-use harness::cluster::resp::Resp;
+use harness::cluster::resp::{Reply, Resp};
 use harness::cluster::{Cluster, ClusterConfig};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -91,7 +93,7 @@ fn scripts_share_a_part_of_the_memory_budget() {
         let script = "local text = string.rep('x', ARGV[1]) for i = 1, 1e5 do end return #text";
         format!("{:?}", redis.call(&["EVAL", script, "0", bytes]).unwrap())
     };
-    assert!(run("17000000").contains("memory limit of 16777216 bytes"));
+    assert!(run("70000000").contains("memory limit of 67108864 bytes"));
     let pid = cluster.pid(1).unwrap();
     let before = anonymous_mib(pid);
     let peak = peak_mib(pid, || {
@@ -101,4 +103,28 @@ fn scripts_share_a_part_of_the_memory_budget() {
         });
     });
     assert!(peak - before < 128, "the scripts took {peak} MiB, from {before} MiB");
+}
+
+#[test]
+fn a_small_node_serves_redis_requests_that_exceed_their_shares() {
+    let (cluster, _client) =
+        one_node("memory-overdraft", &["--memory", "256MiB", "--cache-size", "128MiB"]);
+    let (address, credentials) = (cluster.nodes()[0].resp.unwrap(), cluster.credentials());
+    let mut redis = Resp::connect(address, credentials, Duration::from_secs(60)).unwrap();
+    let script = "return redis.call('INCR', KEYS[1]) + #string.rep('x', 1e7)";
+    for runs in 1..=2 {
+        let reply = redis.call(&["EVAL", script, "1", "runs"]).unwrap();
+        assert_eq!(reply, Reply::Integer(10_000_000 + runs), "its write takes effect once");
+    }
+
+    let (value, keys) = ("x".repeat(500_000), Vec::from_iter((0..40).map(|it| it.to_string())));
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
+    assert_eq!(
+        redis.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).unwrap(),
+        Reply::Text("OK".into())
+    );
+    let (mut socket, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
+    write!(socket, "MGET {0}\r\nMGET {0}\r\nQUIT\r\n", keys.join(" ")).unwrap();
+    socket.read_to_string(&mut reply).unwrap();
+    assert_eq!(reply.lines().filter(|it| *it == value).count(), 2 * keys.len(), "{reply:.100}");
 }

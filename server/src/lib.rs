@@ -15,11 +15,13 @@
 //! | [`telemetry`] | logs, metrics, spans and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
 //! | `manifest` | the encoding of the `MANIFEST` file |
+//! | `budget` | the limits on the memory of HTTP and Redis buffers |
 //! | `descriptors` | the budget of file descriptors |
 
 #![forbid(unsafe_code)]
 
 mod api;
+mod budget;
 pub mod config;
 mod console;
 mod control;

@@ -20,6 +20,40 @@ fn a_quota_limits_only_its_tenant() {
     });
 }
 
+#[test]
+fn one_tenants_http_buffers_leave_room_for_the_others() {
+    within(|| {
+        let secure = Secure::start("security-buffers", 1, &["--memory", "256MiB"]);
+        let [greedy, other] =
+            ["greedy", "other"].map(|name| tenant(&secure, name, Quota::default()));
+        let (put, get, value) =
+            ("PUT /v1/cache/quota/key", "GET /v1/cache/quota/key", "x".repeat(900_000));
+        secure
+            .client(&greedy)
+            .cache()
+            .put("quota/large", vec![0; 500_000])
+            .wait()
+            .expect("it fits");
+        let auth = format!("HTTP/1.1\r\nAuthorization: Bearer {}", greedy.token());
+        let unfinished =
+            format!("{put} {auth}\r\nContent-Length: 600000\r\n\r\n{}", &value[..200_000]);
+        let unread = format!("GET /v1/cache/quota/large {auth}\r\n\r\n").repeat(30);
+        for (filler, line, body) in [(unfinished, put, value.as_str()), (unread, get, "")] {
+            let mut open = Vec::new();
+            until("the greedy tenant is refused", || {
+                let mut http = secure.http(1, &greedy);
+                let _refused = http.write(filler.as_bytes());
+                open.push(http);
+                secure.http(1, &greedy).ask(line, body.as_bytes()).is_ok_and(|it| it.status == 429)
+            });
+            for credentials in [&other, secure.admin()] {
+                let status = secure.ask(credentials, line, body).status;
+                assert!((200..300).contains(&status), "{line}: {status}");
+            }
+        }
+    });
+}
+
 fn tenant(secure: &Secure, name: &str, quota: Quota) -> Credentials {
     secure.principal(name, &everything_under("quota/"), quota)
 }

@@ -53,6 +53,10 @@ impl Meter {
         Error::runtime("the script exceeded a limit")
     }
 
+    pub fn exceeded(&self) -> Option<Exceeded> {
+        self.exceeded.get()
+    }
+
     pub fn is_aborted(&self) -> bool {
         self.exceeded.get().is_some()
     }

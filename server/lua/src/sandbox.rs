@@ -12,6 +12,7 @@ use resp::{Protocol, Reply};
 use crate::compile::{Compiler, SCRIPT_CHUNK};
 use crate::convert::{self, Converter, Tags};
 use crate::library::{self, Context};
+use crate::meter::Exceeded;
 use crate::{Host, Limits, Outcome, Script, failure};
 
 /// The number of Lua instructions between time-limit checks. It is low because one instruction can copy or compare a
@@ -35,12 +36,28 @@ pub struct Sandbox {
     /// The Lua state. It is discarded when a script exceeds a limit, and recreated for the next script.
     interpreter: Option<Interpreter>,
     runs: u32,
+    exceeded: Option<Exceeded>,
 }
 
 impl Sandbox {
     /// Creates an interpreter with its libraries.
     pub fn new(limits: Limits) -> Result<Sandbox, Reply> {
-        Ok(Sandbox { limits, interpreter: Some(Interpreter::new(limits)?), runs: 0 })
+        Ok(Sandbox {
+            limits,
+            interpreter: Some(Interpreter::new(limits)?),
+            runs: 0,
+            exceeded: None,
+        })
+    }
+
+    /// Changes the limits, and frees the interpreter's memory.
+    pub fn set_limits(&mut self, limits: Limits) {
+        (self.limits, self.interpreter) = (limits, None);
+    }
+
+    /// True if the last script was aborted at the memory limit.
+    pub fn ran_out_of_memory(&self) -> bool {
+        matches!(self.exceeded, Some(Exceeded::Memory))
     }
 
     /// Checks and caches a script without running it.
@@ -89,7 +106,9 @@ impl Sandbox {
         let result =
             interpreter.lua.set_memory_limit(heap_limit).and_then(|_| work(&mut interpreter));
         let meter = &interpreter.context.meter;
-        match result.map_err(|error| failure::describe(meter, &error)) {
+        let result = result.map_err(|error| failure::describe(meter, &error));
+        self.exceeded = meter.exceeded();
+        match result {
             Ok(reply) if !meter.is_aborted() => {
                 self.interpreter = interpreter.collect_garbage().is_ok().then_some(interpreter);
                 Outcome::Finished(reply)

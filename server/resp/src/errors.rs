@@ -24,8 +24,7 @@ pub const GROUP_TOO_LARGE: Reply = error(
     "ERR the keys that must be handled atomically exceed 256 operations or 1 MiB. Use fewer keys with one {tag}",
 );
 /// The values that a command read exceed the size limit of a reply.
-pub const REPLY_TOO_LARGE: Reply =
-    error("ERR the values exceed 64 MiB, or 1/32 of the node's memory. Read fewer keys at once");
+pub const REPLY_TOO_LARGE: Reply = error("ERR the values exceed 64 MiB. Read fewer keys at once");
 /// The error for a transaction that has run for too long.
 pub const TRANSACTION_TOO_SLOW: Reply =
     error("ERR the transaction ran for over 1 s, and was discarded");

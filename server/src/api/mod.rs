@@ -43,7 +43,6 @@ use route::Route;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use wire::Code;
 
 /// The target number of rows in one page of a listing. No more rows are fetched once a page has at least this many.
@@ -74,8 +73,6 @@ const AUDITED: [&str; 16] = [
 /// The limits that the APIs of all gateway threads share.
 #[derive(Default)]
 pub struct Limits {
-    /// The total body size of all unanswered requests, in bytes.
-    bodies_bytes: AtomicUsize,
     /// A mutex that is held while a backup is streamed, so that only one is streamed at a time.
     backups: Arc<async_lock::Mutex<()>>,
 }

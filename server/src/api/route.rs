@@ -4,6 +4,7 @@
 use super::conditions::{self, Undeclared};
 use super::params::{AroundKey, Params, placeholder};
 use super::{Api, values};
+use crate::budget::{Budget, Share};
 use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, Later, nothing, respond, sleep};
 use crate::security::Access;
@@ -19,7 +20,6 @@ use serde_json::{Map, Value, json};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use wire::Code;
 use wire::auth::PrincipalId;
@@ -33,6 +33,8 @@ pub const RAW: &str = "application/octet-stream";
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
+const BODIES_FULL: &str =
+    "this node's memory for request bodies, or the caller's share of it, is full. Retry later";
 
 /// One operation of the HTTP API: its method, path, access rule, documentation and handler.
 pub struct Route {
@@ -196,9 +198,8 @@ impl Route {
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let all_max = api.gateway.memory().http_requests();
-        let mut share = Share { all: &api.limits.bodies_bytes, all_max, bytes: 0 };
-        let body = share.read(body).await?;
+        let mut share = api.gateway.reserve_body();
+        let body = read_body(body, &mut share).await?;
         if !body.is_empty() {
             check_whole_and_plain(&head)?;
         }
@@ -231,71 +232,34 @@ impl RequestContext {
     }
 }
 
-/// One request's reservation in the memory budget for request bodies.
-struct Share<'a> {
-    all: &'a AtomicUsize,
-    all_max: usize,
-    bytes: usize,
-}
-
-impl Share<'_> {
-    async fn read(&mut self, mut body: Incoming) -> Result<Vec<u8>, Problem> {
-        if body.is_end_stream() {
-            return Ok(Vec::new());
-        }
-        let whole = async {
-            let mut bytes = Vec::new();
-            while self.has_room(body.size_hint().lower())?
-                && let Some(frame) = body.frame().await
-            {
-                let broken = |why| {
-                    Problem::of(
-                        Code::BadFrame,
-                        format!("the request body could not be read: {why}"),
-                    )
-                };
-                let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
-                self.bytes += piece.len();
-                self.all.fetch_add(piece.len(), Relaxed);
-                bytes.extend_from_slice(&piece);
+/// Reads a request's body, and reserves its memory in `share`.
+async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec<u8>, Problem> {
+    if body.is_end_stream() {
+        return Ok(Vec::new());
+    }
+    let broken =
+        |why| Problem::of(Code::BadFrame, format!("the request body could not be read: {why}"));
+    let whole = async {
+        let mut bytes = Vec::new();
+        loop {
+            if body.size_hint().lower().saturating_add(bytes.len() as u64) > BODY_BYTES_MAX as u64 {
+                let why =
+                    format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one");
+                return Err(Problem::of(Code::TooLarge, why));
             }
-            Ok(bytes)
-        };
-        let late = async {
-            sleep(BODY_WITHIN).await;
-            let why =
-                format!("the request body did not arrive within {BODY_WITHIN:?}. Send it again");
-            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, why))
-        };
-        futures_lite::future::or(whole, late).await
-    }
-
-    /// Checks the size limits before `to_come` more bytes of the body are read. Fails with `TooLarge` if this body
-    /// would exceed `BODY_BYTES_MAX`, or with `Busy` if the node's request bodies together exceed `all_max`.
-    /// Otherwise it returns true, so that the call can be part of a loop condition.
-    fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
-        if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
-            return Err(Problem::of(
-                Code::TooLarge,
-                format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one"),
-            ));
+            if !share.resize(bytes.len()) {
+                return Err(Problem::of(Code::Busy, BODIES_FULL));
+            }
+            let Some(frame) = body.frame().await else { return Ok(bytes) };
+            bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
         }
-        if self.all.load(Relaxed) > self.all_max {
-            return Err(Problem::of(
-                Code::Busy,
-                "this node's memory for request bodies is full. Retry later",
-            ));
-        }
-        Ok(true)
-    }
-}
-
-impl Drop for Share<'_> {
-    fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.all.fetch_sub(self.bytes, Relaxed);
-        }
-    }
+    };
+    let late = async {
+        sleep(BODY_WITHIN).await;
+        let why = format!("the request body did not arrive within {BODY_WITHIN:?}. Send it again");
+        Err(Problem::new(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, why))
+    };
+    futures_lite::future::or(whole, late).await
 }
 
 /// Refuses a partial or compressed body, which would otherwise be stored as if it were the complete, uncompressed

@@ -53,7 +53,7 @@ impl Host {
         Host { disk_bytes: segments::available_bytes(data_dir), ..self }
     }
 
-    /// This host as a node sees it that may use `memory_bytes`.
+    /// Returns a copy whose memory is limited to `memory_bytes`.
     pub(super) fn with_memory(&self, memory_bytes: u64) -> Host {
         Host { memory_bytes, ..self.clone() }
     }

@@ -1,6 +1,7 @@
 //! The division of a node's memory budget, `--memory`.
 //!
-//! The default shares add up to 7/8 of the budget. Those for buffers and scripts also have a maximum.
+//! The default shares add up to 7/8 of the budget. Those for buffers and scripts also have a maximum. Below
+//! 2 GiB, the Redis port may take more than its share, so that it still serves the largest requests.
 
 use super::{
     Bytes, CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, QUEUE_MEMORY_MAX, REPLICATION,
@@ -58,6 +59,11 @@ impl MemoryBudget {
         self.share(8, 1 << 30)
     }
 
+    /// The memory limit of the one script at a time that may exceed its part of [`Self::scripts`].
+    pub fn large_script(self) -> usize {
+        self.share(4, usize::MAX)
+    }
+
     /// The connection buffers of each of `threads` data threads.
     pub fn wire_buffers(self, threads: u32) -> BufferLimits {
         BufferLimits::within(self.share(8, usize::MAX) / threads as usize)
@@ -65,7 +71,9 @@ impl MemoryBudget {
 
     /// The buffers of Redis connections.
     pub fn redis_buffers(self) -> usize {
-        self.share(16, 512 << 20)
+        // A principal gets three quarters, and must be able to read 64 MiB.
+        let for_one_request = 3 * self.share(8, 32 << 20);
+        self.share(16, 512 << 20).max(for_one_request)
     }
 
     /// The bodies of unanswered HTTP requests.
@@ -111,7 +119,7 @@ mod tests {
             let it = MemoryBudget(mib << 20);
             let BufferLimits { input, output } = it.wire_buffers(threads);
             let buffers = (input + output) * threads as usize
-                + it.redis_buffers()
+                + if mib < 2048 { 0 } else { it.redis_buffers() }
                 + it.http_requests()
                 + it.http_responses();
             let sum = it.cache() + it.queues() + it.logs() + (it.scripts() + buffers) as u64;

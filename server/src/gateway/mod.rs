@@ -25,7 +25,7 @@ mod tests;
 pub use problem::Problem;
 pub use tenants::Tenants;
 
-use crate::config::MemoryBudget;
+use crate::budget::{self, Budget};
 use crate::http::{self, Serving, Site};
 use crate::security::Guard;
 use crate::telemetry::status::GATEWAY_NAME;
@@ -100,11 +100,6 @@ impl Gateway {
     pub fn serving(&self) -> Result<&Serving, Problem> {
         let starts = || Problem::of(Code::NotReady, self.site.startup.why());
         self.site.serving.get().ok_or_else(starts)
-    }
-
-    /// The node's memory budget.
-    pub fn memory(&self) -> MemoryBudget {
-        self.site.memory
     }
 
     /// The node's access control.
@@ -190,11 +185,20 @@ impl Gateway {
         futures_lite::future::or(wait, stops).await
     }
 
-    /// Fails with `Busy` if the node has too many response bytes waiting to be written. Call this before running a
+    /// Returns an empty reservation in the memory for request bodies.
+    pub fn reserve_body(&self) -> budget::Share<&Budget> {
+        budget::Share::new(&self.site.bodies, self.principal)
+    }
+
+    /// Fails with `Busy` if the caller has too many response bytes waiting to be written. Call this before running a
     /// request that changes state and may have a large response. A check afterwards would be too late, because `Busy`
     /// tells the caller that the request had no effect.
     pub fn has_room_for_answers(&self) -> Result<(), Problem> {
-        if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
+        if self.site.is_clogged(self.principal) {
+            Err(Problem::of(Code::Busy, http::CLOGGED))
+        } else {
+            Ok(())
+        }
     }
 
     fn transport_for(&self, principal: PrincipalId) -> Transport {

@@ -158,7 +158,7 @@ async fn answer(
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
     // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for busy slots. In the
     // opposite order, it could begin to stop between the two steps, and exit while this request runs.
-    let has_slot = slot.occupy();
+    let has_slot = slot.occupy(caller.principal());
     if site.is_stopping() {
         let why = Code::Stopping.advice();
         return closing(problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []));
@@ -177,7 +177,7 @@ async fn answer(
     };
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
-        () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
+        () if is_large && is_safe && slot.is_clogged() => busy(CLOGGED),
         () if site.is_stopping() => closing(answer),
         () => answer,
     }

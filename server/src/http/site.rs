@@ -3,7 +3,8 @@
 use super::Later;
 use super::forward::Forwarder;
 use super::response::Answer;
-use super::slots::Usage;
+use super::slots::{FREE_BYTES, Usage};
+use crate::budget::Budget;
 use crate::config::MemoryBudget;
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
@@ -14,6 +15,7 @@ use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
+use wire::auth::PrincipalId;
 
 /// Asks the engines for their state. Any thread may call it.
 pub type Gather = Box<dyn Fn() -> Later<Gathered> + Send + Sync>;
@@ -26,6 +28,8 @@ pub struct Site {
     pub guard: Arc<Guard>,
     /// The node's memory budget.
     pub memory: MemoryBudget,
+    /// The memory for the bodies of unanswered requests.
+    pub bodies: Budget,
     /// The state of the running node; unset until startup completes.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
@@ -59,7 +63,8 @@ impl Site {
         let (serving, usage) =
             (OnceLock::new(), Arc::new(Usage::new(connections, memory.http_responses())));
         let (others_busy, stop) = (AtomicUsize::new(0), async_channel::bounded(1));
-        Site { startup, guard, memory, serving, usage, others_busy, control, stop }
+        let bodies = Budget::new(memory.http_requests(), FREE_BYTES);
+        Site { startup, guard, memory, bodies, serving, usage, others_busy, control, stop }
     }
 
     /// Begins the shutdown: each connection closes after its current response.
@@ -77,9 +82,9 @@ impl Site {
         let _closed = self.stop.1.recv().await;
     }
 
-    /// True if the total size of unwritten responses exceeds its share of the memory budget.
-    pub fn is_clogged(&self) -> bool {
-        self.usage.is_clogged()
+    /// True if the unwritten responses to `principal` have reached their memory limit.
+    pub fn is_clogged(&self, principal: PrincipalId) -> bool {
+        self.usage.answers.is_spent(principal)
     }
 
     /// True if any HTTP request or Redis command is in progress.

@@ -5,8 +5,9 @@
 //! `SLOTS_RESERVED` slots are never busy, so neither silent connections nor long polls can lock out a health probe.
 //!
 //! The control thread hands out the `Slots` and enforces the timeouts. A gateway thread updates only its connection's
-//! `Slot` and the counters in `Usage`, so requests on different threads share no lock.
+//! `Slot` and the counters in `Usage`. Only the budget for large responses has a node-wide lock.
 
+use crate::budget::{Budget, Share};
 use crate::descriptors::SLOTS_RESERVED;
 use engine::share::Fill;
 use event_listener::Event;
@@ -15,10 +16,11 @@ use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::future::poll_fn;
 use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
+use wire::auth::PrincipalId;
 
 /// The idle timeout of a connection. It is longer than the usual one-minute idle timeout of proxies, so that the proxy
 /// closes first.
@@ -27,6 +29,8 @@ pub const IDLE_MAX: Duration = Duration::from_secs(75);
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
 /// The write timeout. A connection is closed if its client reads none of a pending response for this long.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
+/// The size up to which a body is not charged to a memory budget, so that renewals and releases always fit.
+pub const FREE_BYTES: usize = 2 << 10;
 /// The minimum idle time before a connection can be evicted. A connection that only just became idle may have an unread
 /// request.
 const GRACE: Duration = Duration::from_millis(100);
@@ -40,9 +44,7 @@ pub struct Usage {
     most: usize,
     taken: AtomicUsize,
     busy: AtomicUsize,
-    answers_bytes: AtomicUsize,
-    /// The value of `answers_bytes` above which large responses are refused.
-    answers_bytes_max: usize,
+    pub answers: Arc<Budget>,
     freed: Event,
 }
 
@@ -71,7 +73,7 @@ struct State {
     exchange: Exchange,
     /// The time at which writing stalled because the client stopped reading, or `None` if writing is not stalled.
     stalled: Option<Instant>,
-    answer_bytes: usize,
+    answer: Share<Arc<Budget>>,
     evicted: Option<Evicted>,
     waker: Waker,
 }
@@ -99,8 +101,9 @@ pub enum Evicted {
 impl Usage {
     pub fn new(most: usize, answers_bytes_max: usize) -> Usage {
         assert!(most > SLOTS_RESERVED, "the front has a slot");
-        let (taken, busy, answers_bytes, freed) = Default::default();
-        Usage { most, taken, busy, answers_bytes, answers_bytes_max, freed }
+        let (taken, busy, freed) = Default::default();
+        let answers = Arc::new(Budget::new(answers_bytes_max, FREE_BYTES));
+        Usage { most, taken, busy, answers, freed }
     }
 
     /// The number of busy slots.
@@ -111,11 +114,6 @@ impl Usage {
     /// The number of busy slots relative to their limit, which excludes the reserved slots.
     pub fn fill(&self) -> Fill {
         Fill::of(self.busy(), self.most - SLOTS_RESERVED)
-    }
-
-    /// True if the unwritten responses exceed their limit.
-    pub fn is_clogged(&self) -> bool {
-        self.answers_bytes.load(Relaxed) > self.answers_bytes_max
     }
 
     fn is_full(&self) -> bool {
@@ -139,7 +137,7 @@ impl Slots {
             idle_since: Some(Instant::now()),
             exchange: Exchange::None,
             stalled: None,
-            answer_bytes: 0,
+            answer: Share::new(Arc::clone(&self.usage.answers), PrincipalId::ANONYMOUS),
             evicted: None,
             waker: Waker::noop().clone(),
         };
@@ -204,9 +202,10 @@ impl Slot {
         state.set_idle(&self.usage);
     }
 
-    /// Marks the slot as busy. Returns false if the limit on busy slots is reached.
-    pub fn occupy(&self) -> bool {
+    /// Marks the slot as busy with a request of `principal`. Returns false if the limit on busy slots is reached.
+    pub fn occupy(&self, principal: PrincipalId) -> bool {
         let (mut state, most) = (self.state(), self.usage.most - SLOTS_RESERVED);
+        state.answer.assign(principal);
         let one_more = |busy: usize| (busy < most).then_some(busy + 1);
         if state.idle_since.is_some()
             && self.usage.busy.fetch_update(SeqCst, SeqCst, one_more).is_ok()
@@ -218,11 +217,11 @@ impl Slot {
 
     /// Records the size of the response, which stays in memory until the response has been written.
     pub fn set_answer_bytes(&self, bytes: usize) {
-        self.state().set_answer_bytes(&self.usage, bytes);
+        self.state().answer.resize(bytes);
     }
 
     pub fn is_clogged(&self) -> bool {
-        self.usage.is_clogged()
+        self.state().answer.is_spent()
     }
 
     /// Records that hyper has taken the whole response body.
@@ -241,7 +240,7 @@ impl Slot {
         let mut state = self.state();
         if state.exchange == Exchange::Answered {
             state.exchange = Exchange::None;
-            state.set_answer_bytes(&self.usage, 0);
+            state.answer.resize(0);
             state.set_idle(&self.usage);
         }
     }
@@ -272,14 +271,6 @@ impl Slot {
 }
 
 impl State {
-    fn set_answer_bytes(&mut self, usage: &Usage, bytes: usize) {
-        let before = std::mem::replace(&mut self.answer_bytes, bytes);
-        if bytes != before {
-            // If the size shrinks, the difference wraps around, and adding it lowers the total.
-            usage.answers_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
-        }
-    }
-
     fn set_idle(&mut self, usage: &Usage) {
         if self.idle_since.replace(Instant::now()).is_none() {
             usage.busy.fetch_sub(1, SeqCst);
@@ -304,9 +295,7 @@ impl State {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut state = self.state();
-        state.set_answer_bytes(&self.usage, 0);
-        state.set_idle(&self.usage);
+        self.set_idle();
         self.usage.taken.fetch_sub(1, SeqCst);
         self.usage.freed.notify(1);
     }

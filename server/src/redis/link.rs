@@ -1,6 +1,6 @@
 //! A connection's socket and buffers, and the limits on their memory.
 
-use super::budget::{Budget, FREE_BYTES, Share};
+use crate::budget::{Budget, Share};
 use crate::http::{Stream, sleep};
 use bytes::BytesMut;
 use futures_lite::future::or;
@@ -13,6 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::auth::PrincipalId;
 
 const READ_BYTES_MIN: usize = 2 << 10;
+/// The number of bytes that a connection, or a read, may use without being charged to the budget.
+pub const FREE_BYTES: usize = 128 << 10;
 /// The maximum number of input bytes that are read ahead while replies wait to be written. Some clients write a whole
 /// pipeline before they read any reply, so without read-ahead both sides would block.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
@@ -35,7 +37,7 @@ pub struct Link<'a> {
     pub login_deadline: Option<Instant>,
     read_bytes: usize,
     has_ended: bool,
-    pub share: Share<'a>,
+    pub share: Share<&'a Budget>,
 }
 
 impl<'a> Link<'a> {
@@ -49,7 +51,7 @@ impl<'a> Link<'a> {
             login_deadline: None,
             read_bytes: READ_BYTES_MIN,
             has_ended,
-            share: budget.share(PrincipalId::ANONYMOUS),
+            share: Share::new(budget, PrincipalId::ANONYMOUS),
         }
     }
 
@@ -84,7 +86,7 @@ impl<'a> Link<'a> {
         until(deadline, write).await?;
         self.output.clear();
         self.output.shrink_to(FREE_BYTES);
-        Ok(())
+        self.charge()
     }
 
     /// Writes the last replies, and closes the connection.

@@ -13,7 +13,7 @@ use resp::{Part, Reply};
 use std::sync::Arc;
 use tls::Handshake;
 use wire::Code;
-use wire::auth::{Denial, Need, PrincipalId, Scope, Verb, Verbs, rules};
+use wire::auth::{Denial, Need, Scope, Verb, Verbs, rules};
 
 /// The user name that Redis clients send when they have only a password.
 const DEFAULT_USER: &[u8] = b"default";
@@ -117,7 +117,7 @@ impl<'a> Login<'a> {
 impl Permit {
     /// The key under which the Lua scheduler queues this caller's tasks.
     pub fn owner(&self) -> Owner {
-        let principal = self.caller.identity().map_or(PrincipalId::ANONYMOUS, |it| it.principal);
+        let principal = self.caller.principal();
         Owner { principal, connection: self.connection }
     }
 

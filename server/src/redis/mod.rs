@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `link`, `budget` | a connection's socket and buffers, and the limit on their memory |
+//! | `link` | a connection's socket and buffers |
 //! | `session` | a connection's commands, in order |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `login` | credentials and permissions |
@@ -22,7 +22,6 @@
 //! - A misbehaving connection is closed, and affects nothing else.
 
 mod batch;
-mod budget;
 mod clients;
 mod failure;
 mod info;
@@ -38,9 +37,9 @@ mod transactions;
 mod scheduler;
 mod workers;
 
+use crate::budget::Budget;
 use crate::gateway::{self, Tenants};
 use crate::http::{Admit, Handshakes, Site, Stream, sleep};
-use budget::Budget;
 use clients::{Clients, Registration};
 use futures_lite::future::or;
 use scripts::Scripts;
@@ -75,8 +74,8 @@ thread_local! {
 /// Returns the callback that accepts or refuses each Redis connection. It allows up to `connections` concurrent
 /// clients.
 pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
-    let scripts = Arc::new(Scripts::new(site.memory.scripts()));
-    let budget = Arc::new(Budget::new(site.memory.redis_buffers()));
+    let scripts = Arc::new(Scripts::new(site.memory));
+    let budget = Arc::new(Budget::new(site.memory.redis_buffers(), link::FREE_BYTES));
     let clients = Arc::new(Clients::new(connections));
     let port = Arc::new(Port { site, gateways: Arc::default(), clients, scripts, budget });
     Box::new(move |mut socket| {

@@ -16,6 +16,8 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const TAGS_PER_JOB: usize = 32;
 /// The maximum number of one command's transactions that run concurrently.
 const JOBS_AT_ONCE: usize = 16;
+/// The maximum total size of the values that one command may read, in bytes.
+pub const READ_BYTES_MAX: usize = 64 << 20;
 
 /// The commands queued since `MULTI`.
 #[derive(Default)]
@@ -127,7 +129,7 @@ pub async fn run_together(
     }
     let mut members = Vec::new();
     group_by_tag(&parts, 0..parts.len(), &mut members);
-    let replies = store.run(class, &parts, members, store.budget.read_bytes_max()).await;
+    let replies = store.run(class, &parts, members, READ_BYTES_MAX).await;
     let replies = replies.ok_or(errors::REPLY_TOO_LARGE)?;
     if replies.contains(&errors::GROUP_TOO_LARGE) {
         return Err(errors::GROUP_TOO_LARGE);
@@ -162,8 +164,7 @@ async fn run_by_shard(
     for (places, parts) in by_shard.into_values() {
         jobs.push((places, job(store, permit, parts, Vec::new()).await?));
     }
-    let (mut jobs, mut outcomes, mut bytes_left) =
-        (jobs.into_iter(), Vec::new(), store.budget.read_bytes_max());
+    let (mut jobs, mut outcomes, mut bytes_left) = (jobs.into_iter(), Vec::new(), READ_BYTES_MAX);
     while let count @ 1.. = jobs.len().min(JOBS_AT_ONCE) {
         let reply_bytes_max = bytes_left / count;
         let submit =
@@ -193,13 +194,7 @@ async fn job(
             scripts.push(scripts::of_call(store, eval).await?);
         }
     }
-    Ok(Job {
-        parts,
-        scripts,
-        reply_bytes_max: store.budget.read_bytes_max(),
-        watched,
-        permit: permit.clone(),
-    })
+    Ok(Job { parts, scripts, reply_bytes_max: READ_BYTES_MAX, watched, permit: permit.clone() })
 }
 
 /// Runs `WATCH`.

@@ -5,7 +5,8 @@
 use super::keyspace;
 use super::login::Permit;
 use super::store::Store;
-use super::workers::Workers;
+use super::workers::{Worker, Workers};
+use crate::config::MemoryBudget;
 use bytes::Bytes;
 use lua::{Outcome, Sandbox, Script};
 use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost};
@@ -32,9 +33,8 @@ struct Cache {
 }
 
 impl Scripts {
-    /// Prepares to run scripts that take at most `memory_bytes` together.
-    pub fn new(memory_bytes: usize) -> Scripts {
-        Scripts { workers: Arc::new(Workers::new(memory_bytes)), cache: Mutex::default() }
+    pub fn new(memory: MemoryBudget) -> Scripts {
+        Scripts { workers: Arc::new(Workers::new(memory)), cache: Mutex::default() }
     }
 
     /// Caches a script on this node.
@@ -86,7 +86,8 @@ pub async fn command(
         ScriptCommand::Load(source) => {
             let script = Script::new(source.clone());
             let digest = script.sha().to_owned();
-            store.scripts.workers.run(permit.owner(), move |lua| lua.compile(&script)).await??;
+            let compile = move |worker: &mut Worker<'_>| worker.run(|lua| lua.compile(&script)).0;
+            store.scripts.workers.run(permit.owner(), compile).await??;
             store.scripts.remember(&source);
             let stored = store.run_one(Part::set(key(digest.as_bytes()), source)).await;
             if stored.is_error() { Err(stored) } else { Ok(Reply::bulk(digest)) }

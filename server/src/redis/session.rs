@@ -5,11 +5,10 @@
 //! the commands on one key take effect in the order in which they were sent.
 
 use super::batch::Size;
-use super::budget::FREE_BYTES;
 use super::clients::{self, Registration, Replies};
-use super::link::Link;
+use super::link::{FREE_BYTES, Link};
 use super::login::Login;
-use super::multi::{self, Multi, Step};
+use super::multi::{self, Multi, READ_BYTES_MAX, Step};
 use super::store::{Store, size_of_parts};
 use super::transactions::Watched;
 use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, pipeline, scripts};
@@ -263,18 +262,12 @@ impl<'a> Session<'a> {
         // Preallocate for a next batch of similar length. The size limit of a batch bounds this memory.
         self.run.parts.reserve_exact(run.commands.len());
         self.run.commands.reserve_exact(run.commands.len());
-        let limit = if run.commands.len() > 1 {
-            RUN_READ_BYTES_MAX
-        } else {
-            self.port.budget.read_bytes_max()
-        };
+        let limit = if run.commands.len() > 1 { RUN_READ_BYTES_MAX } else { READ_BYTES_MAX };
         if self.send(&run, &run.commands, limit).await? {
             return Ok(());
         }
         for command in run.commands.chunks(1) {
-            if run.commands.len() == 1
-                || !self.send(&run, command, self.port.budget.read_bytes_max()).await?
-            {
+            if run.commands.len() == 1 || !self.send(&run, command, READ_BYTES_MAX).await? {
                 self.reply(&errors::REPLY_TOO_LARGE).await?;
             }
         }
@@ -333,9 +326,7 @@ impl<'a> Session<'a> {
         for step in steps {
             replies.push(match step {
                 Step::Done(reply) => reply,
-                Step::Due(..) if due_bytes > self.port.budget.read_bytes_max() => {
-                    errors::REPLY_TOO_LARGE
-                }
+                Step::Due(..) if due_bytes > READ_BYTES_MAX => errors::REPLY_TOO_LARGE,
                 Step::Due(spec, args) => {
                     let run =
                         async { self.execute(spec.parse(&args, context(self.database))?).await };

@@ -4,10 +4,10 @@
 //! sent to its shard in one request.
 
 use super::batch::{Batches, Size, Ticket};
-use super::budget::Budget;
 use super::failure;
 use super::scripts::Scripts;
 use super::transactions::Queues;
+use crate::budget::{Budget, Share};
 use crate::gateway::Gateway;
 use crate::http::sleep;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ pub struct Store {
     pub gateway: Rc<Gateway>,
     pub scripts: Arc<Scripts>,
     pub queues: Queues,
-    pub budget: Arc<Budget>,
+    budget: Arc<Budget>,
     writes: Batches<Vec<Outcome>>,
     reads: Batches<Snapshot>,
 }
@@ -90,7 +90,8 @@ impl Store {
         };
         let replies = vec![Reply::Null; parts.len()];
         let mut run = Run { parts, replies, due: members, reroutes: 0, read_bytes: 0 };
-        let (mut is_first, mut share) = (false, self.budget.share(self.gateway.principal()));
+        let (mut is_first, mut share) =
+            (false, Share::new(&*self.budget, self.gateway.principal()));
         while !run.due.is_empty() {
             let (reroutes, Some(chunks)) = (run.reroutes, run.take_chunks(delegate)) else {
                 return fail(errors::GROUP_TOO_LARGE);

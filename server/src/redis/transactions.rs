@@ -11,13 +11,14 @@
 
 use super::login::Permit;
 use super::store::{REROUTE_PAUSE, Store, is_moved, size_of_ops, stored};
+use super::workers::Worker;
 use super::{failure, scripts};
 use crate::http::{sleep, spawn};
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use client::Error;
 use client::gateway::Delegate;
-use lua::{Sandbox, Script};
+use lua::Script;
 use resp::{Overlay, Part, Reply, errors};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -97,11 +98,11 @@ impl Job {
     }
 
     /// Runs the job's parts against the overlay. A job that exceeds a limit leaves the overlay unchanged.
-    fn run(&self, overlay: &mut Overlay, mut sandbox: Option<&mut Sandbox>) -> Done {
+    fn run(&self, overlay: &mut Overlay, mut worker: Option<&mut Worker<'_>>) -> Done {
         if !self.watched.iter().all(|it| overlay.is_unchanged(&it.key, it.version)) {
             return Ok(None);
         }
-        let (mut changed, began, mut loaded) =
+        let (mut changed, mut began, mut loaded) =
             (overlay.clone(), Instant::now(), self.scripts.iter());
         let (mut replies, mut bytes) = (Vec::with_capacity(self.parts.len()), 0);
         for part in &self.parts {
@@ -110,9 +111,14 @@ impl Job {
             }
             let reply = match part {
                 Part::Script(eval) => {
-                    let sandbox = sandbox.as_deref_mut().expect("a script runs on a Lua thread");
+                    let worker = worker.as_deref_mut().expect("a script runs on a Lua thread");
                     match loaded.next().expect("each script was looked up") {
-                        Some(it) => scripts::run(sandbox, it, eval, &mut changed, &self.permit),
+                        Some(it) => {
+                            let (reply, lost) = worker
+                                .run(|lua| scripts::run(lua, it, eval, &mut changed, &self.permit));
+                            began += lost;
+                            reply
+                        }
                         None => errors::NOSCRIPT,
                     }
                 }
@@ -248,10 +254,10 @@ async fn attempt(
         jobs.push(may_run.then(|| Arc::clone(job)));
     }
     let first_script = waiting.iter().find(|it| !it.job.scripts.is_empty());
-    let run = move |mut sandbox: Option<&mut Sandbox>| {
+    let run = move |mut worker: Option<&mut Worker<'_>>| {
         let (began, mut results) = (Instant::now(), Vec::new());
         for job in jobs {
-            results.push(job.map_or(Ok(None), |it| it.run(&mut overlay, sandbox.as_deref_mut())));
+            results.push(job.map_or(Ok(None), |it| it.run(&mut overlay, worker.as_deref_mut())));
             if began.elapsed() >= RUNS_FOR {
                 break;
             }
@@ -260,7 +266,7 @@ async fn attempt(
     };
     let (results, overlay) = match first_script.map(|it| it.job.permit.owner()) {
         Some(owner) => {
-            let ran = store.scripts.workers.run(owner, |lua| run(Some(lua)));
+            let ran = store.scripts.workers.run(owner, |it| run(Some(it)));
             ran.await.map_err(Setback::OverLimit)?
         }
         None => run(None),

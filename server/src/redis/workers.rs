@@ -1,9 +1,11 @@
 //! The threads that run Lua.
 
 use super::scheduler::{Owner, Scheduler};
+use crate::config::MemoryBudget;
 use lua::{Limits, Sandbox};
 use resp::Reply;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The stack size that the Lua sandbox needs, in bytes.
 const STACK_BYTES: usize = 8 << 20;
@@ -11,12 +13,14 @@ const STACK_BYTES: usize = 8 << 20;
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 8;
 
-type Task = Box<dyn FnOnce(&mut Sandbox) + Send>;
+type Task = Box<dyn FnOnce(&mut Worker<'_>) + Send>;
 
 /// A node's pool of Lua threads. A new thread starts when all others are busy, and runs until the process exits.
 pub struct Workers {
     threads_max: usize,
     limits: Limits,
+    /// The higher limits that one thread at a time may use. `None` if `limits` are already the highest.
+    overdraft: Option<Mutex<Limits>>,
     state: Mutex<State>,
     has_task: Condvar,
 }
@@ -26,28 +30,50 @@ struct State {
     threads: usize,
 }
 
+/// One thread's interpreter.
+pub struct Worker<'a> {
+    sandbox: Sandbox,
+    pool: &'a Workers,
+}
+
+impl Worker<'_> {
+    /// Calls `work`, which runs or compiles one script. If the script outgrows this thread's memory, waits for the
+    /// overdraft and calls `work` again. Also returns the time lost before that second call.
+    pub fn run<T>(&mut self, mut work: impl FnMut(&mut Sandbox) -> T) -> (T, Duration) {
+        let (began, result) = (Instant::now(), work(&mut self.sandbox));
+        let overdraft = self.pool.overdraft.as_ref().filter(|_| self.sandbox.ran_out_of_memory());
+        let Some(overdraft) = overdraft else { return (result, Duration::ZERO) };
+        let higher = overdraft.lock().unwrap_or_else(PoisonError::into_inner);
+        self.sandbox.set_limits(*higher);
+        let (lost, result) = (began.elapsed(), work(&mut self.sandbox));
+        self.sandbox.set_limits(self.pool.limits);
+        (result, lost)
+    }
+}
+
 impl Workers {
-    /// Creates a pool whose scripts take at most `memory_bytes` together. With little memory, fewer scripts run at
-    /// once. With less still, each gets a lower limit.
-    pub fn new(memory_bytes: usize) -> Workers {
+    /// Creates a pool with no threads yet. With little memory, fewer scripts run at once. With less still, large
+    /// scripts take turns.
+    pub fn new(memory: MemoryBudget) -> Workers {
         // A script's limit applies twice: inside and outside the Lua heap.
-        let (sum_of_limits, most) = (memory_bytes / 2, Limits::default());
+        let (sum_of_limits, most) = (memory.scripts() / 2, Limits::default());
         let threads_max = (sum_of_limits / most.memory_bytes).clamp(THREADS_MIN, THREADS_MAX);
-        let limits =
-            Limits { memory_bytes: most.memory_bytes.min(sum_of_limits / threads_max), ..most };
+        let [limits, higher] = [sum_of_limits / threads_max, memory.large_script()]
+            .map(|bytes| Limits { memory_bytes: most.memory_bytes.min(bytes), ..most });
+        let overdraft = (higher != limits).then(|| Mutex::new(higher));
         let state = Mutex::new(State { scheduler: Scheduler::new(threads_max), threads: 0 });
-        Workers { threads_max, limits, state, has_task: Condvar::new() }
+        Workers { threads_max, limits, overdraft, state, has_task: Condvar::new() }
     }
 
     /// Queues a task for the Lua threads, and waits for its result.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         owner: Owner,
-        task: impl FnOnce(&mut Sandbox) -> T + Send + 'static,
+        task: impl FnOnce(&mut Worker<'_>) -> T + Send + 'static,
     ) -> Result<T, Reply> {
         let (tell, told) = async_channel::bounded(1);
-        let task = move |sandbox: &mut Sandbox| {
-            let _connection_closed = tell.try_send(task(sandbox));
+        let task = move |worker: &mut Worker<'_>| {
+            let _connection_closed = tell.try_send(task(worker));
         };
         self.submit(owner, Box::new(task))
             .map_err(|why| format!("TRYAGAIN cannot start a thread for scripts: {why}"))
@@ -75,7 +101,8 @@ impl Workers {
     }
 
     fn serve(&self) {
-        let mut sandbox = Sandbox::new(self.limits).expect("Lua's libraries load");
+        let sandbox = Sandbox::new(self.limits).expect("Lua's libraries load");
+        let mut worker = Worker { sandbox, pool: self };
         let mut state = self.state();
         loop {
             let Some((owner, task)) = state.scheduler.take() else {
@@ -83,7 +110,7 @@ impl Workers {
                 continue;
             };
             drop(state);
-            task(&mut sandbox);
+            task(&mut worker);
             state = self.state();
             state.scheduler.finish(owner);
         }
@@ -91,5 +118,39 @@ impl Workers {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_lite::future::{block_on, zip};
+    use lua::{Outcome, Script};
+    use resp::Protocol;
+    use wire::auth::PrincipalId;
+
+    /// Answers a command with 1, or with 0 if another thread is inside one.
+    struct Exclusive(Arc<Mutex<()>>);
+
+    impl lua::Host for Exclusive {
+        fn call(&mut self, _: &[bytes::Bytes]) -> Reply {
+            let inside = self.0.try_lock();
+            std::thread::sleep(Duration::from_millis(100));
+            Reply::Integer(inside.is_ok().into())
+        }
+    }
+
+    #[test]
+    fn scripts_that_outgrow_their_share_take_turns() {
+        let (workers, inside) = (Arc::new(Workers::new(MemoryBudget(128 << 20))), Arc::default());
+        let run = |connection| {
+            let script = Script::new("string.rep('x', 5e6) return redis.call('PING')".into());
+            let mut host = Exclusive(Arc::clone(&inside));
+            workers.run(Owner { principal: PrincipalId::ANONYMOUS, connection }, move |worker| {
+                worker.run(|lua| lua.run(&script, &[], &[], Protocol::Resp3, &mut host)).0
+            })
+        };
+        let alone = Ok(Outcome::Finished(Reply::Integer(1)));
+        assert_eq!(block_on(zip(run(1), run(2))), (alone.clone(), alone));
     }
 }

@@ -84,6 +84,11 @@ impl Caller {
         }
     }
 
+    /// The principal to which the caller's use of the node is charged.
+    pub fn principal(&self) -> PrincipalId {
+        self.identity().map_or(PrincipalId::ANONYMOUS, |it| it.principal)
+    }
+
     /// The principal's name for the audit log; empty if the credential was not accepted.
     pub fn name(&self) -> &str {
         match &self.standing {
