@@ -473,7 +473,7 @@ impl SessionRegistry {
     /// Records that the client has received the replies to all calls with sequence numbers less than `below`. Returns
     /// true if this is new information. The caller must then remove those calls with
     /// [`SessionRegistry::take_answered`].
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn on_answered(&mut self, slot: u32, below: u64) -> bool {
         if below <= self.sessions.table[slot].window.answered_below {
             return false;
@@ -519,7 +519,7 @@ impl SessionRegistry {
 
     /// Removes answered calls from a session's window. Stops at a waiting call, and returns its waiter for the caller
     /// to cancel.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn take_answered(&mut self, slot: u32) -> Option<u32> {
         let window = &mut self.sessions.table.row_mut(slot).window;
         while let Some(call_state) = window.take_answered() {
