@@ -170,7 +170,11 @@ impl World {
         // majority.
         let child = GroupId::of_shard(self.invariants.splits.layout.count());
         let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
+        // Concurrent drains can leave two nodes. Every group then shrinks to two voters, and needs both.
+        let is_needed =
+            self.voting_nodes().count() <= 2 && self.voting_nodes().any(|it| it == NodeId(id + 1));
         if asked
+            || is_needed
             || down
             || is_child_hurt
             || !self.is_faulty()
