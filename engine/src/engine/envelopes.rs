@@ -86,7 +86,7 @@ impl Engine {
         // it, so an older build never gets an envelope.
         let is_supported = self.nodes.level() >= Level::OUTBOX;
         let leader =
-            self.known[group.0 as usize].leader.filter(|leader| *leader != self.config.node);
+            self.known[group.0 as usize].route().filter(|leader| *leader != self.config.node);
         if let Some(leader) = leader.filter(|_| is_supported) {
             let out = effects.peers.to(leader.0);
             wire::frame(out, header, |b| b.extend_from_slice(body));

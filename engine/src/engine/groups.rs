@@ -24,10 +24,19 @@ pub(super) struct KnownGroup {
     pub term: Term,
     /// The group's members, as reported by one of its leaders. Empty until a leader reports them.
     pub members: Vec<NodeId>,
+    /// A leader whose announced members omit this node's replica, and its term. A removed replica knows no leader for
+    /// the seconds until it is deleted.
+    pub removed_by: Option<(NodeId, Term)>,
 }
 
 impl KnownGroup {
-    const NOTHING: KnownGroup = KnownGroup { leader: None, term: Term::ZERO, members: Vec::new() };
+    const NOTHING: KnownGroup =
+        KnownGroup { leader: None, term: Term::ZERO, members: Vec::new(), removed_by: None };
+
+    /// The node to which messages for the group's leader are sent.
+    pub fn route(&self) -> Option<NodeId> {
+        self.leader.or(self.removed_by.filter(|(_, term)| *term >= self.term).map(|(node, _)| node))
+    }
 }
 
 impl Engine {

@@ -370,6 +370,9 @@ impl Engine {
             }
             let here = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
+            if here && term >= known.term && !members.contains(&self.config.node) {
+                known.removed_by = Some((peer, term));
+            }
             if here || term < known.term {
                 continue;
             }
@@ -377,7 +380,7 @@ impl Engine {
                 self.meta_heard_at = now;
             }
             let has_changed = known.leader != Some(peer) || known.term != term;
-            *known = KnownGroup { leader: Some(peer), term, members };
+            *known = KnownGroup { leader: Some(peer), term, members, removed_by: None };
             if has_changed {
                 effects.notes.push(Note::Leader { group, term, leader: Some(peer) });
             }

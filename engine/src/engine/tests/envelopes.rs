@@ -147,3 +147,31 @@ fn a_new_leader_proposes_no_mail_before_it_has_counted_an_outage() {
     trio.pass(300);
     assert!(writes(&mut trio));
 }
+
+#[test]
+fn a_node_whose_replica_was_removed_sends_envelopes_to_the_announced_leader() {
+    use super::trio::{G, Trio};
+    use wire::bytes::Put;
+    use wire::peer::{Leads, Probe};
+    let mut trio = Trio::new(60_000);
+    let leader = trio.leader();
+    let ([removed, _], peer) = (trio.others(leader), NodeId(leader as u32 + 1));
+    trio.isolate(removed);
+    trio.until(5_000, |trio| trio.shard(removed).raft().leader().is_none());
+    let (mut rows, mut body) = (Vec::new(), Vec::new());
+    rows.put_u32(G.0);
+    rows.put_u64(trio.shard(leader).raft().term().0);
+    rows.put_u8(1);
+    rows.put_u32(peer.0);
+    Leads { rows: &rows }.encode(&mut body);
+    let mut sends = |input| {
+        let effects = &mut trio.effects[removed];
+        let before = effects.peers.to(peer.0).len();
+        trio.engines[removed].on(trio.now, input, effects);
+        effects.peers.to(peer.0).len() > before
+    };
+    let header = Header { shard: G.0, ..Header::new(Probe::KIND, 0) };
+    assert!(!sends(Input::Across { header, body: b"probe" }));
+    sends(Input::Peer { peer, header: Header::new(Leads::KIND, 0), body: &body });
+    assert!(sends(Input::Across { header, body: b"probe" }));
+}
