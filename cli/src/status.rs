@@ -179,6 +179,33 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
     })
 }
 
+/// Describes where a node's memory is, and warns of a shortage. Older releases report neither.
+fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
+    let (it, mib) = (&status["resources"], |bytes: &Value| bytes.as_u64().unwrap_or(0) >> 20);
+    let mut uses =
+        Vec::from_iter(it["memory_bytes"].as_object()?.iter().filter(|it| mib(it.1) > 0));
+    uses.sort_by_key(|(name, bytes)| (*name == "other", std::cmp::Reverse(mib(bytes))));
+    let uses = uses
+        .iter()
+        .map(|(name, bytes)| format!("{} {}", name.replace('_', " ").readable(), mib(bytes)));
+    let mut text = format!(
+        "memory of node {node}: {} of {} MiB ({}); disk: {} MiB free, {} reserved\n",
+        mib(&status["resident_anon_bytes"]),
+        mib(&it["memory_budget_bytes"]),
+        Vec::from_iter(uses).join(", "),
+        mib(&status["disk_free_bytes"]),
+        mib(&it["disk_reserve_bytes"])
+    );
+    if let Some(shortage) = it["shortage"].as_str() {
+        let _ = writeln!(
+            text,
+            "{}",
+            output.paint(&format!("warning: node {node}: {}", shortage.readable()), 33)
+        );
+    }
+    Some(text)
+}
+
 fn table(
     nodes: &[Node],
     view: &View,
@@ -211,6 +238,7 @@ fn table(
     }
     for (node, status) in nodes.iter().zip(&statuses) {
         let Some(status) = status else { continue };
+        out.extend(resources(node.id, status, output));
         // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the backend of every node.
         if status["io"] == "epoll" {
             let why = status["io_why"].as_str().unwrap_or_default().readable();

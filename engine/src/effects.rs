@@ -32,12 +32,16 @@ pub struct Effects {
     pub closes: Vec<ConnId>,
     /// Events for the audit log.
     pub audit: Vec<audit::Event>,
+    /// The slots of free WAL segments whose files are to be removed, before any of `segments` is created.
+    pub surplus_segments: Vec<u32>,
     /// The slots of WAL segments to create or recreate. Zero-fill and sync each file, then report `Input::SegmentReady`.
     pub segments: Vec<u32>,
     /// Snapshot parts to write to disk, in order. Report `Input::SnapshotSaved` once a whole snapshot is written and synced.
     pub saves: Vec<SnapshotPart>,
     /// Obsolete snapshots to delete. One that was abandoned lacks its last part.
     pub drops: Vec<(GroupId, Index)>,
+    /// The snapshots to verify, and then to pass to `Input::SnapshotRead`. If one is unreadable, the node must stop.
+    pub loads: Vec<(GroupId, Index)>,
     /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,
     /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
@@ -140,6 +144,13 @@ pub enum PageJob {
 /// An event to report to operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
+    /// The node's shortage of memory or disk space has changed.
+    Shortage {
+        /// The kinds of state that must not grow now.
+        shortage: crate::budget::node::Shortage,
+        /// The disk space to free, in bytes.
+        disk_lacking: u64,
+    },
     /// This node's view of a group's leader changed.
     Leader {
         /// The Raft group whose leader changed.

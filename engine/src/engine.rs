@@ -24,6 +24,7 @@ mod splits;
 #[cfg(test)]
 mod tests;
 
+use crate::budget::ledger::Ledger;
 use crate::effects::{Effects, PageJob};
 use crate::entry;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
@@ -55,7 +56,6 @@ use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
 use replicas::Removal;
-pub use settings::Headroom;
 use settings::{Liveness, Survey};
 use shards::Shards;
 use wire::Header;
@@ -113,11 +113,13 @@ pub struct EngineConfig {
     pub reads: ReadMode,
     /// The size of a WAL segment, in bytes.
     pub segment_bytes: u64,
-    /// The maximum number of WAL segments.
+    /// The maximum number of WAL segments. A nearly full disk lowers it.
     pub segments_max: u32,
+    /// The number to which a large state may raise `segments_max`. With `None`, the WAL's size does not follow the state.
+    pub segments_ceiling: Option<u32>,
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
-    /// The memory and disk budget for the queues of all of the engine's shards.
+    /// The memory and disk budget for the queues of the whole node.
     pub queue_budget: QueueBudget,
     /// The memory for the log entries that all of the engine's shards keep for lagging followers, in bytes.
     pub log_bytes: u64,
@@ -217,6 +219,9 @@ pub struct Engine {
     status_waiters: Vec<Caller>,
     notifications: Notifications,
     survey: Survey,
+    ledger: Ledger,
+    /// The time at which the meta shard's leader next divides the budgets.
+    plan_at: Time,
     liveness: Liveness,
     wake_at: Time,
     pacing: Pacing,
@@ -284,7 +289,9 @@ impl Engine {
             meta_heard_at: now,
             status_waiters: Vec::new(),
             notifications,
-            survey: Survey::NONE,
+            survey: Survey::default(),
+            ledger: Ledger::default(),
+            plan_at: Time::MAX,
             liveness: Liveness::default(),
             wake_at: now,
             pacing: Pacing::new(now),
@@ -364,6 +371,9 @@ impl Engine {
                     shard.replica.on_saved(step, index)
                 })
             }
+            Input::SnapshotRead { group, piece } => {
+                self.with_shard(now, group, effects, |it, _| it.replica.on_snapshot_read(piece))
+            }
             Input::PageSaved { group, page } => {
                 self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }
@@ -372,6 +382,7 @@ impl Engine {
                     it.replica.on_page_loaded(step, page, file)
                 })
             }
+            Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
             Input::Calendar { unix_ms } => self.on_calendar(now, unix_ms, effects),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
@@ -391,6 +402,9 @@ impl Engine {
         self.shared.conns.latencies.now = now;
         if now >= self.split_at {
             self.drive_split(now, effects);
+        }
+        if now >= self.plan_at {
+            self.plan_budgets(now, effects);
         }
         self.shared.may_add = !self.shards.has_catch_up();
         for at in 0..self.shards.len() {
@@ -434,7 +448,8 @@ impl Engine {
         self.shared.peers.pulse(now, effects);
         self.wake_at =
             self.shards.wake_at().min(self.broadcast_at).min(self.shared.peers.wake_at());
-        self.wake_at = self.wake_at.min(self.notifications.wake_at()).min(self.split_at);
+        self.wake_at =
+            self.wake_at.min(self.notifications.wake_at()).min(self.split_at).min(self.plan_at);
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);
@@ -497,6 +512,7 @@ impl Engine {
             groups: self.shards.status(now),
             lacking: self.lacking(),
             wal: self.shared.wal.status(),
+            room: self.shared.rooms.own.into(),
             connections: self.shared.conns.open_count(),
             should_offload_clients: self.should_offload_clients(now),
             peers: self.shared.peers.status(now).collect(),
@@ -531,9 +547,14 @@ impl Engine {
         // unsaved; Raft sends it again. Heartbeats are never dropped for lack of room, or this follower would think
         // that its leader is dead.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
-        if let Message::Append(append) = &message
-            && (!self.has_room(append.entries) || self.has_page_backlog(at, append.entries))
-        {
+        let is_dropped = match &message {
+            Message::Append(it) => {
+                !self.has_room(it.entries) || self.has_page_backlog(at, it.entries)
+            }
+            Message::Snapshot(_) => self.must_defer_snapshot(at),
+            _ => false,
+        };
+        if is_dropped {
             return;
         }
         if self.shards.on_quiet_message(group, at, now, peer, &message, &mut effects.peers) {

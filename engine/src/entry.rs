@@ -110,6 +110,10 @@ pub mod kind {
     pub const SPLIT_END: Kind = Kind(0x8018);
     /// Makes each replica hash its state, so that comparing the hashes reveals a diverged replica. No payload.
     pub const STATE_CHECK: Kind = Kind(0x8019);
+    /// Sets the shard's limits on the cache and queues: [`Grant`](crate::budget::Grant).
+    pub const BUDGET: Kind = Kind(0x801f);
+    /// Sets the kinds of state that must not grow. Payload: u8 [`Shortage`](crate::budget::node::Shortage).
+    pub const SHORTAGE: Kind = Kind(0x8020);
 }
 
 /// True for the kinds from `NOOP` upwards, which the leader proposes on its own behalf. Such entries may use reserved

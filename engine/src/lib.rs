@@ -22,6 +22,7 @@ pub mod level;
 pub mod limits;
 pub mod secret;
 pub mod share;
+pub mod budget;
 pub mod raft;
 pub mod placement;
 pub mod machine;

@@ -19,6 +19,8 @@ pub struct EngineStatus {
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
+    /// The whole node's use of memory and disk space.
+    pub room: alloc::boxed::Box<crate::budget::node::Room>,
     /// The number of open client connections.
     pub connections: u32,
     /// True if the engine has run out of client connection slots, while another voting node has room.
@@ -332,6 +334,8 @@ pub struct MachineStatus {
     pub cache_entries: u64,
     /// The size of the cache entries, in bytes.
     pub cache_bytes: u64,
+    /// The shard's limits after lending and borrowing, in bytes.
+    pub limits: crate::budget::PerResource<u64>,
     /// Cache entries evicted since the start.
     pub evictions: u64,
     /// Cache hits since the start.

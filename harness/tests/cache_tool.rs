@@ -43,7 +43,11 @@ fn a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(
     (0..3).for_each(|it| {
         assert_eq!(cache.increment(format!("kept/{{k}}{it}"), 1, None).wait(), Ok(1))
     });
-    tool.text("namespace set kept --eviction never", 1);
+    tool.text("namespace set kept --eviction lru", 1);
+    assert_eq!(
+        tool.text("namespace set kept --eviction never", 0),
+        "kept: write-through, no eviction\n"
+    );
     let set = tool.text("namespace set kept --eviction never --budget 300", 0);
     assert_eq!(set, "kept: write-through, no eviction within 300 bytes per shard\n");
     let set = &tool.json("namespace set kept --sharing none")[0];

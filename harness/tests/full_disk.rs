@@ -115,7 +115,8 @@ fn fill(file: NoRoomFor) {
     let mut config = three_nodes(test);
     let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), mebibytes);
     let flags = ["--segment-size", SEGMENT_SIZE, "--segments-max", segments_max, "--wal", "mapped"];
-    config.flags = flags.map(String::from).into();
+    // Below feature level 20 no write is refused, so the disk fills as if something else had taken its reserve.
+    config.flags = flags.into_iter().chain(["--level-max", "19"]).map(String::from).collect();
     config.tercetd = Some(disk.tercetd(&config.data_dir.join("tercetd")));
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
@@ -233,15 +234,66 @@ fn the_default_wal_fits_a_small_disk() {
 }
 
 #[test]
-fn a_wal_that_has_filled_its_disk_serves_again_with_the_default_limit() {
-    let (_disk, mut cluster) = on_small_disk("filled-disk", &["--segment-size", "40MiB"]);
-    cluster.stop_node(SMALL).expect("it stops");
-    cluster.restart(SMALL, &["--segments-max", "12"]).expect("it starts");
+fn a_wal_stops_growing_before_it_fills_its_disk() {
+    let (_disk, mut cluster) =
+        on_small_disk("filled-disk", &["--segment-size", "40MiB", "--segments-max", "12"]);
     let log = std::fs::read_to_string(&cluster.nodes()[1].log).expect("it has a log");
     assert!(log.contains("the WALs can grow to 480 MiB"), "{log}");
-    let (status, tail) = overwrite(&mut cluster).expect("the disk fills");
-    assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
-    cluster.restart(SMALL, &[]).expect("it starts on the full disk");
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
     assert_eq!(overwrite(&mut cluster), None);
+}
+
+/// Waits until the node with the small disk reports a shortage, or none. Returns its text.
+fn await_shortage(cluster: &Cluster, is_short: bool) -> String {
+    let until = Instant::now() + Duration::from_secs(30);
+    loop {
+        let status = cluster.status(SMALL).expect("the node runs");
+        let text = status["resources"]["shortage"].as_str();
+        if text.is_some() == is_short {
+            return text.unwrap_or_default().into();
+        }
+        assert!(Instant::now() < until, "{}", status["resources"]);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
+    let (disk, mut cluster) = on_small_disk("shrunk-wal", &["--segment-size", SEGMENT_SIZE]);
+    cluster.stop_node(SMALL).expect("it stops");
+    for slot in 0..12 {
+        disk.run(
+            &["fallocate", "--length", SEGMENT_SIZE],
+            &segments::path(&segments::engine_dir(&disk.at, 0), slot),
+        );
+    }
+    cluster.restart(SMALL, &[]).expect("it starts on the full disk");
+    let until = Instant::now() + Duration::from_secs(30);
+    while cluster.status(SMALL).expect("it runs")["disk_free_bytes"].as_u64() < Some(64 << 20) {
+        assert!(Instant::now() < until, "it removes no segment");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    await_shortage(&cluster, false);
+    cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
+    assert_eq!(overwrite(&mut cluster), None);
+}
+
+#[test]
+fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
+    let (disk, mut cluster) = on_small_disk("reserve", &["--cache-size", "1GiB"]);
+    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let put = |key: usize| client.cache().put(key.to_string(), vec![1; VALUE_BYTES]).wait();
+    disk.run(&["fallocate", "--length", "100MiB"], &disk.at.join("engine-00/ballast"));
+    let refused = (0..1_000).find_map(|key| put(key).err()).expect("the disk is too small");
+    assert!(refused.to_string().contains("node 2 has only its reserve of disk space"), "{refused}");
+    disk.run(&["fallocate", "--length", "105MiB"], &disk.at.join("engine-00/ballast"));
+    client.lock("cleanup").acquire().wait().unwrap().release().wait().unwrap();
+    // Overwrites go through the whole WAL, and so need snapshots.
+    (0..500).for_each(|key| _ = put(key % 8).expect("an overwrite adds nothing"));
+    cluster.kill(SMALL).expect("it was still running");
+    cluster.restart(SMALL, &[]).expect("it starts within its reserve");
+    assert!(await_shortage(&cluster, true).contains("free space on its volume: at least"));
+    (0..1_000).for_each(|key| _ = client.cache().delete(key.to_string()).wait().unwrap());
+    await_shortage(&cluster, false);
+    assert!((0..1_000).any(|key| put(key).is_ok()));
 }

@@ -128,3 +128,55 @@ fn a_small_node_serves_redis_requests_that_exceed_their_shares() {
     socket.read_to_string(&mut reply).unwrap();
     assert_eq!(reply.lines().filter(|it| *it == value).count(), 2 * keys.len(), "{reply:.100}");
 }
+
+#[test]
+fn a_follower_frees_its_outdated_state_before_it_catches_up() {
+    let flags = [
+        "--cache-size",
+        "1GiB",
+        "--election-timeout-min-ms",
+        "1000",
+        "--election-timeout-max-ms",
+        "2000",
+    ];
+    let mut cluster = Cluster::start(ClusterConfig {
+        flags: flags.map(String::from).into(),
+        ..three_nodes("memory-catch-up")
+    })
+    .unwrap();
+    let client = Client::connect(servers(&cluster)).unwrap();
+    let write = |count| {
+        (0..count)
+            .for_each(|it: usize| _ = client.cache().put(it.to_string(), value(it)).wait().unwrap())
+    };
+    write(VALUES);
+    let follower = cluster.leader_of(0).unwrap() % 3 + 1;
+    cluster.kill(follower).unwrap();
+    // More than a leader keeps of its log.
+    write(VALUES / 2);
+    cluster.spawn(follower, &[]).unwrap();
+    let peak =
+        peak_mib(cluster.pid(follower).unwrap(), || _ = cluster.wait_ready(follower).unwrap());
+    assert_eq!(cluster.status(follower).unwrap()["notes"]["snapshots_installed"], 1);
+    println!("the peak was {peak} MiB");
+    assert!(peak < 330, "catching up on 200 MiB took {peak} MiB");
+}
+
+#[test]
+fn locks_stop_at_the_memory_budget_and_can_still_be_released() {
+    let (cluster, client) = one_node("memory-locks", &["--memory", "192MiB"]);
+    let acquire = |number: u32| client.lock(format!("{number:500}")).acquire();
+    let mut held = Vec::new();
+    let refused = harness::crowds::stock::pipelined((0..400_000).map(acquire))
+        .find_map(|it| it.map(|guard| held.push(guard)).err());
+    let text = refused.expect("they do not fit").to_string();
+    assert!(
+        text.contains("node 1 has used its memory budget") && text.contains("--memory"),
+        "{text}"
+    );
+    assert!(anonymous_mib(cluster.pid(1).unwrap()) < 192);
+    let uses = &cluster.status(1).unwrap()["resources"]["memory_bytes"];
+    assert!(uses["locks"].as_u64() > Some(64 << 20), "{uses}");
+    held.pop().unwrap().release().wait().unwrap();
+    held.into_iter().for_each(client::LockGuard::detach);
+}

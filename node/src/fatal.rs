@@ -22,6 +22,9 @@ pub enum Fatal {
     /// A snapshot could not be written.
     #[error("E203 writing a snapshot failed: {0}. Check the disk, then restart the node")]
     SnapshotWrite(String),
+    /// A snapshot could not be read again.
+    #[error("E208 reading a snapshot failed: {0}. Check the disk, then restart the node")]
+    SnapshotRead(String),
     /// The I/O backend (io_uring or epoll) failed.
     #[error("E204 the I/O backend failed: {0}. Check the kernel log, then restart the node")]
     Ring(String),

@@ -129,6 +129,22 @@ pub enum ToControl {
         /// The part of the snapshot to write.
         part: SnapshotPart,
     },
+    /// Remove the file of a free WAL segment.
+    RemoveSegment {
+        /// The engine that owns the WAL.
+        engine: u32,
+        /// The segment's slot.
+        slot: u32,
+    },
+    /// Send a snapshot's bytes to its engine, as [`ToCore::SnapshotRead`].
+    ReadSnapshot {
+        /// The engine that owns the snapshot.
+        engine: u32,
+        /// The snapshot's Raft group.
+        group: GroupId,
+        /// The last log index that the snapshot covers.
+        index: Index,
+    },
     /// Remove a snapshot's file.
     DropSnapshot {
         /// The engine that owns the snapshot.
@@ -212,8 +228,17 @@ pub struct Question {
 
 /// A message to a data thread.
 pub enum ToCore {
-    /// The node's free memory and disk space. It is sent to engine 0, which hosts the meta shard.
-    Headroom(engine::engine::Headroom),
+    /// A new measurement of the node's memory and disk.
+    Measured(engine::budget::node::Measurement),
+    /// The next piece of a snapshot that an engine asked for.
+    SnapshotRead {
+        /// The engine.
+        engine: u32,
+        /// The group.
+        group: GroupId,
+        /// The bytes. An empty piece follows the last.
+        piece: Vec<u8>,
+    },
     /// A WAL segment is ready for writing.
     SegmentReady {
         /// The engine that owns the segment.

@@ -436,6 +436,40 @@ messages! { PEERS:
         voters: bytes = b"\x01\0\0\0\x03\0\0\0",
     }
 
+    /// A node's budgets for queues, and what it is short of. It is sent to all peers every second and after each change,
+    /// from feature level 20 on.
+    0x165 NodeRoom {
+        /// The node's memory budget, in bytes.
+        memory_bytes: u64 = 256 << 20,
+        /// The part of the memory for replicated state that the cache cannot have now, in bytes.
+        taken_bytes: u64 = 20 << 20,
+        /// The memory for the rows of all queues on the node, in bytes.
+        queue_memory_bytes: u64 = 48 << 20,
+        /// The disk space for all message bodies on the node, in bytes.
+        queue_disk_bytes: u64 = 8 << 30,
+        /// The state that must not grow, as bits: 1 = keys and messages, 2 = locks, 4 = sessions, 8 = idempotency
+        /// records. 16 = the cause is disk space.
+        shortage: u8 = 17,
+        /// The flag for resident memory: 1 = it is so high that writes of values get `busy`.
+        is_critical: u8 = 0,
+    }
+
+    /// A shard's limits and demand, which its leader repeats to the meta shard's leader from feature level 20 on.
+    0x166 BudgetReport<'a> {
+        /// The shard's group.
+        group: u32 = 4,
+        /// Numbers of type u64: term, version, settings version and modulus; then limit, floor, need and want for each of
+        /// the cache, queue memory and queue disk.
+        report: bytes = &[0; 128],
+    }
+
+    /// New limits for the group in the header, from the meta shard's leader.
+    0x167 BudgetGrant<'a> {
+        /// Numbers of type u64: the sender's term, the reported version, and the limits of the cache, queue memory and
+        /// queue disk.
+        grant: bytes = &[0; 40],
+    }
+
     /// A replica's hash of its state, sent to the other members of the group. It is used from feature level 17 on.
     0x168 StateHash {
         /// The index of the log entry that asked for the hash.
@@ -444,6 +478,20 @@ messages! { PEERS:
         hash: u64 = 0x0102_0304_0506_0708,
         /// The replica's incarnation.
         incarnation: id = id(0x80),
+    }
+
+    /// The largest holder of one of a shard's resources. These messages precede [`ShardUsage`].
+    0x169 ShardHolder<'a> {
+        /// The `survey` field of the `UsageAsk`.
+        survey: u64 = 123_456_789,
+        /// The limit below which the holder would be full, in bytes.
+        bytes: u64 = 64 << 20,
+        /// The shard's number.
+        shard: u32 = 2,
+        /// The limit: 0 = cache, 1 = queue memory, 2 = queue disk, 3 = the shard's share of the cache.
+        resource: u8 = 1,
+        /// The queue or namespace.
+        name: bytes = b"jobs",
     }
 
     /// Asks another replica of the group for a page of message bodies that the sender lacks.

@@ -25,6 +25,9 @@ pub enum Config {
         setting: Setting,
         /// New value
         value: String,
+        /// Show what the change would cost, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -69,6 +72,15 @@ pub struct Split {
     /// restarted
     #[arg(long)]
     pub ignore_old_clients: bool,
+    /// Show each node's peak memory and disk use, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Pause the split in progress once its current shard is done
+    #[arg(long, conflicts_with_all = ["shards", "dry_run", "resume"])]
+    pub pause: bool,
+    /// Resume a paused split
+    #[arg(long, conflicts_with_all = ["shards", "dry_run"])]
+    pub resume: bool,
     /// Return once the split has begun
     #[arg(long)]
     pub no_wait: bool,

@@ -523,6 +523,12 @@ pub enum Cluster {
         /// Node ID. Name several to remove them together, such as the nodes of a lost zone
         #[arg(value_name = "ID", required = true)]
         nodes: Vec<u32>,
+        /// Show what the removal would cost the other nodes, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Remove the nodes even if the others lack memory or disk space for their replicas
+        #[arg(long)]
+        force: bool,
         /// Start draining the node and return; repeat the command without this flag to remove it
         #[arg(long)]
         no_wait: bool,

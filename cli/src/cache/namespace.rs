@@ -40,7 +40,7 @@ fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     let (mut document, mut text) = shown(&namespace.name, policy, *on_full);
     (document["hits"], document["misses"]) = (json!(hits), json!(misses));
     (document["bytes"], document["shards_apart"]) = (json!(bytes), json!(shards_apart));
-    if policy.bytes_max > 0 {
+    if policy.bytes_max > 0 || bytes > 0 {
         text += &format!("; {bytes} bytes used in total");
     }
     if shards_apart > 0 {
@@ -92,6 +92,8 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     if policy.bytes_max > 0 {
         let eviction = if on_full == OnFull::Refuse { "no eviction" } else { eviction };
         text += &format!(", {eviction} within {} bytes per shard", policy.bytes_max);
+    } else if on_full == OnFull::Refuse {
+        text += ", no eviction";
     }
     (document, text)
 }

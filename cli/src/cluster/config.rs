@@ -4,6 +4,7 @@ use super::{Outcome, Tool, check_meta_majority};
 use crate::args::growth::{Config, Setting};
 use crate::output::Failure;
 use clap::ValueEnum;
+use client::admin::Planned;
 use client::text::kebab_case;
 use serde_json::{Value, json};
 use wire::cluster::{Change, State};
@@ -16,14 +17,20 @@ impl Tool<'_> {
                 Ok(Outcome { document: json!({ kebab_case(setting): value }), text })
             }
             Config::Get { setting: None } => Ok(list(&self.state()?, Setting::value_variants())),
-            Config::Set { setting, value } => self.set(*setting, value),
+            Config::Set { setting, value, dry_run } => self.set(*setting, value, *dry_run),
         }
     }
 
-    fn set(&mut self, setting: Setting, value: &str) -> Result<Outcome, Failure> {
+    fn set(&mut self, setting: Setting, value: &str, dry_run: bool) -> Result<Outcome, Failure> {
         let invalid = |why| Failure::Usage(format!("invalid {}: {why}", kebab_case(setting)));
         let change = parse(setting, value).map_err(invalid)?;
         check_meta_majority(&self.view()?)?;
+        let planned = Planned::Configure(std::slice::from_ref(&change));
+        if dry_run {
+            return self.dry_run(planned);
+        }
+        // The cluster itself refuses what a node cannot afford.
+        self.check_cost(planned)?;
         self.explained(
             self.transport.cluster_configure(&self.servers, std::slice::from_ref(&change)),
         )?;

@@ -2,7 +2,7 @@
 
 use super::{Candidate, POLL_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
-use client::admin::Topology;
+use client::admin::{Planned, Topology};
 use client::survey::statuses;
 use std::time::{Duration, Instant};
 use wire::topology::{NODE_ID_SPAN, ids_collide};
@@ -47,6 +47,12 @@ impl Tool<'_> {
                 );
                 self.output.note(&format!("warning: {text}"))?;
                 return Ok(Some(text));
+            }
+            if let Some(why) = self.check_cost(Planned::Join(id))? {
+                let text = format!(
+                    "node {id} is added, but gets no replicas: {why}. Restart it with more room, or run `tercet cluster remove-node {id}`"
+                );
+                return Err(Failure::Other(exit::FAILED, text));
             }
             if since.elapsed() >= ANNOUNCED_WITHIN {
                 let text = format!(

@@ -8,6 +8,7 @@
 mod addresses;
 mod backup;
 mod config;
+mod cost;
 mod encryption;
 mod join;
 mod plan;
@@ -58,7 +59,11 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?
         }
-        Cluster::RemoveNode { nodes, no_wait, timeout } => {
+        Cluster::RemoveNode { nodes, dry_run: true, .. } => tool.preview_removal(nodes)?,
+        Cluster::RemoveNode { nodes, no_wait, timeout, force, .. } => {
+            if !force {
+                tool.check_removal(nodes)?;
+            }
             tool.remove(nodes, Wait::of(*no_wait, *timeout))?
         }
         Cluster::ReplaceNode { node, address, timeout } => {
@@ -316,6 +321,7 @@ impl Tool<'_> {
             self.output
                 .note(&format!("adding node {new} at {address}, then removing node {id}"))?;
             self.add(address, Wait::AtMost(timeout))?;
+            self.check_removal(&[id])?;
             self.remove(&[id], Wait::AtMost(timeout))?;
             return Ok(Outcome {
                 document: json!({ "node": new, "address": address, "replaced": id, "settled": true }),

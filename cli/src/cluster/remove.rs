@@ -3,11 +3,34 @@
 
 use super::{Outcome, QUIET_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
 use crate::output::{Failure, exit};
+use client::admin::Planned;
 use client::survey::{Group, Growth, MemberKind, Node, View, sorted};
 use client::text::format_ranges;
 use serde_json::json;
 
 impl Tool<'_> {
+    pub(super) fn preview_removal(&mut self, ids: &[u32]) -> Result<Outcome, Failure> {
+        let view = self.view()?;
+        ids.iter().try_for_each(|id| check_member(&view, *id))?;
+        check_meta_majority(&view)?;
+        self.dry_run(Planned::Remove(ids))
+    }
+
+    /// Fails if the remaining nodes lack room for the replicas of these nodes.
+    pub(super) fn check_removal(&mut self, ids: &[u32]) -> Result<(), Failure> {
+        // `remove` reports a missing majority.
+        if check_meta_majority(&self.view()?).is_err() {
+            return Ok(());
+        }
+        self.check_cost(Planned::Remove(ids))?.map_or(Ok(()), |why| {
+            let text = format!(
+                "no node was removed: {why}. To go on regardless, run `{} --force`",
+                command(ids)
+            );
+            Err(Failure::Other(exit::FAILED, text))
+        })
+    }
+
     /// Removes nodes. All of them are marked as drained before the wait begins, so that no replica moves to a node that
     /// is also being removed.
     pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {

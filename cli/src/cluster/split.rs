@@ -4,6 +4,7 @@ use super::{Outcome, QUIET_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
+use client::admin::Planned;
 use client::survey::OldClient;
 use serde_json::{Value, json};
 use wire::cache::redis;
@@ -17,6 +18,15 @@ impl Tool<'_> {
         let is_splitting = before < state.target_shards;
         let target =
             command.shards.unwrap_or(if is_splitting { state.target_shards } else { 2 * before });
+        if command.dry_run {
+            return self.dry_run(Planned::Split(target));
+        }
+        if command.pause || command.resume {
+            if !is_splitting {
+                return Err(Failure::Other(exit::FAILED, "no split is in progress".into()));
+            }
+            self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))?;
+        }
         let warning = (target > state.target_shards).then(|| redis_warning(common)).flatten();
         let outcome = |shards: u32, is_settled: bool, text: String| {
             let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
@@ -44,21 +54,36 @@ impl Tool<'_> {
         // would begin another split.
         self.resume = format!("run `tercet cluster split --shards {target}`");
         if before < target {
-            let text = format!(
-                "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
-                self.resume
-            );
+            let text = match command.pause {
+                true => "the split pauses once its current shard is done".into(),
+                false => format!(
+                    "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
+                    self.resume
+                ),
+            };
             if command.no_wait {
                 return Ok(outcome(before, false, text));
             }
             self.output.note(&text)?;
         }
+        let (shards, text) = self.follow_split(command, before, target)?;
+        Ok(outcome(shards, shards >= target, text))
+    }
+
+    /// Waits until the split has finished or is paused. Returns the number of shards, and the text to print.
+    fn follow_split(
+        &mut self,
+        command: &Split,
+        before: u32,
+        target: u32,
+    ) -> Result<(u32, String), Failure> {
         let what = format!("the split to {target} shards has begun");
         let (view, growth) = self.watch(
             &what,
             command.timeout,
             |_| QUIET_FOR,
             |view, growth| match &growth.split {
+                Some(split) if split.is_paused => Ok(()),
                 Some(split) => Err(table::progress(view, split)),
                 None if view.groups.len() <= target as usize => {
                     Err("the nodes do not know of the split yet".into())
@@ -71,9 +96,16 @@ impl Tool<'_> {
                 .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
         }
         let shards = u32::try_from(view.groups.len() - 1).expect("shards are limited");
-        let text =
-            format!("the cluster has {shards} shards. `tercet cluster plan` shows what to do next");
-        Ok(outcome(shards, true, text))
+        match growth.split.map(|split| table::progress(&view, &split)) {
+            Some(text) if command.pause => Ok((shards, text)),
+            Some(text) => Err(Failure::Other(exit::UNFINISHED, text)),
+            None => Ok((
+                shards,
+                format!(
+                    "the cluster has {shards} shards. `tercet cluster plan` shows what to do next"
+                ),
+            )),
+        }
     }
 }
 

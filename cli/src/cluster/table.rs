@@ -42,8 +42,8 @@ pub fn document(view: &View, growth: &Growth) -> Value {
 
 /// Converts the split in progress to JSON, or returns null if there is none.
 pub fn split(growth: &Growth) -> Value {
-    growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, .. }| {
-        json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for })
+    growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, is_paused, .. }| {
+        json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for, "paused": is_paused })
     })
 }
 
@@ -113,6 +113,9 @@ pub fn progress(view: &View, split: &Split) -> String {
     let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
     let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
     let step = match split.phase.as_deref() {
+        _ if split.is_paused => {
+            String::from("is next. Continue with `tercet cluster split --resume`")
+        }
         None => String::from("has no reachable leader"),
         Some("serving") if !down.is_empty() => {
             format!("waits for nodes {}, which do not answer", format_ranges(&down))

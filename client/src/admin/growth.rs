@@ -5,28 +5,76 @@ use super::leader::{Tried, attempt, with_retries};
 use crate::limits::ADMIN_CALL_MAX;
 use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
-use wire::cluster::{Change, State};
-use wire::message::{ClusterConfigure, ClusterRead, ClusterSplit, ClusterState};
+use wire::WireError;
+use wire::bytes::Put;
+use wire::cluster::{Change, Cost, State};
+use wire::message::{
+    ClusterConfigure, ClusterCost, ClusterPreview, ClusterRead, ClusterSplit, ClusterState,
+    SplitPause,
+};
+
+/// A change whose cost [`Transport::cluster_preview`] computes.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Planned<'a> {
+    /// A split to this number of shards.
+    Split(u32),
+    /// Giving replicas to this node, which was just added. The cost has only a refusal, once the node is found too small.
+    Join(u32),
+    /// The removal of these nodes.
+    Remove(&'a [u32]),
+    /// These changes of settings.
+    Configure(&'a [Change]),
+}
 
 impl Transport {
+    /// Asks what a change would cost, without making it.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the change is invalid, or if the cluster is too old to answer.
+    pub fn cluster_preview(
+        &self,
+        addresses: &[String],
+        change: Planned<'_>,
+    ) -> Result<Cost, Error> {
+        let (mut shards, mut joining, mut removed, mut changes) = (0, 0, Vec::new(), Vec::new());
+        match change {
+            Planned::Split(count) => shards = count,
+            Planned::Join(node) => joining = node,
+            Planned::Remove(nodes) => nodes.iter().for_each(|node| removed.put_u32(*node)),
+            Planned::Configure(all) => changes = Change::encode_all(all),
+        }
+        let (subject, preview) = (
+            "preview the change",
+            ClusterPreview { shards, joining, removed: &removed, changes: &changes },
+        );
+        with_retries(addresses, subject, ADMIN_CALL_MAX, |address| {
+            let (kind, answer) = (ClusterPreview::KIND, ClusterCost::KIND);
+            let tried = attempt(self, address, subject, 0, kind, answer, |out| preview.encode(out));
+            decoded(tried, |body| Cost::decode(ClusterCost::decode(body)?.cost))
+        })
+    }
+
+    /// Pauses the split in progress after the current shard, or resumes it. Needs feature level 20.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if a node cannot afford to resume.
+    pub fn cluster_pause_split(&self, addresses: &[String], pauses: bool) -> Result<(), Error> {
+        let subject = if pauses { "pause the split" } else { "resume the split" };
+        self.call(addresses, subject, 0, SplitPause::KIND, |out| {
+            SplitPause { pauses: pauses.into() }.encode(out)
+        })
+    }
+
     /// Like [`cluster_state`](super::cluster_state), through this transport.
     pub fn cluster_state(&self, addresses: &[String]) -> Result<State, Error> {
         let subject = "read the cluster's state";
         let read = |address: &str| {
             let (kind, answer) = (ClusterRead::KIND, ClusterState::KIND);
-            match attempt(self, address, subject, 0, kind, answer, |out| {
+            let tried = attempt(self, address, subject, 0, kind, answer, |out| {
                 ClusterRead { reserved: 0 }.encode(out)
-            }) {
-                Tried::Done((_, body)) => {
-                    let state = ClusterState::decode(&body).and_then(|it| State::decode(it.state));
-                    state.map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
-                }
-                // A read changes nothing, so an unanswered read can simply be retried.
-                Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
-                Tried::Redirect(at) => Tried::Redirect(at),
-                Tried::Denied(error) => Tried::Denied(error),
-                Tried::Refused(error) => Tried::Refused(error),
-            }
+            });
+            decoded(tried, |body| State::decode(ClusterState::decode(body)?.state))
         };
         let answers = in_parallel(addresses, |address| read(address)).into_iter();
         let states =
@@ -51,5 +99,21 @@ impl Transport {
         self.call(addresses, &format!("split to {shards} shards"), 0, ClusterSplit::KIND, |out| {
             ClusterSplit { shards }.encode(out)
         })
+    }
+}
+
+/// Decodes the reply to a read. A read changes nothing, so an unanswered one can simply be retried.
+fn decoded<C, T>(
+    tried: Tried<(C, Vec<u8>)>,
+    decode: impl Fn(&[u8]) -> Result<T, WireError>,
+) -> Tried<T> {
+    match tried {
+        Tried::Done((_, body)) => {
+            decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
+        }
+        Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
+        Tried::Redirect(at) => Tried::Redirect(at),
+        Tried::Denied(error) => Tried::Denied(error),
+        Tried::Refused(error) => Tried::Refused(error),
     }
 }

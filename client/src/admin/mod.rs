@@ -40,6 +40,7 @@ use crate::runtime::error::{Error, text_of};
 use crate::runtime::net::blocking::Channel;
 use crate::runtime::net::handshake::{failed, refusal};
 use crate::runtime::net::transport::Transport;
+pub use growth::Planned;
 use leader::{Open, Tried, attempt, open, with_retries};
 use std::sync::Arc;
 use std::time::Instant;

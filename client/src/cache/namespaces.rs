@@ -70,8 +70,8 @@ impl Namespaces {
     /// Like [`Namespaces::set`], but also sets the behaviour when the budget is full. Needs feature
     /// level 14.
     ///
-    /// [`OnFull::Refuse`] requires a budget. With it, the namespace's keys are never evicted, and a
-    /// write that would exceed the budget fails with the code `StateFull`.
+    /// With [`OnFull::Refuse`], the namespace's keys are never evicted, and a write that would exceed the budget fails
+    /// with the code `StateFull`. From feature level 20 on, the budget may be 0: the namespace can then take most of the cache.
     ///
     /// ```no_run
     /// use client::namespaces::{OnFull, Policy};

@@ -34,6 +34,8 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
         AdminRequest::AuthWrite(_)
         | AdminRequest::ClusterConfigure(_)
         | AdminRequest::ClusterSplit(_)
+        | AdminRequest::ClusterPreview(_)
+        | AdminRequest::SplitPause(_)
         | AdminRequest::ClusterRead(_)
         | AdminRequest::ZoneNodes(_)
         | AdminRequest::AuthRead(_)

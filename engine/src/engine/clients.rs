@@ -254,7 +254,10 @@ impl Engine {
             AdminRequest::NodeAdd(_) | AdminRequest::NodeDrain(_) | AdminRequest::NodeForget(_) => {
                 self.on_node_change(now, &frame, request, effects);
             }
-            AdminRequest::ClusterConfigure(_) | AdminRequest::ClusterSplit(_) => {
+            AdminRequest::ClusterConfigure(_)
+            | AdminRequest::ClusterSplit(_)
+            | AdminRequest::ClusterPreview(_)
+            | AdminRequest::SplitPause(_) => {
                 self.on_cluster_change(now, &frame, request, effects);
             }
             AdminRequest::ClusterRead(_) => self.on_cluster_read(caller, effects),

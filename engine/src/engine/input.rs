@@ -1,5 +1,6 @@
 //! The inputs of an engine: events of clients, peers, the disk and the clock.
 
+use crate::budget::node::{Footprint, Measurement};
 use crate::effects::EngineUpdate;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId};
 use crate::outage::BootId;
@@ -123,6 +124,13 @@ pub enum Input<'a> {
         /// The last log index that the snapshot includes.
         index: Index,
     },
+    /// The next piece of a snapshot that `Effects::loads` asked for.
+    SnapshotRead {
+        /// The group.
+        group: GroupId,
+        /// The bytes. An empty piece follows the last.
+        piece: &'a [u8],
+    },
     /// A page of message bodies has been saved to its file.
     PageSaved {
         /// The group.
@@ -147,6 +155,13 @@ pub enum Input<'a> {
         /// The clock readings last saved from `Effects::stamp`, from which the engine measures its downtime. Empty if
         /// none were saved.
         stamp: &'a [u8],
+    },
+    /// The node's memory and disk were measured.
+    Measured {
+        /// What the host reports.
+        host: &'a Measurement,
+        /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
+        used: &'a Footprint,
     },
     /// A wall clock reading. It is used for schedules, for the expiry of credentials, and to measure an outage across a
     /// reboot.

@@ -246,6 +246,7 @@ impl Engine {
     pub(super) fn on_link_down(&mut self, peer: NodeId, effects: &mut Effects) {
         let is_node = self.nodes.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
+        self.shared.rooms.on_down(peer);
         for group in self.groups() {
             if self.is_known_by_links(group) {
                 self.forget_leader(group, peer, effects);
@@ -308,6 +309,7 @@ impl Engine {
     /// - The groups that this engine leads and of which the peer has no replica.
     /// - The member list, if this engine leads the meta group.
     /// - The highest feature level that this node supports, while the cluster's level is lower.
+    /// - This node's budgets and shortage.
     ///
     /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
@@ -316,7 +318,6 @@ impl Engine {
         }
         self.shared.readings.is_report_due = false;
         self.send_expiry_clocks(now, effects);
-        let leads = self.shards.iter().any(|shard| shard.raft().is_leader());
         if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) && now >= self.nodes_at {
             let mut bytes = Vec::new();
             self.nodes.snapshot(&mut bytes);
@@ -352,11 +353,10 @@ impl Engine {
                 wire::frame(effects.peers.to(peer.0), &header, |b| Leads { rows }.encode(b));
             }
         }
-        let rises = self.nodes.level() < self.config.level_max;
-        if rises {
+        if self.nodes.level() < self.config.level_max {
             self.broadcast_level(effects);
         }
-        self.broadcast_at = if leads || rises { now + LEADS_EVERY } else { Time::MAX };
+        self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
         self.propagate_settings(now, effects);
     }

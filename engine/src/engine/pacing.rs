@@ -9,7 +9,7 @@ use super::Engine;
 use crate::effects::{Effects, Note};
 use crate::shard::Step;
 use crate::time::{Duration, Time};
-use crate::wal::Pin;
+use crate::wal::{Pin, Sizing};
 use alloc::vec::Vec;
 
 /// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
@@ -58,6 +58,22 @@ impl Pacing {
 }
 
 impl Engine {
+    /// Fits the WAL to the state. The WALs together may take half of the spare disk space.
+    pub(super) fn fit_wal(&mut self, effects: &mut Effects) {
+        let room = &self.shared.rooms.own;
+        let sizing = Sizing {
+            usual: self.config.segments_max,
+            ceiling: self.config.segments_ceiling,
+            state_bytes: self.footprint().state(),
+            spare_bytes: (room.disk_lacking() == 0)
+                .then(|| room.disk_spare() / 2 / u64::from(self.config.engines)),
+        };
+        if self.shared.wal.fit(sizing) {
+            self.update_wal_limits();
+        }
+        effects.surplus_segments.extend(self.shared.wal.take_surplus_segment());
+    }
+
     /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a snapshot, or copies
     /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
     /// and at most [`SNAPSHOTS_MAX`] run at a time.
@@ -79,9 +95,7 @@ impl Engine {
         if self.pacing.reclaiming.is_none_or(|(segment, _)| segment != oldest) {
             self.pacing.reclaiming = Some((oldest, now));
         }
-        if self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
-            >= SNAPSHOTS_MAX
-        {
+        if self.snapshots_running() >= if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX } {
             return;
         }
         for at in 0..self.pacing.pins.len() {
@@ -96,6 +110,24 @@ impl Engine {
                 return;
             }
         }
+    }
+
+    fn snapshots_running(&self) -> usize {
+        self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
+    }
+
+    /// True if the disk may have room only for the one snapshot at a time that its reserve covers.
+    fn is_disk_tight(&self) -> bool {
+        let room = &self.shared.rooms.own;
+        room.disk_spare() <= 2 * (room.used.state() + room.used.snapshots)
+    }
+
+    /// True if the replica at `at` must not begin to catch up by snapshot, because another is using the disk's reserve.
+    #[cold]
+    pub(super) fn must_defer_snapshot(&self, at: usize) -> bool {
+        self.is_disk_tight()
+            && self.shards[at].raft().receiving().is_none()
+            && self.snapshots_running() > 0
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.

@@ -58,8 +58,7 @@ impl Engine {
         let shard = open::joining(config, wanted, wal, group, incarnation, now);
         self.shards.push(shard);
         // A new group reduces every other group's share of the WAL, so update their limits.
-        let (append, tail) = (wal.append_bytes_max(), wal.tail_bytes_max());
-        self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
+        self.update_wal_limits();
         self.divide_queue_budget();
         effects.notes.push(Note::ReplicaMade { group });
     }
@@ -82,10 +81,16 @@ impl Engine {
         }
     }
 
-    /// Divides the engine's queue budget equally among its data shards.
+    pub(super) fn update_wal_limits(&mut self) {
+        let (append, tail) = (self.shared.wal.append_bytes_max(), self.shared.wal.tail_bytes_max());
+        self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
+    }
+
+    /// Divides the node's queue budget equally among its engines, and then among this engine's data shards.
     pub(super) fn divide_queue_budget(&mut self) {
         let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
-        self.shared.queue_share = self.config.queue_budget.among(shards);
+        self.shared.queue_share =
+            self.config.queue_budget.among(self.config.engines as usize).among(shards);
     }
 
     /// Divides the engine's memory for logs equally among the shards that keep entries for a lagging follower.

@@ -32,7 +32,9 @@ impl Engine {
     #[cold]
     pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
         self.split_at = Time::MAX;
-        let Some(range) = self.nodes.splitting() else { return };
+        let Some(range) = self.nodes.splitting().filter(|_| !self.nodes.is_split_paused()) else {
+            return;
+        };
         let [parent, child] = range.halves().map(|half| GroupId::of_shard(half.shard));
         if self.is_ours(parent) || self.is_ours(child) {
             self.split_at = now + SPLIT_EVERY;

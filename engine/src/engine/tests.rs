@@ -230,6 +230,7 @@ fn config() -> EngineConfig {
         kinds: Kinds::REAL,
         queue_budget: crate::engine::QueueBudget::AMPLE,
         log_bytes: u64::MAX,
+        segments_ceiling: None,
         observed: crate::timing::Observed::NOTHING,
         balance_after: Duration::from_secs(5),
         profile: wire::cluster::Profile::plain(1),

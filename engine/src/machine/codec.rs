@@ -44,8 +44,10 @@ pub(super) const VERSION_SPLITS: u32 = 15;
 pub(super) const VERSION_REMOVALS: u32 = 16;
 /// The format version that adds provisional grants, and the principals that set quotas and budgets.
 pub(super) const VERSION_CLAIMS: u32 = 17;
+/// The format version that adds lent budgets and shortages.
+pub(super) const VERSION_LENDING: u32 = 18;
 /// The snapshot format version at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_CLAIMS;
+pub(super) const VERSION: u32 = VERSION_LENDING;
 
 /// The number of skipped slots that count as one row against a slice's work budget.
 const SLOTS_PER_ROW: usize = 16;

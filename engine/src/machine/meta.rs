@@ -48,7 +48,9 @@ use growth::Growth;
 use wire::auth::Policy;
 use wire::bytes::{Put, Reader, Short, u32_at};
 use wire::cluster::Settings;
-use wire::message::{AuthWrite, ClusterConfigure, ClusterSplit, NodeAdd, NodeDrain, NodeForget};
+use wire::message::{
+    AuthWrite, ClusterConfigure, ClusterSplit, NodeAdd, NodeDrain, NodeForget, SplitPause,
+};
 use wire::topology::ids_collide;
 use wire::{Code, Kind};
 
@@ -60,7 +62,9 @@ const VERSION_LEVELS: u32 = 3;
 /// The snapshot format that adds the access policy.
 const VERSION_POLICY: u32 = 4;
 /// The snapshot format that adds the settings and the placement.
-const VERSION: u32 = 5;
+const VERSION_GROWTH: u32 = 5;
+/// The snapshot format that adds the pause of a split.
+const VERSION: u32 = 6;
 /// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -215,6 +219,10 @@ impl Meta {
                 Ok(split) => self.split(split.shards),
                 Err(_) => Err(Code::BadMessage),
             },
+            SplitPause::KIND => match SplitPause::view(payload) {
+                Ok(it) => Ok(self.pause_split(it.pauses != 0)),
+                Err(_) => Err(Code::BadMessage),
+            },
             NodeAdd::KIND => match NodeAdd::view(payload) {
                 Ok(add) => self.add(&add),
                 Err(_) => Err(Code::BadMessage),
@@ -359,7 +367,8 @@ impl Meta {
         let start = out.len();
         out.put(&MAGIC);
         let version = match self.level {
-            level if level >= Level::SCALING => VERSION,
+            level if level >= Level::LENDING => VERSION,
+            level if level >= Level::SCALING => VERSION_GROWTH,
             level if level >= Level::PRINCIPALS => VERSION_POLICY,
             level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
             _ => VERSION_OLDEST,
@@ -378,7 +387,7 @@ impl Meta {
             out.put_u32(u32::try_from(policy.len()).expect("a policy is limited"));
             out.put(&policy);
         }
-        if version >= VERSION {
+        if version >= VERSION_GROWTH {
             self.write_growth(out);
         }
         let sum = crc32c::crc32c(&out[start..]);
@@ -432,7 +441,7 @@ impl Meta {
         }
         let policy = Arc::new(policy);
         let mut meta = Meta { cluster, shards, epoch, level, nodes, policy, ..Meta::new() };
-        if version >= VERSION {
+        if version >= VERSION_GROWTH {
             meta.read_growth(from)?;
         }
         Ok(meta)

@@ -19,7 +19,7 @@
 //! | `locks/`, `queues/`, `cache/` | the services |
 //! | `outbox/` | cross-shard messages, isolated like a service |
 //! | `snapshot/` | writing and loading snapshots, and restoring a backup |
-//! | `split/` | the shard's range of names, its settings, and the phases of a split |
+//! | `split/` | the shard's range of names, its settings and budgets, and the phases of a split |
 //! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
 //! | `meta` | the meta shard's own state machine |
 //!
@@ -106,7 +106,7 @@ use self::locks::Locks;
 use self::outbox::Outbox;
 use self::queues::Queues;
 use self::sessions::SessionRegistry;
-use self::split::SplitState;
+use self::split::{Allotment, SplitState};
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::secret::Secret;
@@ -301,6 +301,7 @@ pub struct Machine {
     cache: Cache,
     outbox: Outbox,
     split: SplitState,
+    allotment: Allotment,
     /// The accepted cross-shard messages that the simulator has not checked yet.
     #[cfg(any(test, feature = "simulator"))]
     accepted: Vec<AcceptedMessage>,
@@ -323,6 +324,7 @@ impl Machine {
             cache: Cache::new(secret, config.cache_bytes_max),
             outbox: Outbox::default(),
             split: SplitState::default(),
+            allotment: Allotment::EVEN,
             #[cfg(any(test, feature = "simulator"))]
             accepted: Vec::new(),
             #[cfg(test)]
@@ -539,6 +541,7 @@ impl Machine {
             lock_waits,
             cache_entries: self.cache.len() as u64,
             cache_bytes: self.cache.bytes(),
+            limits: self.demands([0; 3]).map(|it| it.limit),
             evictions: self.cache.evictions(),
             cache_hits: self.cache.reads().0,
             cache_misses: self.cache.reads().1,

@@ -8,7 +8,7 @@ use SharedTable::*;
 use wire::auth::PrincipalId;
 use wire::message::{
     CacheBatch, CacheConfigure, CacheRequest, CacheSetPolicy, LockAcquire, LockAcquireFor,
-    LockAcquireIn, LockGuarded, LockMode, LockRequest, QueuePush, QueueRequest, QueueSend,
+    LockAcquireIn, LockGuarded, LockMode, LockRequest, OnFull, QueuePush, QueueRequest, QueueSend,
     SessionRequest,
 };
 use wire::{Call, Kind, Request, batch};
@@ -139,13 +139,26 @@ impl Machine {
     /// True if a write raises or removes a queue quota or a cache budget that a principal other than `tenant` has set.
     pub fn raises_foreign_limit(&self, tenant: PrincipalId, request: &Request<'_>) -> bool {
         let setter = match request {
+            _ if self.pins_without_budget(request) => return true,
             Request::Queue(QueueRequest::QueueQuota(it)) => self.queues.setter_of_raised(it),
             _ => budget_in(request).and_then(|(namespace, bytes_max)| {
                 let (before, setter) = self.cache.namespace_budget(namespace)?;
-                (1..bytes_max).contains(&before).then_some(setter)
+                (before > 0 && !(1..=before).contains(&bytes_max)).then_some(setter)
             }),
         };
         setter.is_some_and(|it| !it.lets_raise(tenant))
+    }
+
+    /// True if a write makes a namespace forbid eviction without a budget, which lets it take most of the cache.
+    fn pins_without_budget(&self, request: &Request<'_>) -> bool {
+        let Some((namespace, 0)) = budget_in(request) else { return false };
+        let before = self.cache.on_full(namespace);
+        let after = match request {
+            Request::Cache(CacheRequest::CacheSetPolicy(it)) => it.on_full,
+            _ => before,
+        };
+        let had_budget = self.cache.namespace_budget(namespace).is_some_and(|(bytes, _)| bytes > 0);
+        after == OnFull::Refuse && (had_budget || before != after)
     }
 }
 

@@ -46,6 +46,18 @@ impl SharedTable {
     /// The number of tables.
     pub const COUNT: usize = SharedTable::CacheBudgets as usize + 1;
 
+    /// The estimated memory of a row with its indexes and timers, in bytes. It is 0 for the tables of the cache and queues,
+    /// which have their own budgets.
+    pub fn row_bytes(self) -> u64 {
+        match self {
+            SharedTable::Sessions | SharedTable::RecentSessions | SharedTable::Leases => 256,
+            SharedTable::Locks | SharedTable::Grants => 128,
+            SharedTable::WaitingCalls => 48,
+            SharedTable::Records => 32,
+            _ => 0,
+        }
+    }
+
     /// The table's name, as shown in error messages.
     pub fn name(self) -> &'static str {
         match self {

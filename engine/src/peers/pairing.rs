@@ -10,14 +10,20 @@
 //! - All frames of one group take the same link, so they keep their order.
 
 use wire::header::HEADER_BYTES;
-use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, Nodes, Pulse};
+use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, NodeRoom, Nodes, Pulse};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind};
 
 /// The frame kinds that concern a whole engine rather than one group. Every linked engine gets a copy, and ignores any
 /// rows about groups that it does not host.
-const ENGINE_WIDE: [Kind; 5] =
-    [Pulse::KIND, ClientsFull::KIND, FeatureLevel::KIND, Leads::KIND, ExpiryClocks::KIND];
+const ENGINE_WIDE: [Kind; 6] = [
+    Pulse::KIND,
+    ClientsFull::KIND,
+    NodeRoom::KIND,
+    FeatureLevel::KIND,
+    Leads::KIND,
+    ExpiryClocks::KIND,
+];
 
 /// One engine's links to one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -21,6 +21,7 @@ mod inspect;
 mod leader;
 pub mod envelopes;
 mod replica;
+mod rooms;
 mod split;
 pub mod step;
 
@@ -119,6 +120,11 @@ impl Shard {
         self.replica.preferred()
     }
 
+    /// True while the replica has freed its state to make room for the leader's snapshot.
+    pub fn is_unloaded(&self) -> bool {
+        self.replica.is_unloaded()
+    }
+
     /// The highest applied index.
     pub fn applied(&self) -> Index {
         self.replica.applied
@@ -161,6 +167,7 @@ impl Shard {
     /// `query`.
     pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, request: &Request<'_>) {
         if let Request::Cache(CacheRequest::CacheRead(read)) = request
+            && !self.is_unloaded()
             && self.replica.is_at(query.level)
             && self.replica.read_as_applied(step, query.caller, read, query.ask)
         {
@@ -341,6 +348,20 @@ impl Shard {
         self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
     }
 
+    /// Sends the shard's budget report to the meta shard's leader.
+    pub(crate) fn report_budget(&self, envelopes: &mut envelopes::Envelopes) {
+        if let Some(leader) = &self.leader {
+            leader.borrowing.report(&self.replica, envelopes);
+        }
+    }
+
+    /// Proposes new limits from the meta shard's leader.
+    pub(crate) fn on_grant(&mut self, step: &mut Step<'_>, grant: &crate::budget::Grant) {
+        if let Some(leader) = &mut self.leader {
+            leader.borrowing.on_grant(&mut leader.base.with(&mut self.replica), step, grant);
+        }
+    }
+
     /// True if the shard's voters match its placement, and no learner is waiting for promotion.
     pub fn has_its_voters(&self) -> bool {
         self.replica.moves.has_voters(&self.replica.raft)
@@ -409,7 +430,7 @@ impl Shard {
             leader.serve_deferred(&mut self.replica, step);
         }
         let commit = self.replica.raft.commit();
-        if self.replica.applied < commit {
+        if self.replica.applied < commit && !self.replica.is_unloaded() {
             self.apply_to(step, commit);
         }
         self.update_split(step);

@@ -5,6 +5,7 @@ use super::clients::connections::Conns;
 use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
+use super::rooms::Rooms;
 use crate::effects::Effects;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
@@ -51,6 +52,8 @@ pub struct Shared {
     pub conns: Conns,
     /// The state of this engine's peers: the engines with the same index on the other nodes.
     pub(crate) peers: Peers,
+    /// The memory and disk of this node and its peers.
+    pub(crate) rooms: Rooms,
     /// The expiry clock of each of this engine's shards, as its leader last reported it.
     pub(crate) readings: Readings,
     /// Peer messages that may be sent only after a WAL sync.
@@ -68,7 +71,7 @@ pub struct Shared {
     pub proposed: usize,
     /// True if a shard may add a learner in this loop iteration. Only one learner catches up at a time.
     pub may_add: bool,
-    /// The memory and disk space that each shard may use for its queues.
+    /// The memory and disk space for each shard's queues, in an even division.
     pub queue_share: QueueBudget,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
@@ -120,6 +123,7 @@ impl Shared {
             wal,
             conns: Conns::default(),
             peers: Peers::default(),
+            rooms: Rooms::default(),
             readings: Readings::default(),
             held: Held::default(),
             envelopes: Envelopes::default(),

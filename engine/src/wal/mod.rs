@@ -136,6 +136,7 @@ mod recover;
 mod replay;
 mod room;
 mod segments;
+mod size;
 mod spans;
 pub mod batch;
 pub mod high_water_mark;
@@ -157,6 +158,7 @@ use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
 pub use segments::start_bytes;
 use segments::{Segments, count};
+pub use size::Sizing;
 use wire::random::Random;
 
 /// The WAL's startup settings.
@@ -386,6 +388,8 @@ const PENDING: u64 = u64::MAX;
 /// One write-ahead log. See the [module](self).
 pub struct Wal {
     segments_max: u32,
+    /// The number of full segments at which reclaiming starts.
+    reclaim_above: u32,
     room: Room,
     /// The WAL's random id, stored in every batch.
     id: u64,
@@ -627,7 +631,7 @@ impl Wal {
         let Some(current) = self.segments.live.back() else {
             return;
         };
-        if current.number - self.first_live < u64::from(self.reclaim_above()) {
+        if current.number - self.first_live < u64::from(self.reclaim_above) {
             return;
         }
         for (group, spans) in self.groups.ids.iter().zip(&self.groups.spans) {
@@ -635,11 +639,6 @@ impl Wal {
                 each(Pin { group: *group, first: span.first, last: span.last });
             }
         }
-    }
-
-    /// The number of live segments above which reclaiming starts: 75 % of the unreserved segments.
-    fn reclaim_above(&self) -> u32 {
-        ((self.segments_max - SEGMENTS_RESERVED) * 3 / 4).max(1)
     }
 
     /// Returns true until the WAL's first batch has been synced.

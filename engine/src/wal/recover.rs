@@ -64,6 +64,7 @@ pub(super) fn recover(
     let gap = 2 + rng.draw() % GAP_MAX;
     let mut wal = Wal {
         segments_max: config.segments_max,
+        reclaim_above: super::size::reclaim_above(config.segments_max),
         room,
         id,
         rng,

@@ -47,7 +47,7 @@ pub(super) struct Live {
 pub(super) struct Segments {
     /// The size of new segments, in bytes.
     bytes: u64,
-    max: u32,
+    pub max: u32,
     /// The segments in use, oldest first. Batches are written to the last one.
     pub live: VecDeque<Live>,
     /// Free slots that may be written immediately, in order of use.
@@ -100,6 +100,11 @@ impl Segments {
     /// kept for batches that help to free a segment.
     pub fn is_in_last_reserve(&self) -> bool {
         self.live.len() >= self.max as usize && self.end >= self.bytes / 8
+    }
+
+    /// The number of segments that take their whole size on the disk, or soon will.
+    pub fn allocated(&self) -> u32 {
+        count(self.live.len() + self.ready.len() + self.preparing.len())
     }
 
     /// Returns the number of free segments that are immediately writable.
@@ -187,9 +192,7 @@ impl Segments {
     /// Takes a sparse segment for zero-filling. The WAL cannot use the segment meanwhile, so one is taken only if
     /// another free segment remains. A segment beyond a lowered maximum stays sparse, because the disk may be full.
     fn take_sparse(&mut self) -> Option<u32> {
-        let is_allowed =
-            count(self.live.len() + self.ready.len() + self.preparing.len()) < self.max;
-        if self.free() > 1 && is_allowed { self.sparse.pop_back() } else { None }
+        if self.free() > 1 && self.allocated() < self.max { self.sparse.pop_back() } else { None }
     }
 
     /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number of slots.

@@ -38,6 +38,8 @@ pub enum Detector {
     Auth,
     /// The simulator with shard splits enabled.
     Splits,
+    /// The simulator, with little memory and disk space.
+    Tight,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.

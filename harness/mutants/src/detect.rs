@@ -48,6 +48,7 @@ impl Detector {
             Detector::Gateways => (Program::Simulator, &["--gateways"]),
             Detector::Auth => (Program::Simulator, &["--auth"]),
             Detector::Splits => (Program::Simulator, &["--splits"]),
+            Detector::Tight => (Program::Simulator, &["--tight"]),
             Detector::Members => (Program::EngineTests, &["raft::tests::simulation::"]),
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),

@@ -35,6 +35,8 @@ pub enum Shape {
     /// A cluster that is drawn from the seed. An administrator and tenants replace the ordinary clients, to test
     /// permissions and quotas.
     Auth,
+    /// A cluster with little memory and disk space, whose clients fill and empty single names.
+    Tight,
 }
 
 impl Options {
@@ -59,6 +61,11 @@ impl Options {
     /// The options of a run with authenticated tenants, which has 6 s of faults.
     pub fn auth(seed: u64) -> Options {
         Options { faulty: Duration::from_secs(6), shape: Shape::Auth, ..Options::small(seed) }
+    }
+
+    /// The options of a run with little memory and disk space, which has 12 s of faults.
+    pub fn tight(seed: u64) -> Options {
+        Options { faulty: Duration::from_secs(12), shape: Shape::Tight, ..Options::small(seed) }
     }
 
     /// The options of `make sim-speed`: 60 s of faults.

@@ -4,7 +4,7 @@ use crate::workload::coverage::Coverage;
 use engine::time::Duration;
 
 /// The statistics of a run that passed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Report {
     /// A single hash over all events of the run, in order.
     pub trace: u64,

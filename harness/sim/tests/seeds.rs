@@ -50,6 +50,16 @@ fn seeds_with_principals_run_clean_and_reach_every_cell() {
 }
 
 #[test]
+fn seeds_with_tight_memory_and_disk_run_clean_and_reach_every_cell() {
+    let mut cells = Coverage::default();
+    for seed in 0..60 {
+        let report = sim::run(Options::tight(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    assert_eq!(cells.missing(&Options::tight(0)), [""; 0]);
+}
+
+#[test]
 fn seeds_with_splits_run_clean_and_split_busy_shards() {
     let mut cells = Coverage::default();
     for seed in 0..40 {

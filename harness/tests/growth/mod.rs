@@ -6,6 +6,7 @@ mod dead_nodes;
 mod input;
 mod load;
 mod readers;
+mod resources;
 mod survivors;
 mod wal;
 

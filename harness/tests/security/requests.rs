@@ -58,7 +58,7 @@ fn expectation(name: &str) -> Expectation {
         | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
-        "ClusterConfigure" | "ClusterSplit" => Needs(&[ClusterAdmin]),
+        "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
         "Status" | "ClusterRead" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),
         "NodeAdd" | "NodeDrain" | "NodeForget" | "LeaderMove" | "AuthRead" | "AuthWrite" => Needs(&[ClusterAdmin]),

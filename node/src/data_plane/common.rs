@@ -6,8 +6,10 @@ use crate::fatal::{Fatal, Latch};
 use crate::mailbox::{AcrossAllowance, Post, ToCore};
 use crate::net::links::AddressBook;
 use crate::storage::stamps;
+use crossbeam::atomic::AtomicCell;
 use crossbeam::channel::Sender;
 use crossbeam::queue::ArrayQueue;
+use engine::budget::node::Footprint;
 use engine::timing::Timing;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +22,8 @@ pub(super) struct Common {
     /// For each data thread, the byte budget for the frames in its mailbox that engines on other threads have sent.
     pub across: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
+    /// Each engine's use of memory and disk space at the last measurement.
+    pub footprints: Vec<AtomicCell<Footprint>>,
     /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
     /// The job queue of the thread that writes each engine's `stamp` file. The file contains clock readings, from which

@@ -81,8 +81,19 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let (timings, broken) = (ArrayQueue::new(TIMINGS_MAX), Latch::default());
     let (stamps, stamper) = stamps::start(&plan.data_dir).map_err(io("starting a thread"))?;
     let across = (0..count).map(|_| Default::default()).collect();
-    let common =
-        Common { plan, addresses, posts, across, counters, timings, stamps, stopping, broken };
+    let footprints = (0..plan.engines).map(|_| Default::default()).collect();
+    let common = Common {
+        plan,
+        footprints,
+        addresses,
+        posts,
+        across,
+        counters,
+        timings,
+        stamps,
+        stopping,
+        broken,
+    };
     let common = Arc::new(common);
 
     let (ready, opened) = mpsc::channel();

@@ -3,13 +3,15 @@
 //!
 //! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or
 //! allocates a page. After 1 GB of a shard's state has been freed, that can stall a data thread for 90 ms. Automatic
-//! purging is therefore disabled, and the dedicated thread purges every 10 seconds.
+//! purging is therefore disabled, and the dedicated thread purges every 10 seconds, or sooner if memory is short.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::io;
 use std::ptr::null_mut;
+use std::sync::OnceLock;
+use std::thread::Thread;
 use std::time::Duration;
 
 /// The size of the buffer that every glommio executor registers with its three rings. glommio cannot shrink or omit
@@ -108,6 +110,13 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+static PURGER: OnceLock<Thread> = OnceLock::new();
+
+/// Has freed memory returned to the operating system now, in the background.
+pub fn purge_soon() {
+    PURGER.get().into_iter().for_each(Thread::unpark);
+}
+
 /// Starts the thread that returns freed memory to the operating system. It runs for the life of the process.
 ///
 /// # Errors
@@ -128,12 +137,13 @@ pub fn start() -> io::Result<()> {
         loop {
             known.push(0_u8);
             known.clear();
-            std::thread::sleep(PERIOD);
+            std::thread::park_timeout(PERIOD);
             // SAFETY: the call touches only free memory and this thread's own heap.
             unsafe { mi_collect(true) }
         }
     };
-    std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
+    let thread = std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
+    PURGER.get_or_init(|| thread.thread().clone());
     // Disable automatic purging only now, so that it stays on if the thread could not be started.
     // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
     unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };

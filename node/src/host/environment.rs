@@ -59,9 +59,18 @@ pub fn memory_max() -> u64 {
 /// The memory that this process could still allocate, in bytes: the lower of the host's available memory and the unused
 /// part of `memory_max`.
 pub fn memory_free_bytes(memory_max: u64) -> u64 {
-    let read = |path, key| kib_field(&std::fs::read_to_string(path).ok()?, key);
-    let own = read("/proc/self/status", "RssAnon:").unwrap_or(0);
-    read("/proc/meminfo", "MemAvailable:").unwrap_or(u64::MAX).min(memory_max.saturating_sub(own))
+    let host = std::fs::read_to_string("/proc/meminfo")
+        .ok()
+        .and_then(|it| kib_field(&it, "MemAvailable:"));
+    host.unwrap_or(u64::MAX).min(memory_max.saturating_sub(resident_bytes()))
+}
+
+/// The resident memory of this process without mapped files, in bytes, or 0 if it is unknown.
+pub fn resident_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages =
+        |field| text.split(' ').nth(field).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
+    pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64
 }
 
 /// Finds the line that starts with `key`, such as "MemAvailable: 1024 kB", and returns its value in bytes.

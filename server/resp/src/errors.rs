@@ -31,7 +31,9 @@ pub const TRANSACTION_TOO_SLOW: Reply =
 /// The error for an atomic command whose keys are in several shards.
 pub const CROSSSLOT: Reply = error("CROSSSLOT Keys in request don't hash to the same slot");
 /// A write would exceed the database's memory budget.
-pub const OOM: Reply = error("OOM command not allowed when used memory > 'maxmemory'.");
+pub const OOM: Reply = error(
+    "OOM command not allowed when used memory > 'maxmemory'. The database is at its cache budget, or a node is short of memory or disk space: see tercet status",
+);
 /// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
     error("TRYAGAIN the keys changed during every attempt, and nothing was written");

@@ -9,6 +9,9 @@ const DISK_PER_WAL: u64 = 3;
 pub(super) const DISK_BYTES_PER_ENGINE: u64 =
     DISK_PER_WAL * SEGMENTS_MIN as u64 * SEGMENT_BYTES_MIN;
 
+/// The number of segments beyond which no state makes a WAL grow.
+const SEGMENTS_CEILING: u64 = 256;
+
 /// The default space for one engine's WAL, in bytes.
 #[derive(Clone, Copy)]
 pub struct WalSpace(u64);
@@ -28,8 +31,12 @@ impl WalSpace {
 
     /// The default of `--segments-max`. A WAL keeps its `existing` fully allocated segments, which take their space anyway.
     pub(super) fn segments(self, segment_bytes: u64, existing: u32) -> u32 {
-        let fitting = u32::try_from(self.0 / segment_bytes.max(1)).unwrap_or(u32::MAX);
-        fitting.max(existing).clamp(SEGMENTS_MIN, SEGMENTS_MAX_DEFAULT)
+        self.ceiling(segment_bytes).clamp(SEGMENTS_MIN, SEGMENTS_MAX_DEFAULT).max(existing)
+    }
+
+    /// The number of segments that fit.
+    pub fn ceiling(self, segment_bytes: u64) -> u32 {
+        (self.0 / segment_bytes.max(1)).min(SEGMENTS_CEILING) as u32
     }
 }
 
@@ -76,6 +83,6 @@ mod tests {
     #[test]
     fn a_wal_that_is_too_large_for_its_volume_stops_growing() {
         let segments = |existing| WalSpace::of(512 << 20, 1).segments(64 << 20, existing);
-        assert_eq!([2, 7, 20].map(segments), [4, 7, 12]);
+        assert_eq!([2, 7, 20].map(segments), [4, 7, 20]);
     }
 }

@@ -407,8 +407,8 @@ settings! {
     /// or less on a small disk]
     #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
     segment_size: Bytes,
-    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12, or as many as fit
-    /// in a third of the available disk space]
+    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: follows the size of the
+    /// state, within a third of the available disk space]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
     /// The memory budget for cache entries, per shard, of a new cluster. `tercet cluster config set` changes it later

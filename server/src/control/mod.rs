@@ -34,6 +34,7 @@ use engine::ids::{GroupId, NodeId, Term};
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use futures_lite::AsyncReadExt;
+use headroom::log_shortage;
 use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
 use node::data_plane::counters::Counters;
@@ -54,6 +55,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
+use writers::SegmentJob::{Make, Remove};
 use writers::Writers;
 
 /// The minimum interval between warnings that a peer's round-trip time is too long.
@@ -228,10 +230,18 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         }
         while let Some(message) = inbox.take() {
             match message {
-                ToControl::MakeSegment { engine, slot } => deliver(&segments, (engine, slot)).await,
+                ToControl::MakeSegment { engine, slot } => {
+                    deliver(&segments, (Make, engine, slot)).await
+                }
+                ToControl::RemoveSegment { engine, slot } => {
+                    deliver(&segments, (Remove, engine, slot)).await
+                }
                 ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
                 ToControl::DropSnapshot { engine, group, index } => {
                     snapshots.send(engine, Job::Drop(group, index));
+                }
+                ToControl::ReadSnapshot { engine, group, index } => {
+                    snapshots.send(engine, Job::Read(group, index))
                 }
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => state.on_note(engine, note, &mut leaders),
@@ -593,6 +603,7 @@ impl State {
             Note::QueuesHalted { group, partitions } => {
                 warn!(%group, shard = %group.label(), partitions, "{HALTED}")
             }
+            Note::Shortage { shortage, disk_lacking } => log_shortage(shortage, disk_lacking),
             Note::WalFull { segments } => warn!(segments, engine, "{WAL_FULL}"),
         }
     }

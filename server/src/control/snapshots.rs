@@ -1,4 +1,4 @@
-//! The threads that write and remove snapshot files. Each data thread has its own, so none waits for another's files.
+//! The threads that write, read and remove snapshot files. Each data thread has its own, so none waits for another's files.
 
 use super::{Cores, FULL_RETRY};
 use crossbeam::channel::Sender;
@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
-/// A snapshot to write or to remove.
+/// A snapshot to write, read or remove.
 pub enum Job {
     /// Write one part of a snapshot.
     Save(SnapshotPart),
+    /// Send a snapshot to its engine.
+    Read(GroupId, Index),
     /// Remove a snapshot, which may be incomplete.
     Drop(GroupId, Index),
 }
@@ -87,6 +89,27 @@ impl Writer {
                     Ok(()) => self.report(engine, &part),
                     Err(e) => return self.cores.fail(engine, cannot_save(&dir, part.group, &e)),
                 },
+                Job::Read(group, index) => {
+                    let mut send = |piece: &[u8]| {
+                        self.send(engine, || ToCore::SnapshotRead {
+                            engine,
+                            group,
+                            piece: piece.to_vec(),
+                        })
+                    };
+                    match snapshots::load(&dir, group, index, &mut send) {
+                        Ok(true) => send(&[]),
+                        other => {
+                            let missing = format!(
+                                "that of {} is missing in {}",
+                                group.shard_name(),
+                                dir.display()
+                            );
+                            let why = other.map_or_else(|why| why.to_string(), |_| missing);
+                            return self.cores.fail(engine, Fatal::SnapshotRead(why));
+                        }
+                    }
+                }
                 Job::Drop(group, index) => {
                     let removed = match self.unfinished.remove(&(group, index)) {
                         Some(file) => file.abandon(),
@@ -119,11 +142,17 @@ impl Writer {
 
     fn report(&self, engine: u32, part: &SnapshotPart) {
         self.cores.wrote(engine, part.bytes.len() as u64);
-        let saved = || ToCore::SnapshotSaved { engine, group: part.group, index: part.index };
-        while part.last
-            && self.cores.try_send(engine, saved()).is_err()
-            && !self.is_stopping.load(Relaxed)
-        {
+        if part.last {
+            self.send(engine, || ToCore::SnapshotSaved {
+                engine,
+                group: part.group,
+                index: part.index,
+            });
+        }
+    }
+
+    fn send(&self, engine: u32, message: impl Fn() -> ToCore) {
+        while self.cores.try_send(engine, message()).is_err() && !self.is_stopping.load(Relaxed) {
             std::thread::sleep(FULL_RETRY);
         }
     }

@@ -19,8 +19,15 @@ const SEGMENTS_WAITING_MAX: usize = 256;
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
-/// A WAL segment to create: the engine's index, and the segment's slot number in that engine's WAL.
-pub type Slot = (u32, u32);
+/// What to do with a WAL segment's file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SegmentJob {
+    Make,
+    Remove,
+}
+
+/// A job, the engine's index, and the segment's slot number in that engine's WAL.
+pub type Slot = (SegmentJob, u32, u32);
 
 /// The cluster's membership, as a snapshot of the meta shard's state.
 pub type Nodes = Arc<[u8]>;
@@ -50,8 +57,15 @@ impl Writers {
     }
 
     fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores, made: &AtomicU64) {
-        for (engine, slot) in wanted {
+        for (job, engine, slot) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
+            if job == SegmentJob::Remove {
+                // A file that stays is found again, as a free segment, at the next start.
+                if let Err(e) = std::fs::remove_file(&path) {
+                    tracing::warn!("cannot remove {}: {e}", path.display());
+                }
+                continue;
+            }
             let pace = Pace::Throttled { is_urgent: &|| self.is_urgent(slot, wanted) };
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
@@ -121,7 +135,7 @@ mod tests {
         let writers = Writers { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
         let (wants, wanted) = crossbeam::channel::bounded(1);
         assert_eq!([10, 11].map(|slot| writers.is_urgent(slot, &wanted)), [false, true]);
-        wants.send((0, 3)).unwrap();
+        wants.send((SegmentJob::Make, 0, 3)).unwrap();
         assert!(writers.is_urgent(2, &wanted));
         wanted.recv().unwrap();
         assert!(!writers.is_urgent(3, &wanted));

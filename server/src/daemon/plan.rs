@@ -93,6 +93,8 @@ pub(super) fn make_config(
     let wal_bytes = u64::from(segment_limits.iter().sum::<u32>()) * manifest.segment_bytes;
     let queues =
         engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
+    let segments_ceiling =
+        super::wal_size::ceiling(&config, manifest.segment_bytes, manifest.engines);
     let profile = wire::cluster::Profile {
         engines: manifest.engines,
         is_voting: config.is_voting,
@@ -126,7 +128,8 @@ pub(super) fn make_config(
         segment_bytes: manifest.segment_bytes,
         segments_max: segment_limits[engine as usize],
         cache_bytes_max: manifest.cache_bytes_max,
-        queue_budget: queues.among(manifest.engines as usize),
+        queue_budget: queues,
+        segments_ceiling,
         log_bytes: config.memory.logs() / u64::from(manifest.engines),
         observed: config.observed(),
     })

@@ -40,7 +40,14 @@ pub(super) fn regroup(
     }
     info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
     let space = WalSpace::of(segments::available_bytes(dir.path()), engines);
-    let segments_max = config.segments_in(space, manifest.segment_bytes, 0);
+    // A new WAL may get all of an old one's log, which a large state has made longer than usual.
+    let lengths = (0..manifest.engines)
+        .filter_map(|it| segments::list(&segments::engine_dir(dir.path(), it)).ok());
+    let grown = lengths
+        .map(|it| it.len() as u32)
+        .fold(0, u32::max)
+        .min(space.ceiling(manifest.segment_bytes));
+    let segments_max = config.segments_in(space, manifest.segment_bytes, grown);
     let regrouped = match dir.regroup(&manifest, record, segments_max)? {
         Ok(regrouped) => regrouped,
         Err(why) => {

@@ -2,6 +2,7 @@
 
 use super::LOG_TARGET;
 use crate::config::{Config, WalSpace};
+use crate::descriptors;
 use node::storage::data_dir::Manifest;
 use node::storage::wal::segments;
 use tracing::warn;
@@ -23,10 +24,18 @@ pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
     if needed > available {
         warn!(
             target: LOG_TARGET,
-            "the WALs can grow to {} MiB, which would fill the disk and stop the node. Free {} MiB, and more for the data, or lower --segments-max or --engines",
+            "the WALs can grow to {} MiB, which the disk cannot hold. Free {} MiB, and more for the data, or lower --segments-max or --engines",
             needed >> 20,
             (needed - available).div_ceil(1 << 20)
         );
     }
     limits
+}
+
+/// The number of segments to which a large state may raise a WAL's limit, unless `--segments-max` is set. Each segment is an
+/// open file, so the WALs take at most 1/64 of the open-file limit.
+pub(super) fn ceiling(config: &Config, segment_bytes: u64, engines: u32) -> Option<u32> {
+    let space = WalSpace::of(segments::available_bytes(&config.data_dir), engines);
+    let files = u32::try_from(descriptors::files_max() / 64).unwrap_or(u32::MAX) / engines;
+    (!config.has_segments_max).then(|| space.ceiling(segment_bytes).min(files))
 }

@@ -256,6 +256,8 @@ impl Checker<'_> {
             | A::AuthWrite(_)
             | A::ClusterConfigure(_)
             | A::ClusterSplit(_)
+            | A::ClusterPreview(_)
+            | A::SplitPause(_)
             | A::NodeAdd(_)
             | A::NodeDrain(_)
             | A::NodeForget(_)

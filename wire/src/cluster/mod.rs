@@ -9,8 +9,10 @@
 //!          | nodes u32 | nodes x node | groups u32 | groups x group
 //! ```
 
+mod cost;
 mod settings;
 
+pub use cost::{Cost, NodeCost};
 pub use settings::{CACHE_MEMORY_PERCENT_MAX, Change, REPLICAS, Settings};
 
 use crate::bytes::{Put, Reader};

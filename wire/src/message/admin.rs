@@ -125,6 +125,26 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
             /// The zone's name, in UTF-8.
             zone: bytes in (0..=63) = b"eu-west-1a",
         }
+
+        /// Asks what a change would cost, without making it. Set one field, and send it like [`ClusterConfigure`].
+        /// Answered with [`ClusterCost`].
+        0x5b ClusterPreview<'a> "preview cluster change": level 17 -> ClusterCost {
+            /// The number of shards to split to; 0 = no split.
+            shards: u32 = 12,
+            /// An added node that has no replicas yet; 0 = none.
+            joining: u32 = 0,
+            /// The nodes to remove, a u32 each.
+            removed: bytes in (0..=4096) = b"\x04\0\0\0",
+            /// The changes of settings, as in [`ClusterConfigure`].
+            changes: bytes in (0..=1024) = b"\x06\x05\0\0\0\0\0\0\0",
+        }
+
+        /// Pauses the split in progress after the current shard, or resumes it. Send it like [`ClusterConfigure`]. The
+        /// request is idempotent. Answered with [`Done`].
+        0x5c SplitPause "pause or resume split": level 20 -> Done {
+            /// The action: 1 = pause, 0 = resume.
+            pauses: u32 in (0..=1) = 1,
+        }
     }
 ]}}}
 pub(super) use requests_before;

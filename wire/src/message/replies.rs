@@ -322,6 +322,13 @@ messages! { REPLIES:
         state: bytes = b"\x07\0\0\0\0\0\0\0",
     }
 
+    /// The cost of a change to the cluster.
+    0xdb ClusterCost<'a> {
+        /// The reason for a refusal, a u32 count of warnings, and the warnings, each text as a u16 length and UTF-8. Then a
+        /// u32 count of nodes, each with a u32 id and u64 needed memory, free memory, needed disk and free disk.
+        cost: bytes = &[0; 10],
+    }
+
     /// The nodes of a zone.
     0xda ZoneMembers<'a> {
         /// The node ids, a u32 each.

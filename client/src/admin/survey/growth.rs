@@ -38,6 +38,8 @@ pub struct Split {
     pub phase: Option<String>,
     /// The nodes that have not yet copied the shard's state for the child shard.
     pub waits_for: Vec<u32>,
+    /// True if the operator has paused the split before this shard.
+    pub is_paused: bool,
 }
 
 /// A set of clients that do not support shard splits, and that share a name and a host.
@@ -84,7 +86,7 @@ impl Growth {
                 let phase =
                     leader.map(|row| row["split_phase"].as_str().unwrap_or("serving").into());
                 let waits_for = leader.map_or_else(Vec::new, |row| ids(&row["split_waits_for"]));
-                Split { target, shard, phase, waits_for }
+                Split { target, shard, phase, waits_for, is_paused: split["paused"] == true }
             });
         growth.old_clients = old_clients(statuses);
         growth
@@ -205,7 +207,10 @@ mod tests {
         });
         let growth = Growth::new(&[Some(new), None, Some(old)]);
         let phase = Some("serving".into());
-        assert_eq!(growth.split, Some(Split { target: 6, shard: 0, phase, waits_for: vec![3] }));
+        assert_eq!(
+            growth.split,
+            Some(Split { target: 6, shard: 0, phase, waits_for: vec![3], is_paused: false })
+        );
         assert_eq!((growth.old_clients.len(), growth.old_clients[0].connections), (1, 4));
         assert_eq!(growth.diverged, [(1, vec![3])].into());
     }

@@ -116,7 +116,7 @@ pub(crate) fn open(
         snapshot: disk.snapshot,
         page_files: disk.page_files,
         replicas: Vec::new(),
-        pages_bytes: config.queue_budget.pages_bytes,
+        pages_bytes: config.queue_budget.among(config.engines as usize).pages_bytes,
         level: Level::OLDEST,
     };
     let mut replayed = Ok(());

@@ -7,12 +7,14 @@
 //! - A shard's leader proposes the shard's range of name hashes once. It proposes the settings whenever the meta shard
 //!   has newer ones.
 
+mod costs;
+mod lending;
 mod liveness;
 mod requests;
+mod room;
 mod survey;
 
 pub(super) use liveness::Liveness;
-pub use survey::Headroom;
 pub(super) use survey::Survey;
 
 use super::{Engine, EngineConfig};
@@ -78,13 +80,17 @@ impl Engine {
     /// Proposes pending settings entries in the groups that are led here, and announces this node's profile if the meta
     /// shard lacks it.
     pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
+        self.announce_room(effects);
+        self.report_budgets(now, effects);
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
             if !shard.raft().is_leader() || shard.state().level() < Level::SCALING {
                 continue;
             }
             let due = match (shard.state(), shard.group().shard()) {
-                (State::Data(machine), Some(shard)) => self.due_in_shard(machine, shard),
+                (State::Data(machine), Some(number)) => {
+                    self.due_in_shard(machine, number).or_else(|| self.due_shortage(shard, machine))
+                }
                 (state, _) => state.meta().and_then(|meta| self.due_in_meta(meta)),
             };
             if let Some((kind, payload)) = due {
@@ -150,6 +156,10 @@ impl Engine {
         if self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile)) {
             let mut payload = Vec::new();
             meta::write_profile(node, &profile, &mut payload);
+            let is_new = self.nodes.profile(node).is_none() && profile.memory_bytes > 0;
+            if is_new && !self.can_host(now, node, &payload, effects) {
+                return Ok(());
+            }
             self.with_shard(now, GroupId::META, effects, |it, step| {
                 it.propose_report(step, kind::META_PROFILE, &payload);
             });

@@ -1,27 +1,32 @@
 //! The requests that read or change the cluster's nodes, settings and shard count. The meta leader reviews a change
 //! before it proposes it, so that a refusal can state its reason.
 
-use super::survey::Findings;
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::engine::clients::Frame;
+use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node, Refusal, Standing};
 use crate::placement::Replicas;
 use crate::shard::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use wire::Code;
-use wire::bytes::Put;
-use wire::cluster::{Change, Member, Profile, State, Wanted};
-use wire::message::{AdminRequest, ClusterState, ZoneMembers};
+use wire::bytes::{Put, Reader};
+use wire::cluster::{Change, Cost, Member, Profile, State, Wanted};
+use wire::message::{
+    AdminRequest, ClusterConfigure, ClusterCost, ClusterPreview, ClusterState, NodeDrain,
+    ZoneMembers,
+};
 
 /// The delay before a client retries a settings change that the leader is still checking, in milliseconds.
 const REVIEW_RETRY_MS: u32 = 20;
+/// The time for which the finding that a new node is too small stays valid.
+const UNFIT_FOR: Duration = Duration::from_secs(1);
 
 /// The reason why the leader does not propose a settings change.
 enum Objection {
@@ -119,7 +124,8 @@ impl Engine {
         }
     }
 
-    /// Validates a `ClusterConfigure` or `ClusterSplit` request, and proposes it in the meta group if it is valid.
+    /// Reviews a change of the settings or shards, and proposes it in the meta group if it is valid. A preview is only
+    /// answered.
     pub(in crate::engine) fn on_cluster_change(
         &mut self,
         now: Time,
@@ -139,9 +145,18 @@ impl Engine {
         }
         let is_applied = shard.raft().last_index() == shard.applied();
         let meta = shard.state().meta().filter(|meta| is_applied && meta.has_settings());
-        let reviewed = meta.map(|meta| review(meta, request, self.survey.findings(now, meta)));
+        let reviewed = meta.map(|meta| self.review(now, meta, request));
         let refusal = match reviewed {
-            Some(Ok(())) => None,
+            Some(Ok(cost)) if matches!(request, AdminRequest::ClusterPreview(_)) => {
+                if !matches!(
+                    request,
+                    AdminRequest::ClusterPreview(ClusterPreview { joining: 1.., .. })
+                ) {
+                    self.survey.end();
+                }
+                return self.answer_preview(frame.caller, &cost, effects);
+            }
+            Some(Ok(cost)) => cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text)),
             Some(Err(Objection::Refused(refusal))) => Some(refusal),
             undecided => {
                 if undecided.is_some() {
@@ -159,27 +174,92 @@ impl Engine {
             None => self.propose_to_meta(now, &Frame { caller, ..*frame }, request, effects),
         }
     }
+
+    fn answer_preview(&mut self, caller: Caller, cost: &Cost, effects: &mut Effects) {
+        let mut bytes = Vec::new();
+        cost.encode(&mut bytes);
+        if self.check_reply_room(caller, bytes.len(), effects) {
+            let reply = ClusterCost { cost: &bytes };
+            self.shared.responder(effects).reply(caller, ClusterCost::KIND, |b| reply.encode(b));
+        }
+    }
+
+    fn review(&self, now: Time, meta: &Meta, request: AdminRequest<'_>) -> Result<Cost, Objection> {
+        let findings = || self.survey.findings(now, meta).ok_or(Objection::Unsurveyed);
+        let split_cost = || {
+            findings()?.check_split(meta)?;
+            Ok(findings()?.split_cost(meta))
+        };
+        match request {
+            AdminRequest::ClusterSplit(it) if meta.check_split(it.shards)? => split_cost(),
+            AdminRequest::SplitPause(it) if it.pauses == 0 && meta.is_split_paused() => {
+                Ok(findings()?.split_cost(meta))
+            }
+            AdminRequest::ClusterConfigure(it)
+                if meta.check_configure(it.changes)?.settings.replicas
+                    > meta.settings().replicas =>
+            {
+                findings()?.check_complete(meta)?;
+                Ok(self.change_cost(findings()?, meta, &changed(meta, &[], it.changes)?))
+            }
+            AdminRequest::ClusterPreview(ClusterPreview { shards: shards @ 1.., .. }) => {
+                meta.check_split(shards)?;
+                split_cost()
+            }
+            AdminRequest::ClusterPreview(ClusterPreview { joining: node @ 1.., .. }) => {
+                let unfit =
+                    self.survey.unfit.get(&NodeId(node)).filter(|it| now.since(it.0) < UNFIT_FOR);
+                Ok(Cost { refusal: unfit.map(|it| it.1.clone()), ..Cost::default() })
+            }
+            AdminRequest::ClusterPreview(it) => {
+                let after = changed(meta, it.removed, it.changes)?;
+                Ok(self.change_cost(findings()?, meta, &after))
+            }
+            _ => Ok(Cost::default()),
+        }
+    }
+
+    /// True if a new node has room for the replicas that recording its profile would give it. The node repeats its
+    /// announcement, so the answer may be false while a survey runs.
+    pub(super) fn can_host(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        entry: &[u8],
+        effects: &mut Effects,
+    ) -> bool {
+        let Some(meta) = self.led_meta() else { return false };
+        let findings = self.survey.findings(now, meta);
+        let Some(findings) = findings.filter(|it| it.nodes.contains_key(&node)) else {
+            self.ask_usage(now, effects);
+            return false;
+        };
+        let mut after = meta.clone();
+        after.apply(kind::META_PROFILE, entry);
+        let (was_full, is_full) =
+            (self.full_names(findings, meta), self.full_names(findings, &after));
+        let refusal = self.change_cost(findings, meta, &after).refusal;
+        let refusal = refusal.or_else(|| is_full.difference(&was_full).next().cloned());
+        self.survey.end();
+        self.survey.unfit.retain(|other, (at, _)| *other != node && now.since(*at) < UNFIT_FOR);
+        self.survey.unfit.extend(refusal.map(|text| (node, (now, text))));
+        !self.survey.unfit.contains_key(&node)
+    }
 }
 
-fn review(
-    meta: &Meta,
-    request: AdminRequest<'_>,
-    findings: Option<&Findings>,
-) -> Result<(), Objection> {
-    let findings = || findings.ok_or(Objection::Unsurveyed);
-    match request {
-        AdminRequest::ClusterSplit(split) if meta.check_split(split.shards)? => {
-            findings()?.check_split(meta)?;
-        }
-        AdminRequest::ClusterConfigure(configure) => {
-            let after = meta.check_configure(configure.changes)?;
-            if after.settings.replicas > meta.settings().replicas {
-                findings()?.check_copies(meta, &after.placement)?;
-            }
-        }
-        _ => {}
+/// The meta state after the nodes in `removed` are drained, and the settings are changed.
+fn changed(meta: &Meta, removed: &[u8], changes: &[u8]) -> Result<Meta, Refusal> {
+    meta.check_configure(changes)?;
+    let (mut after, mut payload) = (meta.clone(), Vec::new());
+    ClusterConfigure { changes }.encode(&mut payload);
+    after.apply(ClusterConfigure::KIND, &payload);
+    let mut removed = Reader::new(removed);
+    while let Ok(node) = removed.u32() {
+        payload.clear();
+        NodeDrain { node }.encode(&mut payload);
+        after.apply(NodeDrain::KIND, &payload);
     }
-    Ok(())
+    Ok(after)
 }
 
 /// Describes the target of a settings change for the audit log.
@@ -190,6 +270,7 @@ fn describe(request: AdminRequest<'_>) -> String {
             let changes = Change::decode_all(configure.changes).unwrap_or_default();
             changes.iter().map(Change::to_string).collect::<Vec<_>>().join(", ")
         }
+        AdminRequest::SplitPause(it) => if it.pauses == 0 { "resume" } else { "pause" }.into(),
         _ => String::new(),
     }
 }

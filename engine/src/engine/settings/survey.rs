@@ -1,19 +1,23 @@
-//! The resource survey, by which the meta leader checks that every node has enough memory and disk space for a split or
-//! for more replicas.
+//! The resource survey, from which the meta leader computes the [cost](super::costs) of a change.
 //!
 //! Shard sizes, free memory and free disk space change all the time, so they are not replicated. The meta leader asks
-//! the nodes and shards for them only when a client requests such a change. It answers that client with `Busy` until
+//! the nodes and shards for them only before a change, such as a split or a new node. It answers a client with `Busy` until
 //! all have replied or [`TIMEOUT`] has passed.
 
+use crate::budget::Grant;
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::ids::{GroupId, NodeId};
-use crate::machine::meta::{Meta, Refusal, sum_by_node};
-use crate::placement::Replicas;
+use crate::machine::meta::{Meta, Refusal};
 use crate::time::{Duration, Time};
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use wire::peer::{MoveBlocked, NodeHeadroom, NodeProfile, ShardUsage, UsageAsk};
+use alloc::string::String;
+use wire::peer::{
+    BudgetGrant, BudgetReport, MoveBlocked, NodeHeadroom, NodeProfile, NodeRoom, ShardHolder,
+    ShardUsage, UsageAsk,
+};
 use wire::{Code, Header, Kind, WireError};
 
 /// The maximum time that a survey of the nodes' resources waits for their replies.
@@ -22,43 +26,28 @@ const TIMEOUT: Duration = Duration::from_millis(1_500);
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// The minimum interval before a survey repeats its unanswered requests.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// The estimated memory of a session, lock, grant or waiter, in bytes.
-const ROW_BYTES: u64 = 128;
-/// The memory of a split's snapshot pieces that wait for the disk, or that the allocator cannot reuse at once, in bytes.
-const SPLIT_SLACK_BYTES: u64 = 128 << 20;
 
-/// A node's free resources.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Headroom {
-    /// The available memory, in bytes.
-    pub memory_bytes: u64,
-    /// The free space in the data directory's file system, in bytes.
-    pub disk_bytes: u64,
-}
-
-impl Headroom {
-    /// The headroom of a node that cannot measure its resources. It is unlimited, so it never causes a refusal.
-    pub const UNKNOWN: Headroom = Headroom { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
-}
-
-/// This node's free memory and disk space, and the running survey of all nodes' free resources, if any.
+/// The running survey of all nodes' free resources, if any.
+#[derive(Default)]
 pub struct Survey {
-    own: Headroom,
     running: Option<Findings>,
+    /// The added nodes that get no replicas because they are too small, each with the reason and when it was found.
+    pub(super) unfit: BTreeMap<NodeId, (Time, String)>,
 }
 
 /// The replies to one survey of the nodes' free resources and the shards' sizes.
 pub struct Findings {
     began: Time,
     ask_at: Time,
-    nodes: BTreeMap<NodeId, Headroom>,
-    shards: BTreeMap<u32, ShardUsage>,
+    pub(super) nodes: BTreeMap<NodeId, NodeHeadroom>,
+    pub(super) shards: BTreeMap<u32, ShardUsage>,
+    /// The bytes and name of each [`ShardHolder`], by shard and resource.
+    pub(super) holders: BTreeMap<(u32, usize), Holder>,
 }
 
-impl Survey {
-    /// The initial state: no survey is running, and this node's free resources are unknown.
-    pub const NONE: Survey = Survey { own: Headroom::UNKNOWN, running: None };
+type Holder = (u64, Box<[u8]>);
 
+impl Survey {
     /// The survey's findings, once all voting nodes and all shards have replied or `TIMEOUT` has passed. Returns `None`
     /// before that, if no survey is running, or if it is older than `STALE_AFTER`.
     pub(super) fn findings(&self, now: Time, meta: &Meta) -> Option<&Findings> {
@@ -78,8 +67,7 @@ impl Survey {
 }
 
 impl Findings {
-    /// Checks that a split can start. A split copies one shard at a time, so each of a shard's nodes needs room for one
-    /// copy of that shard, and at least a quarter more memory for the log and the snapshot pieces in transit.
+    /// Checks that all nodes and shards are ready for a split.
     pub(super) fn check_split(&self, meta: &Meta) -> Result<(), Refusal> {
         self.check_complete(meta)?;
         if let Some(moving) = self.shards.values().find(|usage| usage.is_moving != 0) {
@@ -89,57 +77,11 @@ impl Findings {
             );
             return Err(Refusal::new(Code::ChangeInProgress, text));
         }
-        let shards = meta.placement().into_iter().flat_map(|groups| &groups[1..]);
-        for (replicas, usage) in shards.zip(self.shards.values()) {
-            let slack = (usage.memory_bytes / 4).max(usage.memory_bytes.min(SPLIT_SLACK_BYTES));
-            let memory_bytes = usage.memory_bytes.saturating_add(slack);
-            let needs = Headroom { memory_bytes, disk_bytes: usage.disk_bytes };
-            for node in &replicas.nodes {
-                self.check_room(*node, needs, &format!("to split shard {}", usage.shard))?;
-            }
-        }
         Ok(())
     }
 
-    /// Checks that each node has room for the replicas that the placement `after` adds to it.
-    pub(super) fn check_copies(&self, meta: &Meta, after: &[Replicas]) -> Result<(), Refusal> {
-        self.check_complete(meta)?;
-        let growth = |size: fn(&ShardUsage) -> u64| {
-            let of_shard = |shard| self.shards.get(&shard).map_or(0, size);
-            let had = sum_by_node(meta.placement().unwrap_or(after), of_shard);
-            let mut more = sum_by_node(after, of_shard);
-            for (node, bytes) in &mut more {
-                *bytes = bytes.saturating_sub(had.get(node).copied().unwrap_or(0));
-            }
-            more
-        };
-        let (memory, disk) = (growth(|it| it.memory_bytes), growth(|it| it.disk_bytes));
-        memory.into_iter().zip(disk.into_values()).try_for_each(
-            |((node, memory_bytes), disk_bytes)| {
-                self.check_room(node, Headroom { memory_bytes, disk_bytes }, "for its new replicas")
-            },
-        )
-    }
-
-    fn check_room(&self, node: NodeId, needs: Headroom, purpose: &str) -> Result<(), Refusal> {
-        let free = self.nodes.get(&node).unwrap_or(&Headroom::UNKNOWN);
-        let resources = [
-            ("memory", needs.memory_bytes, free.memory_bytes),
-            ("disk space", needs.disk_bytes, free.disk_bytes),
-        ];
-        let Some((what, needs, free)) = resources.into_iter().find(|(_, needs, free)| needs > free)
-        else {
-            return Ok(());
-        };
-        let text = format!(
-            "node {node} needs {} MiB of {what} {purpose}, and has {} MiB free. Add {what}, or delete data",
-            needs.div_ceil(1 << 20),
-            free >> 20
-        );
-        Err(Refusal::new(Code::Unaffordable, text))
-    }
-
-    fn check_complete(&self, meta: &Meta) -> Result<(), Refusal> {
+    /// Checks that all voting nodes and all shards have replied.
+    pub(super) fn check_complete(&self, meta: &Meta) -> Result<(), Refusal> {
         if let Some(node) = self.silent_node(meta) {
             let text = format!(
                 "node {node} does not answer, so its free memory and disk space are unknown. Start it, or remove it"
@@ -161,24 +103,26 @@ impl Findings {
     }
 
     fn silent_shard(&self, meta: &Meta) -> Option<u32> {
-        (0..meta.target_shards()).find(|shard| !self.shards.contains_key(shard))
+        (0..meta.layout().count()).find(|shard| !self.shards.contains_key(shard))
     }
 }
 
 impl Engine {
-    /// Sets the node's free memory and disk space.
-    pub fn set_headroom(&mut self, headroom: Headroom) {
-        self.survey.own = headroom;
+    /// This node's reply to a survey.
+    fn headroom(&self, survey: u64) -> NodeHeadroom {
+        let room = &self.shared.rooms.own;
+        NodeHeadroom { survey, memory_bytes: room.host.memory_free, disk_bytes: room.disk_spare() }
     }
 
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
-        let Survey { own, running } = &mut self.survey;
+        let (own, running) = (self.headroom(now.0), &mut self.survey.running);
         running.take_if(|it| now.since(it.began) >= STALE_AFTER);
         let findings = running.get_or_insert_with(|| Findings {
             began: now,
             ask_at: now,
-            nodes: BTreeMap::from([(self.config.node, *own)]),
+            nodes: BTreeMap::from([(self.config.node, own)]),
+            holders: BTreeMap::new(),
             shards: BTreeMap::new(),
         });
         if now < findings.ask_at {
@@ -191,7 +135,7 @@ impl Engine {
                 ask.encode(b)
             });
         }
-        for shard in (0..self.nodes.target_shards()).filter(|it| !findings.shards.contains_key(it))
+        for shard in (0..self.nodes.layout().count()).filter(|it| !findings.shards.contains_key(it))
         {
             self.shared.envelopes.put(GroupId::of_shard(shard), UsageAsk::KIND, |b| ask.encode(b));
         }
@@ -206,10 +150,14 @@ impl Engine {
                 | ShardUsage::KIND
                 | NodeHeadroom::KIND
                 | MoveBlocked::KIND
+                | ShardHolder::KIND
+                | NodeRoom::KIND
+                | BudgetReport::KIND
+                | BudgetGrant::KIND
         )
     }
 
-    /// Handles a node profile, a report of a blocked replica move, or a resource survey message. The sender is a peer
+    /// Handles a node profile, a report of a blocked replica move, or a message about resources. The sender is a peer
     /// or this node.
     ///
     /// # Errors
@@ -229,16 +177,31 @@ impl Engine {
                 self.report_usage(now, shard, UsageAsk::view(body)?, effects);
             }
             (UsageAsk::KIND, None) => {
-                let Headroom { memory_bytes, disk_bytes } = self.survey.own;
-                let reply =
-                    NodeHeadroom { survey: UsageAsk::view(body)?.survey, memory_bytes, disk_bytes };
+                let reply = self.headroom(UsageAsk::view(body)?.survey);
                 let header = Header::new(NodeHeadroom::KIND, 0);
                 wire::frame(effects.peers.to(from.0), &header, |b| reply.encode(b));
             }
             (NodeHeadroom::KIND, _) => {
-                let NodeHeadroom { survey, memory_bytes, disk_bytes } = NodeHeadroom::view(body)?;
+                let reply = NodeHeadroom::view(body)?;
+                if let Some(findings) = self.survey.answered(reply.survey) {
+                    findings.nodes.insert(from, reply);
+                }
+            }
+            (ShardHolder::KIND, _) => {
+                let ShardHolder { survey, bytes, shard, resource, name } = ShardHolder::view(body)?;
                 if let Some(findings) = self.survey.answered(survey) {
-                    findings.nodes.insert(from, Headroom { memory_bytes, disk_bytes });
+                    findings.holders.insert((shard, resource.into()), (bytes, name.into()));
+                }
+            }
+            (NodeRoom::KIND, _) => self.on_node_room(now, from, NodeRoom::view(body)?),
+            (BudgetReport::KIND, _) => {
+                self.on_budget_report(now, &BudgetReport::view(body)?, effects)
+            }
+            (BudgetGrant::KIND, _) => {
+                if let Some(grant) = Grant::decode(BudgetGrant::view(body)?.grant) {
+                    self.with_shard(now, GroupId(header.shard), effects, |it, step| {
+                        it.on_grant(step, &grant)
+                    });
                 }
             }
             _ => {
@@ -257,8 +220,12 @@ impl Engine {
         let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else { return };
         let led = &self.shards[at];
         let (status, machine) = (led.status(now), led.state().status());
-        let rows = machine.sessions + machine.locks + machine.lock_grants + machine.lock_waiters;
-        let state_bytes = machine.cache_bytes + machine.queue_memory + rows * ROW_BYTES;
+        let state_bytes = led.state().machine().footprint().state();
+        for (resource, holder) in (0..).zip(led.state().machine().holders()) {
+            let Some((bytes, name)) = holder else { continue };
+            let holder = ShardHolder { survey: ask.survey, bytes, shard, resource, name };
+            self.shared.envelopes.put(GroupId::META, ShardHolder::KIND, |b| holder.encode(b));
+        }
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,

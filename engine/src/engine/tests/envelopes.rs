@@ -25,7 +25,11 @@ fn engines() -> [Node; 2] {
 fn carry(engines: &mut [Node; 2]) -> usize {
     engines.iter_mut().for_each(Node::turn);
     let all = engines.iter_mut().flat_map(|it| std::mem::take(&mut it.effects.across));
-    let all: Vec<(u32, Vec<u8>)> = all.collect();
+    let is_periodic = |frame: &[u8]| {
+        wire::split(frame, PEER_FRAME_BYTES_MAX).unwrap().unwrap().header.kind
+            == wire::peer::BudgetReport::KIND
+    };
+    let all = Vec::from_iter(all.filter(|(_, frame)| !is_periodic(frame)));
     for (to, frame) in &all {
         let frame = wire::split(frame, PEER_FRAME_BYTES_MAX).unwrap().unwrap();
         let Node { engine, effects, now, .. } = &mut engines[*to as usize];

@@ -3,6 +3,7 @@
 
 use super::trio::{G, Trio};
 use super::*;
+use crate::budget::node::Measurement;
 use crate::raft::Suffrage;
 use alloc::string::String;
 use wire::cluster::{Change, Profile, State};
@@ -233,8 +234,14 @@ fn a_split_or_more_replicas_are_refused_if_one_node_lacks_memory_or_disk() {
     let voters = members(&trio, Suffrage::Voter);
     let spare = (1..=5).find(|node| !voters.contains(node)).unwrap();
     let limit = |trio: &mut Trio, node: u32, memory_bytes, disk_bytes| {
-        trio.engines.iter_mut().for_each(|it| it.set_headroom(Headroom::UNKNOWN));
-        trio.engines[node as usize - 1].set_headroom(Headroom { memory_bytes, disk_bytes });
+        for (id, engine) in (1..).zip(&mut trio.engines) {
+            let (all, room) = (Measurement::UNLIMITED, &mut engine.shared.rooms.own);
+            room.host = if id == node {
+                Measurement { memory_free: memory_bytes, disk_free: disk_bytes, ..all }
+            } else {
+                all
+            };
+        }
     };
     let epoch = trio.engines[0].cluster_state().epoch;
     for node in voters {

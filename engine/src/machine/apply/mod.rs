@@ -17,6 +17,7 @@ mod sessions;
 use super::cache::adoption::Adoption;
 use super::queues::schedules::ScheduleTick;
 use super::{Applied, ApplyContext, Machine, Outcome, Wake, decode_lease_holders};
+use crate::budget::node::Shortage;
 use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::level::{Kinds, Level};
@@ -138,7 +139,9 @@ impl Machine {
             kind::SHARD_SETTINGS => self.take_settings(payload),
             kind::SPLIT => self.freeze(payload),
             kind::SPLIT_DROP | kind::SPLIT_END => self.apply_sweeping(kind, payload),
-            kind::QUEUE_ROOM => self.queues.set_room(payload),
+            kind::QUEUE_ROOM => self.take_queue_room(payload),
+            kind::BUDGET => self.take_grant(payload),
+            kind::SHORTAGE => self.set_shortage(Shortage(Reader::new(payload).u8().unwrap_or(0))),
             kind::SCHEDULE_FIRE => {
                 if let Some(strike) = ScheduleTick::decode(payload) {
                     self.queues.fire_schedule(&mut self.registry, strike, context);

@@ -214,7 +214,7 @@ impl Machine {
                     return Ok(Verdict::Now(Outcome::Done { token }));
                 }
                 Some(_) => return Err(Code::KeyUsed),
-                None if self.registry.are_records_full() => return Err(Code::StateFull),
+                None if self.registry.are_records_short() => return Err(Code::StateFull),
                 None => {}
             }
         }
@@ -336,7 +336,8 @@ impl Machine {
         if self.registry.remembers(key) && !self.registry.is_foreign(key, principal) {
             return self.write_in_key_session(once, &write, context);
         }
-        if self.registry.are_records_full() {
+        let deletes = matches!(write, Request::Cache(CacheRequest::CacheDelete(_)));
+        if self.registry.are_records_full() || (self.registry.are_records_short() && !deletes) {
             return Err(Code::StateFull);
         }
         let verdict = self.operate(call, &write, context);

@@ -1,11 +1,17 @@
-//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused. Each pool of cache
-//! entries has its own memory budget. A namespace either has a pool to itself, or shares the common pool.
+//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused. A namespace either has a
+//! pool of entries to itself, or shares the common pool. The pools divide the shard's limit:
+//!
+//! | pool | may hold |
+//! |---|---|
+//! | with a budget | its reservation, and after a split its earlier budget if there is room |
+//! | without a budget, never evicting | 7/8 of what other pools have not claimed, so that a second such pool has room |
+//! | without a budget, evicting | whatever the others do not use at the moment, and at least 1/8 of the limit together |
 //!
 //! From [`Level::EVICTION_CONTROL`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
 //!
 //! | the pool holds | the leader |
 //! |---|---|
-//! | over 31/32 of its budget | evicts entries, down to 15/16 |
+//! | over 31/32 of what it may hold | evicts entries, down to 15/16 |
 //! | over 17/16 | also delays the shard's cache writes |
 //!
 //! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only if they add bytes
@@ -15,7 +21,9 @@
 
 use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
-use super::{COMMON, Cache, Pool};
+use super::{Cache, Pool};
+use crate::budget::Demand;
+use crate::budget::node::Shortage;
 use crate::level::Level;
 use crate::machine::sessions::SessionRegistry;
 use alloc::collections::BTreeMap;
@@ -38,8 +46,8 @@ impl Cache {
     #[inline]
     pub(in crate::machine) fn needs_eviction(&self) -> bool {
         match &self.pools[..] {
-            [only] => only.surplus(only.bytes_max, 0) > 0,
-            _ => self.is_adopting() || self.surpluses().any(|bytes| bytes > 0),
+            [only] => only.surplus(self.limit) > 0,
+            _ => self.is_adopting() || self.limits().any(|(pool, limit)| pool.surplus(limit) > 0),
         }
     }
 
@@ -50,26 +58,71 @@ impl Cache {
         })
     }
 
-    /// The number of bytes to evict from each pool now, in pool order.
-    pub(super) fn surpluses(&self) -> impl Iterator<Item = u64> {
-        self.limits().enumerate().map(|(number, (pool, limit))| {
-            // When a namespace gets its own pool, the common pool's budget shrinks at once, but the namespace's entries
-            // move out gradually. That excess needs no eviction. So meanwhile, evict from the common pool only down to
-            // `tolerated`, its lowest size since the budget changed.
-            let floor = if number == COMMON && self.is_adopting() { pool.tolerated } else { 0 };
-            if pool.evicts { pool.surplus(limit, floor) } else { 0 }
+    /// Each pool with the size above which it is evicted from, in bytes.
+    pub(super) fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
+        let (mut pinned, mut reserved, mut beyond, mut shared, mut sharers) = (0, 0, 0, 0, 0);
+        for pool in &self.pools {
+            match (pool.evicts, pool.reserved) {
+                (false, _) => pinned += pool.bytes,
+                (true, Some(own)) => {
+                    reserved += pool.bytes.min(own);
+                    beyond += pool.bytes.saturating_sub(own);
+                }
+                (true, None) => (shared, sharers) = (shared + pool.bytes, sharers + 1),
+            }
+        }
+        let left_by = |used| self.limit.saturating_sub(used).max(self.limit / COMMON_PART);
+        let (unpinned, rest) = (left_by(pinned), left_by(pinned + reserved));
+        self.pools.iter().map(move |pool| {
+            let limit = match (pool.evicts, pool.reserved) {
+                (false, _) => u64::MAX,
+                (true, Some(own)) => {
+                    let spare =
+                        rest.saturating_sub(shared + beyond - pool.bytes.saturating_sub(own));
+                    (own + spare).min(pool.bytes_max).min(unpinned)
+                }
+                (true, None) => rest.saturating_sub(shared - pool.bytes).max(rest / sharers),
+            };
+            (pool, limit)
         })
     }
 
-    /// Each pool with its size limit in bytes. A namespace that forbids eviction cannot be shrunk if it is over its
-    /// budget. Its excess is subtracted from the common pool's limit instead, down to a minimum.
-    fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
-        let (common, others) = self.pools.split_first().expect("there is the common pool");
-        let unevicted = others.iter().filter(|pool| !pool.evicts);
-        let excess: u64 = unevicted.map(|pool| pool.bytes.saturating_sub(pool.bytes_max)).sum();
-        let least = common.bytes_max.min(self.bytes_max / COMMON_PART);
-        let limit = common.bytes_max.saturating_sub(excess).max(least);
-        [(common, limit)].into_iter().chain(others.iter().map(|pool| (pool, pool.bytes_max)))
+    /// Sets the limit on all pools together. Nothing is evicted here.
+    pub(in crate::machine) fn set_limit(&mut self, limit: u64) {
+        self.limit = limit.saturating_mul(1 + u64::from(self.is_doubled));
+        self.entries.rows_mut().set_budget(limit);
+        self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.bytes);
+    }
+
+    /// The lowest limit at which the present entries cause no eviction.
+    pub(in crate::machine) fn limit_without_eviction(&self) -> u64 {
+        self.bytes() + self.bytes() / (EVICT_STOP_DIVISOR - 1)
+    }
+
+    /// The limits that would suit the cache, if `more` bytes were added to each pool that never evicts.
+    pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
+        let with_common = |claimed: u64| claimed + claimed / (COMMON_PART - 1);
+        let sum = |claim: &dyn Fn(&Pool) -> u64| with_common(self.pools.iter().map(claim).sum());
+        // A Redis database has no pool before its first write.
+        let first = if self.pools.iter().all(|pool| pool.evicts) { more } else { 0 };
+        let floor = first + sum(&|pool| pool.claim(more));
+        let need = 2 * first + sum(&|pool| pool.claim(more + (pool.bytes + more) / 2));
+        Demand { limit: self.limit, floor, need, want: need.max(2 * self.bytes()) }
+    }
+
+    /// True if a pool never evicts, and has no room for `more` bytes.
+    fn refuses(&self, pool: &Pool, more: u64, level: Level) -> bool {
+        let after = pool.bytes + more;
+        if pool.evicts || level < Level::LENDING {
+            return !pool.evicts && after > pool.bytes_max;
+        }
+        let others = self.pools.iter().map(|it| it.claim(0)).sum::<u64>() - pool.claim(0);
+        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(others);
+        let Some(reserved) = pool.reserved else {
+            return after > unclaimed - unclaimed / COMMON_PART;
+        };
+        let pinned: u64 = self.pools.iter().filter(|it| !it.evicts).map(|it| it.bytes).sum();
+        after > unclaimed.clamp(reserved, pool.bytes_max) || pinned + more > self.limit
     }
 
     /// True if writing a value of this length must be refused for lack of room. `found` is the key's current slot, if
@@ -82,7 +135,9 @@ impl Cache {
         key: &[u8],
         value_bytes: usize,
     ) -> bool {
-        let may_be = self.pools.len() > 1 || self.entries.len() >= self.entries_max;
+        let may_be = self.pools.len() > 1
+            || self.entries.len() >= self.entries_max
+            || registry.shortage.has(Shortage::DATA);
         // Skip the check inside a batch, whose writes were already validated together.
         may_be && !self.is_batch && self.is_full_after(registry, found, key, value_bytes, None)
     }
@@ -119,23 +174,32 @@ impl Cache {
         }
         let pool = &self.pools[pool];
         (found.is_none() && self.entries.len() + entries > self.entries_max)
-            || (grown > 0 && pool.refuses(bytes))
+            || (grown > 0
+                && (registry.shortage.has(Shortage::DATA)
+                    || self.refuses(pool, bytes, registry.level())))
     }
 }
 
 impl Pool {
-    /// The number of bytes to evict, given a size limit of `limit` bytes. Eviction never shrinks the pool below `floor`
-    /// bytes.
+    /// The number of bytes to evict, given a size limit of `limit` bytes.
     #[inline]
-    fn surplus(&self, limit: u64, floor: u64) -> u64 {
-        match self.bytes > floor.max(limit - limit / EVICT_START_DIVISOR) {
-            true => self.bytes - floor.max(limit - limit / EVICT_STOP_DIVISOR),
+    pub(super) fn surplus(&self, limit: u64) -> u64 {
+        match self.bytes > limit - limit / EVICT_START_DIVISOR {
+            true => self.bytes - (limit - limit / EVICT_STOP_DIVISOR),
             false => 0,
         }
     }
 
-    /// True if the pool never evicts, and `more` additional bytes would exceed its budget.
-    fn refuses(&self, more: u64) -> bool {
-        !self.evicts && self.bytes + more > self.bytes_max
+    /// The bytes that the pool has reserved or cannot evict, after it has grown by up to `more`.
+    fn claim(&self, more: u64) -> u64 {
+        match (self.evicts, self.reserved) {
+            // A split has left the namespace's keys in other shards, which may need this part of its budget.
+            (_, Some(reserved)) if self.bytes + more == 0 && reserved < self.bytes_max => 0,
+            (true, reserved) => reserved.unwrap_or(0),
+            (false, Some(reserved)) => {
+                (self.bytes + more).clamp(reserved, self.bytes_max).max(self.bytes)
+            }
+            (false, None) => self.bytes + more,
+        }
     }
 }

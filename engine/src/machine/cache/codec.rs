@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! entry:      version u64 | deadline u64 | key | value [ | charge u8 ]
-//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 ] ]
+//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 [ | divisor u32 ] ] ]
 //! owner:      near cache 16 | version u64 | number u64 | deadline u64 | key [ | the entry's deadline u64 ]
 //! ```
 //!
 //! Fields in brackets are omitted when they have their default values, as they always do below level 14. A principal is
-//! stored from level 19 on.
+//! stored from level 19 on, and a divisor from level 20 on.
 
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
@@ -140,6 +140,7 @@ impl Cache {
             pool,
             pooled_above,
             adopts,
+            divisor: if from.left() > 0 { from.u32()? } else { 1 },
             reads,
         });
         Ok(Part::Last)
@@ -152,12 +153,15 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     out.put_u8(u8::try_from(namespace.pool).expect("namespaces are few"));
     out.put_u64(namespace.pooled_above);
     put_bytes(out, &namespace.name);
-    let has_setter = namespace.setter != Setter::OTHERS;
+    let has_setter = namespace.setter != Setter::OTHERS || namespace.divisor > 1;
     if namespace.on_full != OnFull::Evict || namespace.adopts || has_setter {
         out.put(&[namespace.on_full.number(), namespace.adopts.into()]);
     }
     if has_setter {
         out.put_u32(namespace.setter.0.0);
+    }
+    if namespace.divisor > 1 {
+        out.put_u32(namespace.divisor);
     }
 }
 

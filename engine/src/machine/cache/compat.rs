@@ -11,6 +11,18 @@ use crate::machine::sessions::SessionRegistry;
 use wire::cache::ChangeKind;
 
 impl Cache {
+    /// The budget of a new Redis database below [`Level::LENDING`]. The first database gets 1/2 of the shard's cache, and
+    /// the second 1/8. Each further one gets half as much as the previous one, but at least 1/128.
+    pub(super) fn database_budget(&self) -> u64 {
+        let budgeted = self.namespaces.iter().filter(|(_, it)| it.policy.bytes_max > 0);
+        let halvings =
+            match budgeted.filter(|(_, it)| wire::cache::redis::is_database(&it.name)).count() {
+                0 => 1,
+                earlier => (earlier + 2).min(7),
+            };
+        self.assignable().saturating_sub(self.assigned()).min(self.bytes_max >> halvings)
+    }
+
     /// Evicts a pool's oldest entries until the pool is within its budget or `added` bytes have been freed. In a batch,
     /// eviction is deferred until the last write.
     #[cold]

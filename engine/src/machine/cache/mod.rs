@@ -104,8 +104,10 @@ pub(super) struct Cache {
     entries: EntryTable,
     /// The [`COMMON`] pool, then the pools of namespaces in the order in which they got their budgets.
     pools: Vec<Pool>,
-    /// The total budget of all pools, in bytes.
+    /// The shard's share of the cluster's cache, from which namespaces get their budgets, in bytes.
     bytes_max: u64,
+    /// The limit on all pools together, after lending and borrowing, in bytes.
+    limit: u64,
     /// True while each pool may use twice its budget, because it still contains entries that a split has moved to
     /// another shard.
     is_doubled: bool,
@@ -148,7 +150,12 @@ struct Pool {
     by_version: EntryOrder,
     /// The total size of the pool's entries in bytes, including overhead.
     bytes: u64,
+    /// The limit on one write, in bytes. With a reservation, it also limits the whole pool.
     bytes_max: u64,
+    /// The bytes that a namespace's budget reserves for this pool, or `None` if the pool has no budget.
+    reserved: Option<u64>,
+    /// The pool's limit at the last round of eviction, in bytes. Not replicated.
+    limit: u64,
     /// The maximum number of bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
     owed_bytes: u64,
     /// True if this pool's entries may be evicted. This field and `adopts` are copied from the pool's `Namespace`.
@@ -172,6 +179,8 @@ impl Pool {
             by_version: EntryOrder::EMPTY,
             bytes: 0,
             bytes_max,
+            reserved: None,
+            limit: bytes_max,
             owed_bytes: 0,
             evicts: true,
             adopts: false,
@@ -233,6 +242,7 @@ impl Cache {
             entries: Table::of(secret, Blocks::new(bytes_max)),
             pools: alloc::vec![Pool::new(bytes_max)],
             bytes_max,
+            limit: bytes_max,
             is_doubled: false,
             entries_max: ENTRIES_MAX,
             namespaces: Table::new(secret),
@@ -340,15 +350,21 @@ impl Cache {
             CacheRequest::CacheIncrement(it) => self.increment(registry, &it),
             CacheRequest::CacheAppend(it) => self.append(registry, it.key, it.value),
             CacheRequest::CacheOwn(it) => self.own(registry, &it),
-            CacheRequest::CacheWriteBack(it) => self.write_back(registry, &it),
+            CacheRequest::CacheWriteBack(it) => {
+                // The near cache has already accepted the value, so a shortage must not lose it.
+                let shortage = core::mem::take(&mut registry.shortage);
+                let outcome = self.write_back(registry, &it);
+                registry.shortage = shortage;
+                outcome
+            }
             CacheRequest::CacheUpdate(it) => self.update(registry, &it),
             CacheRequest::CacheConfigure(it) => {
                 let setter = registry.setter(it.call);
-self.configure(registry, it.namespace, Policy::of(&it), None, setter)
+                self.configure(registry, it.namespace, Policy::of(&it), None, setter)
             }
             CacheRequest::CacheSetPolicy(it) => {
                 let setter = registry.setter(it.call);
-self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), setter)
+                self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), setter)
             }
             CacheRequest::CacheCheck(it) => {
                 let found = self.live_entry(registry, &self.entries.probe(it.key), it.key);

@@ -1,18 +1,19 @@
 //! Namespace policies: a default TTL, a budget, and how near caches may share the entries.
 //!
-//! A namespace with a budget has its own [`Pool`], and its budget is subtracted from that of the common pool, which the
-//! other namespaces share. An entry joins its namespace's pool when it is written. Entries that predate the budget are
+//! A namespace that has a budget or forbids eviction has its own [`Pool`]. The other namespaces share the common pool.
+//! An entry joins its namespace's pool when it is written. Entries that predate the budget are
 //! moved there by [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION_CONTROL`] or later. A pool
 //! is never removed, because its entries would have to move.
 //!
 //! # Invariants
 //!
-//! - The budgets of all pools add up to the shard's budget. After a split they are doubled, until the shard has dropped
-//!   the entries that moved to the other shard.
+//! - The reservations of all pools add up to at most 7/8 of the shard's share. After a split they are doubled, until the
+//!   shard has dropped the entries that moved to the other shard.
 //! - If no namespace has a policy, reads and writes skip the namespace lookup.
 
 use super::compat::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, entry_deadline};
+use crate::budget::scale;
 use crate::level::Level;
 use crate::limits::NAMESPACES_MAX;
 use crate::machine::collections::small_bytes::SmallBytes;
@@ -49,6 +50,9 @@ pub(super) struct Namespace {
     pub pooled_above: u64,
     /// True while the namespace's older entries are being moved from the common pool into `pool`.
     pub adopts: bool,
+    /// The number by which splits have divided the budget since it was set. Keys with one hash tag stay in one shard, so the
+    /// pool may still grow to the undivided budget.
+    pub divisor: u32,
     pub reads: HitCounts,
 }
 
@@ -132,9 +136,12 @@ impl Cache {
         setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
+        // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a Redis database.
+        let is_unbudgeted = registry.level() >= Level::LENDING
+            && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
         let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
         let on_full = on_full.unwrap_or(OnFull::Evict);
-        if let Err(code) = self.validate_policy(name, policy, on_full, found) {
+        if let Err(code) = self.validate_policy(name, policy, on_full, found, is_unbudgeted) {
             return Outcome::refused(code);
         }
         let before = found.map(|slot| {
@@ -143,11 +150,12 @@ impl Cache {
         });
         let (pool, pooled_above) = match &before {
             Some(before) if before.pool != COMMON => (before.pool, before.pooled_above),
-            _ if policy.bytes_max > 0 => (self.pools.len(), registry.issued()),
+            _ if policy.bytes_max > 0 || is_unbudgeted => (self.pools.len(), registry.issued()),
             _ => (COMMON, 0),
         };
-        assert_eq!(pool == COMMON, policy.bytes_max == 0, "a budget is a pool");
-        if policy != Policy::DEFAULT {
+        if policy != Policy::DEFAULT || pool != COMMON {
+            let unchanged = before.as_ref().filter(|it| it.policy.bytes_max == policy.bytes_max);
+            let divisor = unchanged.map_or(1, |it| it.divisor);
             let (name, since) = (name.into(), registry.clock());
             let earlier = before
                 .as_ref()
@@ -165,6 +173,7 @@ impl Cache {
                 pool,
                 pooled_above,
                 adopts,
+                divisor,
                 reads,
             });
         }
@@ -180,27 +189,52 @@ impl Cache {
         Outcome::Done { token: 0 }
     }
 
-    /// Gives a Redis database its own budget with eviction disabled, because its keys may be used as locks. Returns
-    /// false if there is no room for the budget.
-    ///
-    /// The first database gets 1/2 of the shard's cache, and the second 1/8. Each further one gets half as much as the
-    /// previous one, but at least 1/128. So all databases together fit into the 7/8 of the cache that namespaces may
-    /// reserve.
+    /// Forbids eviction in a Redis database, because its keys may be used as locks. Returns false if there is no room for
+    /// its policy.
     #[cold]
     pub(super) fn reserve_database(&mut self, registry: &mut SessionRegistry, name: &[u8]) -> bool {
-        let is_reserved = |it: &Namespace| it.pool != COMMON && redis::is_database(&it.name);
-        let halvings = match self.namespaces.iter().filter(|(_, it)| is_reserved(it)).count() {
-            0 => 1,
-            earlier => (earlier + 2).min(7),
-        };
-        let spare = self.assignable().saturating_sub(self.assigned());
-        let bytes_max = spare.min(self.bytes_max >> halvings);
+        let bytes_max = if registry.level() < Level::LENDING { self.database_budget() } else { 0 };
         let before = self.namespaces.find(name).map(|slot| self.namespaces[slot].policy);
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
-        bytes_max > 0
-            && self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY)
-                == Outcome::Done { token: 0 }
+        self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY)
+            == Outcome::Done { token: 0 }
+    }
+
+    /// True if a write of this key may add an entry that cannot be evicted.
+    pub(in crate::machine) fn may_pin(&self, key: &[u8]) -> bool {
+        match self.pool_of(key, u64::MAX) {
+            COMMON => redis::is_database(name::namespace(key)),
+            pool => !self.pools[pool].evicts,
+        }
+    }
+
+    /// The largest namespace that never evicts, and the limit on the whole cache below which it would be full.
+    pub(in crate::machine) fn largest_pinned(&self) -> Option<(u64, &[u8])> {
+        let all = || self.pinned().map(|(bytes, it)| (bytes, &*it.name));
+        let limit = scale(all().map(|it| it.0).sum(), COMMON_PART.pow(2), (COMMON_PART - 1).pow(2));
+        all().max().map(|(_, name)| (limit, name))
+    }
+
+    /// The namespace whose budget a smaller share of the cache would fill first, and that share.
+    pub(in crate::machine) fn fullest_budget(&self) -> Option<(u64, &[u8])> {
+        let share = scale(self.assigned(), COMMON_PART, COMMON_PART - 1);
+        let budgeted = self.pinned().filter(|(_, it)| it.policy.bytes_max > 0);
+        budgeted
+            .map(|(bytes, it)| {
+                (scale(share, bytes / u64::from(it.divisor), it.policy.bytes_max), &*it.name)
+            })
+            .max()
+    }
+
+    fn pinned(&self) -> impl Iterator<Item = (u64, &Namespace)> {
+        let pinned = self.namespaces.iter().filter(|(_, it)| !evicts(it.on_full));
+        pinned.map(|(_, it)| (self.pools[it.pool].bytes, it))
+    }
+
+    /// The namespace's `OnFull` setting.
+    pub(in crate::machine) fn on_full(&self, name: &[u8]) -> OnFull {
+        self.namespaces.find(name).map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full)
     }
 
     fn validate_policy(
@@ -209,6 +243,7 @@ impl Cache {
         policy: Policy,
         on_full: OnFull,
         found: Option<u32>,
+        is_unbudgeted: bool,
     ) -> Result<(), Code> {
         if name.contains(&b'/') {
             return Err(Code::BadMessage);
@@ -219,7 +254,9 @@ impl Cache {
         let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
         let spare = (self.assignable() + before).saturating_sub(self.assigned());
         let fits = match policy.bytes_max {
-            0 => before == 0 && policy.eviction == Eviction::S3Fifo && on_full == OnFull::Evict,
+            0 if is_unbudgeted => true,
+            0 if found.is_some_and(|slot| self.namespaces[slot].pool != COMMON) => before == 0,
+            0 => policy.eviction == Eviction::S3Fifo && evicts(on_full),
             bytes_max => bytes_max <= spare.max(before),
         };
         if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
@@ -263,12 +300,12 @@ impl Cache {
     }
 
     /// The limit on the sum of the namespaces' budgets, in bytes.
-    fn assignable(&self) -> u64 {
+    pub(super) fn assignable(&self) -> u64 {
         self.bytes_max - self.bytes_max / COMMON_PART
     }
 
     /// The sum of the namespaces' budgets.
-    fn assigned(&self) -> u64 {
+    pub(super) fn assigned(&self) -> u64 {
         self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
     }
 
@@ -278,33 +315,36 @@ impl Cache {
         let (assignable, assigned) = (self.assignable(), self.assigned());
         let (factor, mut common) = (1 + u64::from(self.is_doubled), self.bytes_max);
         for (_, it) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
-            let scaled = u128::from(it.policy.bytes_max) * u128::from(assignable.min(assigned));
-            let share = (scaled / u128::from(assigned.max(1))) as u64;
+            let share = scale(it.policy.bytes_max, assignable.min(assigned), assigned);
             common = common.saturating_sub(share);
-            self.pools[it.pool].bytes_max = share.saturating_mul(factor);
+            let pool = &mut self.pools[it.pool];
+            (pool.reserved, pool.bytes_max) = match it.policy.bytes_max {
+                0 => (None, assignable.saturating_mul(factor.max(it.divisor.into()))),
+                _ => (Some(share * factor), share.saturating_mul(factor.max(it.divisor.into()))),
+            };
         }
         self.pools[COMMON].bytes_max = common.saturating_mul(factor);
     }
 
-    /// Sets the shard's budget. Nothing is evicted here: the leader evicts the excess later, except from namespaces
+    /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except from namespaces
     /// that never evict.
     pub(in crate::machine) fn set_budget(&mut self, bytes_max: u64, is_doubled: bool) {
         if (self.bytes_max, self.is_doubled) != (bytes_max, is_doubled) {
             (self.bytes_max, self.is_doubled) = (bytes_max, is_doubled);
-            self.entries.rows_mut().set_budget(bytes_max);
             self.size_pools();
             self.reset_replacement();
         }
     }
 
     /// Divides each namespace's budget by `shards`.
-    pub(in crate::machine) fn divide_namespace_budgets(&mut self, shards: u32) {
-        let shards = u64::from(shards);
+    pub(in crate::machine) fn divide_namespace_budgets(&mut self, shards: u32, level: Level) {
         for slot in 0..self.namespaces.slots() {
             if self.namespaces.get(slot).is_some_and(|it| it.pool != COMMON) {
                 self.save_namespace(slot);
-                let policy = &mut self.namespaces.row_mut(slot).policy;
-                policy.bytes_max = (policy.bytes_max / shards).max(1);
+                let Namespace { policy, divisor, .. } = self.namespaces.row_mut(slot);
+                policy.bytes_max =
+                    (policy.bytes_max / u64::from(shards)).max(policy.bytes_max.min(1));
+                *divisor = divisor.saturating_mul(if level < Level::LENDING { 1 } else { shards });
             }
         }
         self.size_pools();

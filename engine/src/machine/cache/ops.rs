@@ -10,7 +10,7 @@
 //! - Every key is checked against the shard's hash range, because the keys of one list need not share a hash tag, and
 //!   so may belong to different shards. [`SessionRegistry::owns`] does not suffice: it accepts every name in a shard
 //!   that was never split.
-//! - No list writes to a Redis database that has no budget of its own. Its keys would be in the common pool, which
+//! - No list writes to a Redis database that has no pool of its own. Its keys would be in the common pool, which
 //!   could evict a key that a Redis client uses as a lock.
 
 use super::budget::Growth;

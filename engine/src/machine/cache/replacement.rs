@@ -246,7 +246,7 @@ impl Pool {
     ) {
         if !self.replacement.is_on() {
             let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
-            self.replacement.begin(self.by_version.len(), newest, self.bytes_max);
+            self.replacement.begin(self.by_version.len(), newest, self.limit);
         }
         let (mut freed, mut inspected) = (0, 0);
         while freed < wanted {
@@ -313,9 +313,9 @@ impl Pool {
         let old =
             self.by_version.first().filter(|slot| entries[*slot].version <= it.last_old_version);
         let young_bytes_max = match (rests, it.is_lru) {
-            (true, _) => self.bytes_max / EVICT_START_DIVISOR,
+            (true, _) => self.limit / EVICT_START_DIVISOR,
             (false, true) => 0,
-            (false, false) => self.bytes_max / YOUNG,
+            (false, false) => self.limit / YOUNG,
         };
         if it.young_bytes > young_bytes_max || old.is_none() {
             let slot = it.young?;
@@ -380,8 +380,12 @@ impl Cache {
         is_copied: impl Fn(&[u8]) -> bool,
         choice: &mut EvictionRound,
     ) {
-        self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.tolerated.min(pool.bytes));
-        let surpluses = self.surpluses().enumerate().filter(|(_, wanted)| *wanted > 0);
+        let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
+        for (pool, limit) in self.pools.iter_mut().zip(limits) {
+            (pool.limit, pool.tolerated) = (limit, pool.tolerated.min(pool.bytes));
+        }
+        let surpluses = self.pools.iter().map(|pool| pool.surplus(pool.limit));
+        let surpluses = surpluses.enumerate().filter(|(_, wanted)| *wanted > 0);
         let surpluses: Vec<(usize, u64)> = surpluses.collect();
         let inspected_max = INSPECTED_MAX / surpluses.len().max(1);
         for (pool, wanted) in surpluses {

@@ -376,6 +376,17 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Index<u32> for Table<R, S> {
     }
 }
 
+impl<R: Row> Table<R> {
+    /// Estimates the sum of `size` over all rows, from a sample.
+    pub(in crate::machine) fn estimate(&self, size: impl Fn(&R) -> usize) -> u64 {
+        const SAMPLES: usize = 64;
+        let step = (self.slots() as usize).div_ceil(SAMPLES).max(1);
+        let sampled = (0..self.slots()).step_by(step).filter_map(|slot| self.get(slot));
+        let (count, sum) = sampled.fold((0, 0), |(count, sum), row| (count + 1, sum + size(row)));
+        (sum * self.len() / usize::max(count, 1)) as u64
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

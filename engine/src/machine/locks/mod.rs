@@ -72,6 +72,7 @@ use super::sessions::{
     Claim, HistoryEvent, Owned, Owner, Resource, SessionRegistry, Timer, Transaction, Wait,
     WaitRequest, Waiter, Waitlist,
 };
+use crate::budget::node::Shortage;
 use crate::level::Level;
 use crate::limits::{GRANTS_MAX, LOCKS_MAX, WAITERS_MAX};
 use crate::machine::{ApplyContext, Outcome};
@@ -280,7 +281,8 @@ impl Locks {
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
         let claims = self.grants.len() + registry.lock_waiters() as usize;
-        let full = claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK;
+        let full = (claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK)
+            || registry.shortage.has(Shortage::LOCKS);
         let Some(lock) = lookup.lock() else {
             if self.locks.len() >= self.locks_max || full {
                 return Verdict::Now(Outcome::refused(Code::StateFull));

@@ -2,7 +2,7 @@
 
 use super::Locks;
 use crate::machine::sessions::SessionRegistry;
-use crate::machine::tenancy::{Holder, Tally};
+use crate::machine::tenancy::{Holder, SharedTable, Tally};
 use crate::share::Fill;
 use wire::auth::Verb;
 
@@ -13,6 +13,17 @@ impl Locks {
 
     pub(in crate::machine) fn grants_fill(&self, registry: &SessionRegistry) -> Fill {
         Fill::of(self.grants.len() + registry.lock_waiters() as usize, self.claims_max)
+    }
+
+    /// The estimated memory of the locks and their grants, in bytes.
+    pub(in crate::machine) fn footprint(&self) -> u64 {
+        let texts = self.locks.estimate(|it| {
+            let extras = it.extras.as_deref().map_or(0, |it| size_of_val(it) + it.value.len());
+            it.name.len() + it.note_bytes as usize + extras
+        });
+        texts
+            + self.locks.len() as u64 * SharedTable::Locks.row_bytes()
+            + self.grants.len() as u64 * SharedTable::Grants.row_bytes()
     }
 
     /// True if the lock has no row, so that acquiring it would add one.

@@ -52,8 +52,13 @@ impl Meta {
             return Ok(());
         }
         let (count, target) = (self.layout().count(), self.target_shards());
+        let advice = if self.is_split_paused() {
+            "Continue it with tercet cluster split --resume".into()
+        } else {
+            format!("Follow it with tercet cluster split --shards {target}")
+        };
         let text = format!(
-            "{what} must wait for the split to {target} shards, which has reached {count}. Follow it with tercet cluster split --shards {target}"
+            "{what} must wait for the split to {target} shards, which has reached {count}. {advice}"
         );
         Err(Refusal::new(Code::ChangeInProgress, text))
     }

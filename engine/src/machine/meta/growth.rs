@@ -8,7 +8,7 @@
 //! META_SPLIT     base u32 | split u32: the layout after a split
 //!
 //! in a snapshot  settings | base u32 | split u32 | target u32 | profiles u32 | profiles x META_PROFILE
-//!                | (1 + target) x group
+//!                | (1 + target) x group | from level 20 on: the shard count at which to pause u32
 //! group          leader u16 | voters u8 | voters x u16 | observers u8 | observers x u16, as positions among the profiles
 //! ```
 //!
@@ -39,6 +39,8 @@ use wire::layout::{Layout, Range};
 pub(super) struct Growth {
     pub layout: Layout,
     pub target: u32,
+    /// The number of shards at which splitting pauses; 0 = it does not.
+    pub pause_at: u32,
     pub profiles: BTreeMap<NodeId, Profile>,
     /// The replica placement of the meta shard, followed by that of each of the `target` data shards.
     pub placement: Arc<[Replicas]>,
@@ -59,6 +61,23 @@ impl Meta {
     pub fn splitting(&self) -> Option<Range> {
         let Growth { layout, target, .. } = self.growth.as_ref()?;
         (layout.count() < *target).then(|| layout.range(layout.split()))
+    }
+
+    /// True if shards remain to be split, and the operator has paused that.
+    pub fn is_split_paused(&self) -> bool {
+        self.growth.as_ref().is_some_and(|it| it.layout.count() == it.pause_at)
+    }
+
+    /// Applies a `SplitPause`. The shard that is being split cannot go back, so the pause begins after it.
+    pub(super) fn pause_split(&mut self, pauses: bool) -> MetaChange {
+        let Some(growth) = &mut self.growth else { return MetaChange::None };
+        let next = growth.layout.count() + 1;
+        growth.pause_at = match (pauses, growth.pause_at) {
+            (true, 0) if next < growth.target => next,
+            (false, 1..) => 0,
+            _ => return MetaChange::None,
+        };
+        MetaChange::Made
     }
 
     /// The number of Raft groups that may exist, including the meta shard's.
@@ -135,7 +154,7 @@ impl Meta {
         assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
         let profiles = self.nodes().map(|it| (it.node, Profile::plain(it.engines))).collect();
         let (target, placement) = (self.shards, placement.into());
-        self.growth = Some(Growth { layout, target, profiles, placement });
+        self.growth = Some(Growth { layout, target, pause_at: 0, profiles, placement });
         self.settings = settings;
         Some(MetaChange::Made)
     }
@@ -184,7 +203,7 @@ impl Meta {
     /// Appends the settings, layout, profiles and placement to a snapshot.
     pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
         self.settings.encode(out);
-        let Some(Growth { layout, target, profiles, placement }) = &self.growth else {
+        let Some(Growth { layout, target, pause_at, profiles, placement }) = &self.growth else {
             return out.put_u32(0);
         };
         assert!(layout.count() <= *target, "the layout is not past its target");
@@ -205,6 +224,9 @@ impl Meta {
                 nodes.iter().for_each(|node| out.put_u16(position(node)));
             }
         }
+        if self.level >= Level::LENDING {
+            out.put_u32(*pause_at);
+        }
     }
 
     /// Reads the output of `write_growth`. A layout base of 0 means that `META_SETTINGS` was not applied yet, and
@@ -212,7 +234,9 @@ impl Meta {
     pub(super) fn read_growth(&mut self, from: &mut Reader<'_>) -> Result<(), Corrupt> {
         self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
         if let base @ 1.. = from.u32()? {
-            self.growth = Some(take_growth(base, from).ok_or(Corrupt::Malformed)?);
+            let growth = take_growth(base, from).ok_or(Corrupt::Malformed)?;
+            let pause_at = if self.level >= Level::LENDING { from.u32()? } else { 0 };
+            self.growth = Some(Growth { pause_at, ..growth });
         }
         Ok(())
     }
@@ -258,5 +282,5 @@ fn take_growth(base: u32, from: &mut Reader<'_>) -> Option<Growth> {
     };
     let placement = (0..=target).map(group).collect::<Option<_>>()?;
     let is_valid = layout.leads_to(Layout::new(target, 0)?);
-    is_valid.then_some(Growth { layout, target, profiles, placement })
+    is_valid.then_some(Growth { layout, target, pause_at: 0, profiles, placement })
 }

@@ -5,6 +5,7 @@
 //! memory. Deliveries are checked in the same way, but with the larger factor `DELIVERY_SHARE_OF_FREE`.
 
 use super::{Queue, Queues};
+use crate::budget::node::Shortage;
 use crate::limits::{
     DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_IN_FLIGHT_MIN,
     QUEUE_SHARE_OF_FREE,
@@ -25,8 +26,11 @@ pub(super) const GROUP_BYTES: i64 = 384;
 pub(super) const MEMO_BYTES: i64 = 256;
 pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
 
-/// A shard's share of the memory and disk for queues. The leader sets the share by proposing a
-/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) log entry with this payload.
+/// The memory of an empty queue or sub-queue, which is not charged to the budget.
+const QUEUE_BYTES: u64 = 700;
+
+/// A shard's limits on the memory and disk for queues, and the payload of a
+/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueRoom {
     /// The memory limit for the rows of all queues, in bytes.
@@ -114,6 +118,24 @@ impl Queues {
         self.room = QueueRoom::decode(payload).unwrap_or(self.room);
     }
 
+    pub(in crate::machine) fn set_budgets(&mut self, rows_bytes: u64, bodies_bytes: u64) {
+        self.room = QueueRoom { rows_bytes, bodies_bytes, ..self.room };
+    }
+
+    /// The estimated memory of all rows, in bytes.
+    pub(in crate::machine) fn footprint(&self) -> u64 {
+        self.memory + self.queues.len() as u64 * QUEUE_BYTES
+    }
+
+    /// The queues with the most memory and with the most disk space, each with the limit below which it would be full.
+    pub(in crate::machine) fn largest(&self) -> [Option<(u64, &[u8])>; 2] {
+        let largest = |all: u64, size: fn(&Queue) -> u64| {
+            let (_, queue) = self.queues.iter().max_by_key(|(_, it)| size(it))?;
+            Some((all + size(queue) / QUEUE_SHARE_OF_FREE, &*queue.name))
+        };
+        [largest(self.memory, |it| it.memory), largest(self.bodies_bytes(), |it| it.counts.bytes)]
+    }
+
     /// Checks that the `pushed` messages fit within all capacity limits of a queue.
     #[inline(always)]
     pub(super) fn validate_room(
@@ -155,6 +177,13 @@ impl Queues {
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
         if bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
+        }
+        if self.shortage.has(Shortage::DATA) {
+            return full(if self.shortage.has(Shortage::DISK) {
+                Code::QueueDisk
+            } else {
+                Code::QueueMemory
+            });
         }
         self.validate_memory(queue).or_else(full)
     }

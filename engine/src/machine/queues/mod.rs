@@ -68,6 +68,7 @@ use super::collections::sorted::Sorted;
 use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
 use super::sessions::{QueueTimer, ReceiveOptions, SessionRegistry, WaitRequest, Waitlist};
+use crate::budget::node::Shortage;
 use crate::level::Level;
 use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX, WAITERS_MAX};
 use crate::machine::{ApplyContext, Outcome};
@@ -95,6 +96,8 @@ pub(super) struct Queues {
     /// Namespace quotas, sorted by name.
     quotas: Vec<QuotaRow>,
     room: QueueRoom,
+    /// A copy of the registry's shortage.
+    pub(super) shortage: Shortage,
     /// The memory that the rows of all queues use, in bytes. `room` limits it.
     memory: u64,
     /// The maximum number of plain queues, and of waiters per queue. Both come from the cluster's settings.
@@ -267,6 +270,7 @@ impl Queues {
             bodies: Bodies::default(),
             quotas: Vec::new(),
             room: QueueRoom::UNLIMITED,
+            shortage: Shortage::NONE,
             memory: 0,
             queues_max: QUEUES_MAX,
             waiters_max: WAITERS_MAX,
@@ -470,7 +474,11 @@ impl Queues {
     /// Checks that the shard has fewer than `SHARD_PARTITIONS_MAX` partitions. Partitions that a pending topic change
     /// has only reserved are not counted, so creating them later may take the shard past the limit.
     fn validate_partition(&self) -> Result<(), Code> {
-        if self.partitions < SHARD_PARTITIONS_MAX { Ok(()) } else { Err(Code::StateFull) }
+        if self.partitions < SHARD_PARTITIONS_MAX && !self.shortage.has(Shortage::DATA) {
+            Ok(())
+        } else {
+            Err(Code::StateFull)
+        }
     }
 
     /// Finds or creates a queue. The caller must not leave a new queue unused.

@@ -21,6 +21,7 @@
 
 use super::codec::{put_outcome, put_principal, read_outcome, read_principal};
 use super::{SessionRegistry, Timer};
+use crate::budget::node::Shortage;
 use crate::level::Level;
 use crate::limits::IDEMPOTENCY_RECORDS_MAX;
 use crate::machine::codec::{Corrupt, Part, RowReader, put_count, put_owed, saved_row, walk};
@@ -177,6 +178,11 @@ impl SessionRegistry {
     /// refused. Lock waits that have already begun may still add records beyond the limit.
     pub(in crate::machine) fn are_records_full(&self) -> bool {
         self.records.len >= IDEMPOTENCY_RECORDS_MAX
+    }
+
+    /// Like `are_records_full`, but also true during a shortage, which does not stop deletes and cancellations.
+    pub(in crate::machine) fn are_records_short(&self) -> bool {
+        self.are_records_full() || self.shortage.has(Shortage::RECORDS)
     }
 
     pub(in crate::machine) fn records_fill(&self) -> Fill {

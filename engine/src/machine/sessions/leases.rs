@@ -52,7 +52,7 @@ impl SessionRegistry {
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
-        if self.sessions.leases >= LEASES_MAX || (lease == Lease::Keyed && self.are_records_full())
+        if self.sessions.leases >= LEASES_MAX || (lease == Lease::Keyed && self.are_records_short())
         {
             return Err(Code::StateFull);
         }

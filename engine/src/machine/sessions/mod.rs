@@ -54,6 +54,7 @@ use self::rows::Sessions;
 use self::timers::Timers;
 use self::transactions::{Transactions, UntrackedWaits};
 use self::waiters::Waiters;
+use crate::budget::node::Shortage;
 use crate::level::Level;
 use crate::machine::Outcome;
 use crate::secret::Secret;
@@ -96,6 +97,8 @@ pub(super) struct SessionRegistry {
     /// rows outside that range. Both fields are derived from other state.
     range: Option<Range>,
     has_foreign_rows: bool,
+    /// The kinds of state that must not grow.
+    pub(super) shortage: Shortage,
 }
 
 impl SessionRegistry {
@@ -118,6 +121,7 @@ impl SessionRegistry {
             history: LockHistory::new(secret),
             range: None,
             has_foreign_rows: false,
+            shortage: Shortage::NONE,
         }
     }
 

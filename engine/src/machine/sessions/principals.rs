@@ -5,6 +5,7 @@
 
 use super::rows::SessionState;
 use super::{SessionRegistry, WaitRequest};
+use crate::budget::node::Footprint;
 use crate::ids::SessionId;
 use crate::limits::{LEASES_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX, WAIT_CALLS_MAX};
 use crate::machine::tenancy::{Setter, SharedTable, Tally};
@@ -96,6 +97,21 @@ impl SessionRegistry {
             SharedTable::Leases => Fill::of(leases, LEASES_MAX),
             SharedTable::WaitingCalls => Fill::of(self.sessions.separate, WAIT_CALLS_MAX),
             _ => unreachable!("{table:?} is not about sessions"),
+        }
+    }
+
+    /// The estimated memory of sessions, leases, waiters and idempotency records.
+    pub(in crate::machine) fn footprint(&self) -> Footprint {
+        let bytes = |table: SharedTable| self.fill_of(table).used * table.row_bytes();
+        let replies = self.sessions.table.estimate(|it| it.window.calls.capacity());
+        Footprint {
+            sessions: bytes(SharedTable::RecentSessions)
+                + bytes(SharedTable::WaitingCalls)
+                + replies * SharedTable::WaitingCalls.row_bytes(),
+            locks: bytes(SharedTable::Leases)
+                + self.lock_waiters() * SharedTable::Grants.row_bytes(),
+            records: self.records_fill().used * SharedTable::Records.row_bytes(),
+            ..Footprint::default()
         }
     }
 

@@ -50,9 +50,9 @@ pub(super) mod restore;
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
-    VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OUTBOX, VERSION_OWNED,
-    VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS, VERSION_SPLITS, VERSION_TOPICS,
-    VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
+    VERSION_LENDING, VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES,
+    VERSION_OUTBOX, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS,
+    VERSION_SPLITS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -258,6 +258,9 @@ impl Machine {
         if version >= VERSION_REMOVALS {
             self.cache.put_removals(out);
         }
+        if version >= VERSION_LENDING {
+            self.put_allotment(out);
+        }
         let sections = SECTIONS.iter().filter(|section| section.since <= version);
         sections.for_each(|section| put_count(out, (section.rows)(self)));
         self.registry.put_ended(out);
@@ -268,6 +271,7 @@ impl Machine {
 /// The snapshot format version that is written at a feature level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::LENDING => VERSION_LENDING,
         level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,
         level if level >= Level::REDIS => VERSION_REMOVALS,
         level if level >= Level::SCALING => VERSION_SPLITS,

@@ -6,8 +6,8 @@
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST, VERSION_REMOVALS,
-    VERSION_SPLITS,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_LENDING, VERSION_OLDEST,
+    VERSION_REMOVALS, VERSION_SPLITS,
 };
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::sessions::WaitRequest;
@@ -298,6 +298,9 @@ impl Restore {
         }
         if self.version >= VERSION_REMOVALS {
             machine.cache.read_removals(&mut from)?;
+        }
+        if self.version >= VERSION_LENDING {
+            machine.read_allotment(&mut from)?;
         }
         for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {

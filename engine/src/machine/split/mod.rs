@@ -11,10 +11,10 @@
 //! | frozen | [`SPLIT`](kind::SPLIT) | ignores entries, so its state at any later index can be copied to the child |
 //! | clearing | [`SPLIT_TAKE`](kind::SPLIT_TAKE) | has half of the range, and drops foreign waits and near-cache ownerships |
 //! | sweeping | [`SPLIT_RESUME`](kind::SPLIT_RESUME) | serves, and drops foreign locks, queues and cache entries |
-//! | serving | [`SPLIT_END`](kind::SPLIT_END) | has no foreign row, and half of the cache budget |
+//! | serving | [`SPLIT_END`](kind::SPLIT_END) | has no foreign row, and its part of the budgets |
 //!
 //! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits and sessions, but not
-//! with the data. `drops.rs` finds and drops foreign rows, and `settings.rs` computes the cache budget.
+//! with the data. `drops.rs` finds and drops foreign rows, and `allotment.rs` divides the budgets.
 //!
 //! # Invariants
 //!
@@ -24,14 +24,17 @@
 //!   outcome in the shard that now owns the name.
 //! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no cross-shard message.
 
+mod allotment;
 mod codec;
 mod drops;
 mod settings;
 
+pub(super) use self::allotment::Allotment;
 pub use self::drops::SplitCursor;
 pub use self::settings::ShardSettings;
 
 use super::{Applied, Corrupt, Machine, Outcome, ReadAsk};
+use crate::budget::node::Shortage;
 use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::time::Elapsed;
@@ -272,7 +275,7 @@ impl Machine {
             self.outbox.clear();
         }
         self.split.range = Some(half);
-        self.cache.divide_namespace_budgets(2);
+        self.cache.divide_namespace_budgets(2, self.registry.level());
         self.enter(Phase::Clearing);
         assert_eq!(self.registry.range(), Some(half), "the services see only the new half");
         self.queues.drop_foreign_changes(&self.registry);
@@ -289,7 +292,7 @@ impl Machine {
         assert!(!self.is_paused(), "the entries of a paused shard go to `apply_paused`");
         match (self.phase(), kind) {
             (Phase::Sweeping, kind::SPLIT_DROP) => self.drop_named(payload),
-            (Phase::Sweeping, kind::SPLIT_END) => self.enter(Phase::Serving),
+            (Phase::Sweeping, kind::SPLIT_END) => self.end_split(),
             _ => {}
         }
     }
@@ -323,12 +326,14 @@ impl Machine {
         if !had.leads_to(range.shard) || !range.modulus.is_multiple_of(had.modulus) {
             return Err(Corrupt::Split);
         }
-        self.cache.divide_namespace_budgets(range.modulus / had.modulus);
+        self.cache.divide_namespace_budgets(range.modulus / had.modulus, self.registry.level());
         if had != range || self.has_foreign_rows() {
             self.registry.set_range(Some(range), true);
             self.drop_all_foreign();
         }
         self.split = SplitState::default();
+        self.allotment.on_restored();
+        self.set_shortage(Shortage::NONE);
         self.enter(Phase::Serving);
         assert!(self.registry.range().is_none(), "a restored shard owns all that it has");
         Ok(())

@@ -55,8 +55,8 @@ impl Machine {
         self.split.settings.version
     }
 
-    /// The shard's cache budget, in bytes: a share of the cluster's budget in proportion to the shard's range. During a
-    /// split, the shard may use twice as much until it has dropped the other half's entries.
+    /// The shard's share of the cluster's cache, in proportion to its range, in bytes. [`Machine::cache_limit`] adds loans.
+    /// During a split, the shard may use twice as much until it has dropped the other half's entries.
     pub fn cache_bytes_max(&self) -> u64 {
         let Some(range) = self.range() else { return self.config.cache_bytes_max };
         match self.split.settings.cache_total_bytes {
@@ -74,6 +74,7 @@ impl Machine {
             ShardSettings::decode(payload).filter(|it| it.version > self.settings_version());
         if let Some(settings) = newer.filter(|_| self.range().is_some()) {
             self.split.settings = settings;
+            self.void_open_grant();
             self.enforce_settings();
         }
     }
@@ -93,5 +94,6 @@ impl Machine {
         self.locks.set_limits(limit(locks_max, LOCKS_MAX, LOCKS_SETTING_MAX), waiters_max);
         self.queues.set_limits(limit(queues_max, QUEUES_MAX, QUEUES_SETTING_MAX), waiters_max);
         self.cache.set_budget(self.cache_bytes_max(), self.has_foreign_rows());
+        self.cache.set_limit(self.cache_limit());
     }
 }

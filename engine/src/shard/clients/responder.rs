@@ -274,10 +274,16 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), &text);
     }
 
+    /// Asks the caller to retry a write for which a node has no room now.
+    #[cold]
+    pub fn busy(&mut self, to: Caller, why: &str) {
+        self.error_with(to, Code::Busy, Hint::retry(50), why);
+    }
+
     /// Refuses a non-administrator's request to raise or remove a quota or budget that another principal has set.
     #[cold]
     pub fn deny_raise(&mut self, to: Caller) {
-        let text = "not allowed: raising or removing a quota or budget that another principal has set needs the permission cluster:admin";
+        let text = "not allowed: raising or removing a quota or budget that another principal has set, or forbidding eviction without a budget, needs the permission cluster:admin";
         self.conns.access.counts.denials += 1;
         self.explain(to, Code::NotAllowed, text);
     }

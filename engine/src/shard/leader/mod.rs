@@ -13,6 +13,7 @@
 //! - A leader that is deposed answers every caller that still waits.
 
 pub(super) mod base;
+mod borrowing;
 mod cache;
 mod locks;
 pub(super) mod outbox;
@@ -30,6 +31,8 @@ use super::replica::status::Counters;
 use super::step::Step;
 use crate::time::Time;
 use base::Base;
+use base::stage::Awaited;
+use borrowing::Borrowing;
 use outbox::Outbox;
 use principals::Principals;
 use services::Services;
@@ -42,6 +45,7 @@ pub(super) struct Leader {
     pub outbox: Outbox,
     pub watches: Watches,
     pub services: Services,
+    pub borrowing: Borrowing,
     principals: Principals,
     shares: Shares,
 }
@@ -57,6 +61,7 @@ impl Leader {
             outbox: Outbox::default(),
             watches: Watches::new(replica.machine.secret),
             services: Services::new(replica, step.now, counters),
+            borrowing: Borrowing::new(),
             principals: Principals::new(replica),
             shares: Shares::default(),
         }
@@ -79,6 +84,10 @@ impl Leader {
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }
+        if self.borrowing.wake_at <= step.now {
+            self.borrowing.end_wait(replica);
+            self.propose_staged(replica, step, Awaited::Loan);
+        }
         self.maintain_stage(replica, step);
         self.base.with(replica).advance_outage(step);
         self.base.with(replica).propose_due_entries(step);
@@ -93,6 +102,7 @@ impl Leader {
     pub fn on_batch_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         self.base.with(replica).review_outage(step);
         self.services.on_batch_applied(replica);
+        self.borrowing.on_batch_applied(replica, step);
     }
 
     /// Serves watches and reads from the applied state, and runs the services' periodic work.
@@ -120,7 +130,7 @@ impl Leader {
     /// Returns the time at which the leader's next timer is due.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
-        let at = self.base.wake_at(replica).min(self.watches.wake_at());
+        let at = self.base.wake_at(replica).min(self.watches.wake_at()).min(self.borrowing.wake_at);
         at.min(self.outbox.wake_at()).min(self.services.wake_at(replica))
     }
 }

@@ -111,6 +111,7 @@ impl Services {
             Awaited::Invalidation(_) => {
                 self.near_caches.awaits_invalidation_again(cx, step, proposal, request)
             }
+            Awaited::Loan => self.intercepts(cx, step, proposal, request),
             Awaited::Transfer | Awaited::Room => {
                 self.near_caches.awaits_invalidation(cx, step, proposal, request)
             }

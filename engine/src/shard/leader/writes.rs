@@ -5,13 +5,16 @@ use super::base::deferred::Wanted;
 use super::base::stage::{Awaited, Proposal};
 use super::principals::Refusal;
 use super::shares::Write;
+use crate::budget::node::Shortage;
 use crate::machine::{Applied, Holder, Outcome, SharedTable, Wake};
 use crate::shard::clients::access::Standing;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
 use crate::shard::clients::timings::Timings;
 use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
 use crate::shard::step::Step;
+use crate::share::Fill;
 use wire::message::SessionOpenFor;
 use wire::{Code, Request};
 
@@ -45,7 +48,8 @@ impl Leader {
         if self.base.outage.is_pending() {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
-        if self.services.intercepts(&mut self.base.with(replica), step, proposal, request)
+        if self.borrowing.delays(&mut self.base.with(replica), step, proposal, request)
+            || self.services.intercepts(&mut self.base.with(replica), step, proposal, request)
             || self.propose(replica, step, proposal, request)
         {
             return;
@@ -110,9 +114,9 @@ impl Leader {
             let fill = replica.state.machine().fill_of(table);
             #[cfg(test)]
             if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
-                return crate::share::Fill { capacity, ..fill };
+                return Fill { capacity, ..fill };
             }
-            fill
+            attainable(step, table, fill)
         })
     }
 
@@ -245,6 +249,12 @@ impl Leader {
         let mut responder = step.responder();
         let wanted = match outcome {
             Outcome::Done { token } => return responder.done(caller, token, replica.applied),
+            Outcome::Refused {
+                code: code @ (Code::StateFull | Code::QueueMemory | Code::QueueDisk),
+                detail: None,
+            } => {
+                return refuse_as_full(replica, step, caller, code);
+            }
             Outcome::Refused { code, detail: None } => {
                 // Suggest a quick retry after `Busy`. The request conflicted with an operation that the state machine
                 // finishes within a few more entries.
@@ -260,4 +270,37 @@ impl Leader {
         };
         self.services.answer_with(&mut self.base.with(replica), step, caller, wanted);
     }
+}
+
+/// The capacity that a table can really have. It is at most what this node's memory holds, so that one tenant cannot cause
+/// a shortage for all. It includes budget that the shard has lent, which a write must be able to recall.
+fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
+    let (room, share) = (&step.shared.rooms.own, step.shared.queue_share);
+    let used = match table {
+        SharedTable::Locks | SharedTable::Grants => room.used.locks,
+        SharedTable::RecentSessions => room.used.sessions,
+        SharedTable::Records => room.used.records,
+        SharedTable::QueueMemory => {
+            return Fill { capacity: fill.capacity.max(share.rows_bytes), ..fill };
+        }
+        SharedTable::QueueDisk => {
+            return Fill { capacity: fill.capacity.max(share.disk_bytes), ..fill };
+        }
+        _ => return fill,
+    };
+    let rows = room.table_room(used) / table.row_bytes() / u64::from(step.shared.layout.count());
+    Fill { capacity: fill.capacity.min(fill.used + rows), ..fill }
+}
+
+/// Sends a refusal for lack of room. During a shortage, its text names the node and the budget.
+#[cold]
+fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: Code) {
+    let shortage =
+        if let State::Data(it) = &replica.state { it.shortage() } else { Shortage::NONE };
+    if shortage == Shortage::NONE || (code != Code::StateFull && !shortage.has(Shortage::DATA)) {
+        return step.responder().error(caller, code, Hint::NONE);
+    }
+    let node = replica.hosts().find(|node| step.shared.rooms.shortage(*node) == shortage);
+    let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
+    step.responder().explain(caller, code, &shortage.explain(&name));
 }

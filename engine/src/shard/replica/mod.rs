@@ -25,10 +25,12 @@ pub mod salvage;
 pub(crate) mod snapshots;
 pub mod state;
 pub(super) mod status;
+mod unload;
 
 use super::clients::caller::Caller;
 use super::clients::responder::Hint;
 use super::step::Step;
+use crate::budget::node::Footprint;
 use crate::effects::Note;
 use crate::ids::{GroupId, Index, NodeId, Term};
 use crate::machine::{self, Applied, Prefetched};
@@ -64,6 +66,11 @@ pub struct Replica {
     pub(super) moves: Moves,
     pub(super) snapshots: Snapshots,
     pub(super) checks: Checks,
+    /// True while `state` is empty although entries were applied: see [`unload`].
+    is_unloaded: bool,
+    /// The size of the state that was last unloaded. Its room stays reserved for the state that replaces it.
+    unloaded: Footprint,
+    reload: Option<Box<unload::Reload>>,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
     /// In the parent of a split: the progress of copying this replica to the child's replica on this node.
@@ -113,6 +120,9 @@ impl Replica {
             moves,
             snapshots: Snapshots::new(snapshot),
             checks: Checks::default(),
+            is_unloaded: false,
+            unloaded: Footprint::default(),
+            reload: None,
             backup: None,
             feeder: None,
             forming: None,
@@ -129,6 +139,32 @@ impl Replica {
         self.balance.preferred()
     }
 
+    /// The nodes on which the placement wants a voting replica.
+    pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
+        self.moves.wanted().iter().copied()
+    }
+
+    /// The replica's use of memory and disk space.
+    pub fn footprint(&self) -> Footprint {
+        let State::Data(machine) = &self.state else { return Footprint::default() };
+        let state = if self.is_unloaded { self.unloaded } else { machine.footprint() };
+        let (bodies, unsaved) = self.pages.memory();
+        let rest = Footprint {
+            bodies,
+            logs: self.raft.log().bytes_after(Index::ZERO),
+            snapshots: self.snapshots.kept_bytes(),
+            disk: state.state() + unsaved,
+            ..Footprint::default()
+        };
+        // Until its split has ended, the new shard is a copy of the old one, for which the split's check has found room.
+        let is_copy = machine.phase() != machine::Phase::Serving
+            && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
+        if is_copy || self.is_forming() {
+            return Footprint { snapshots: rest.snapshots + state.state(), ..rest };
+        }
+        state + rest
+    }
+
     /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted log.
     pub fn set_wal_limits(&mut self, append_bytes: usize, uncommitted_bytes: usize) {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
@@ -142,6 +178,11 @@ impl Replica {
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
+        if (self.is_unloaded || matches!(message, Message::Snapshot(_)))
+            && self.defers(step, &message)
+        {
+            return;
+        }
         self.raft.on_message(step.now, from, message, &mut step.shared.out);
         if !self.has_caught_up
             && let Message::Append(append) = message
@@ -149,7 +190,8 @@ impl Replica {
             // The replica has caught up once it reaches the leader's commit index, provided that the entry there is of
             // the current term. A new leader's commit index may be out of date until it commits such an entry.
             let commit = self.raft.commit();
-            self.has_caught_up = commit.0 >= append.commit
+            self.has_caught_up = !self.is_unloaded
+                && commit.0 >= append.commit
                 && append.term == self.raft.term().0
                 && self.raft.log().term_at(commit) == Some(self.raft.term());
         }

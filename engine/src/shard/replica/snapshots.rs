@@ -16,6 +16,7 @@
 //!   is made. A snapshot for followers stays in memory until none of them needs it.
 //! - A snapshot received from the leader is decoded into a second state machine. Each piece goes to the disk, and leaves
 //!   memory, once it is decoded. The new state machine then replaces the old one, which is also freed in slices.
+//!   A large old state is [freed beforehand](super::unload).
 //!
 //! One snapshot is made at a time. Followers that need another one meanwhile are served next, before a
 //! [backup](super::backup) or the new shard of a split. A request to compact the log (`make_snapshot`) is not queued,
@@ -162,6 +163,11 @@ impl Snapshots {
         self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
 
+    /// True until a replaced state machine has been freed.
+    pub fn is_freeing_state(&self) -> bool {
+        !self.replaced.is_empty()
+    }
+
     /// True if a snapshot's WAL record is not durable yet.
     pub fn awaits_sync(&self) -> bool {
         self.recording.is_some()
@@ -188,7 +194,6 @@ impl Snapshots {
     }
 
     /// Returns the memory used by outgoing and incoming snapshots, in bytes.
-    #[cfg(any(test, feature = "simulator"))]
     pub fn kept_bytes(&self) -> u64 {
         let outgoing = self.outgoing.as_ref().map_or(0, |it| it.total);
         let incoming = self.incoming.as_ref().map_or(0, |it| it.received);
@@ -291,6 +296,7 @@ impl Replica {
     /// True if `work` has background work to do.
     pub fn has_work(&self) -> bool {
         self.snapshots.has_work()
+            || self.can_reload()
             || self.is_seed_due()
             || self.is_backup_due()
             || self.checks.is_running()
@@ -314,6 +320,8 @@ impl Replica {
             self.snapshots.make(Goal::Seed);
         } else if self.snapshots.installing.is_some() {
             self.continue_restoring(step, slice);
+        } else if self.can_reload() {
+            self.continue_reload(step, slice);
         } else {
             self.snapshots.free(slice);
         }
@@ -419,7 +427,7 @@ impl Replica {
 
     /// True if no snapshot or page of this replica has disk work in progress.
     pub fn is_disk_idle(&self) -> bool {
-        !self.snapshots.is_busy() && !self.pages.is_busy()
+        !self.snapshots.is_busy() && !self.pages.is_busy() && self.reload.is_none()
     }
 
     /// Lets the WAL free its oldest segment, which still has this replica's entries `first..=last`. If `first` is
@@ -548,7 +556,8 @@ impl Replica {
     }
 
     /// Replaces the state with that of an installed snapshot.
-    fn replace(&mut self, state: State) {
+    pub(super) fn replace(&mut self, state: State) {
+        self.is_unloaded = false;
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
         self.checks.abandon();

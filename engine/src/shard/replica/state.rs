@@ -369,7 +369,7 @@ impl State {
     ///
     /// # Panics
     /// In the meta shard, to which no cache or queue request is routed.
-    pub(in crate::shard) fn machine(&self) -> &Machine {
+    pub(crate) fn machine(&self) -> &Machine {
         match self {
             State::Meta(..) => unreachable!("the meta shard has no data state machine"),
             State::Data(machine) => machine,

@@ -574,6 +574,7 @@ fn config(size: Size) -> EngineConfig {
         kinds: Kinds::REAL,
         queue_budget: engine::engine::QueueBudget::AMPLE,
         log_bytes: u64::MAX,
+        segments_ceiling: None,
         // Check for slow requests and trace none, as `tercetd` does by default.
         observed: Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
         balance_after: Duration::from_secs(5),

@@ -61,6 +61,9 @@ struct Args {
     /// Double the number of shards once or twice during the fault phase, and inject faults at the steps of each split.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth"])]
     splits: bool,
+    /// Give the nodes little memory and disk space, so that shards lend their budgets and refuse writes.
+    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits"])]
+    tight: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -76,6 +79,7 @@ impl Args {
             Args { gateways: true, .. } => Options::gateways(seed),
             Args { splits: true, .. } => Options::splits(seed),
             Args { auth: true, .. } => Options::auth(seed),
+            Args { tight: true, .. } => Options::tight(seed),
             _ => Options::small(seed),
         };
         Options { clocks_off_millionths: self.clocks_off, ..options }

@@ -175,6 +175,7 @@ impl Nodes {
             cache_bytes_max: 64 << 20,
             queue_budget: QueueBudget::AMPLE,
             log_bytes: u64::MAX,
+            segments_ceiling: None,
             observed: Observed { slow_after: None, traced: Traced::None },
         }
     }

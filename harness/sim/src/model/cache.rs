@@ -132,7 +132,7 @@ impl Model {
     fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
         let (pool, grown) = (self.pool_of(key), self.growth_by(key, bytes));
         let pool = pool.as_deref();
-        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.budget(pool)
+        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.pinned_max(pool)
     }
 
     /// Returns the number of bytes by which writing `bytes` would increase the memory charged for `key`.

@@ -6,6 +6,7 @@
 //! the number of each new version from the shadow.
 
 use super::compare::{Answered, during};
+use super::lending::LENDING;
 use super::{Answer, Id, Model, Span, number};
 use crate::workload::calls::{Action, Seen};
 use engine::entry::{Entry, kind};
@@ -172,7 +173,8 @@ impl Model {
             let (pool, growth) = (self.pool_of(key), self.growth_by(key, value));
             let together = grown.entry(pool.clone()).or_default();
             *together += growth;
-            let is_over = self.taken_of(pool.as_deref()) + *together > self.budget(pool.as_deref());
+            let is_over =
+                self.taken_of(pool.as_deref()) + *together > self.pinned_max(pool.as_deref());
             if self.exceeds_budget_alone(key, value)
                 || self.never_evicts(key) && growth > 0 && is_over
             {
@@ -186,7 +188,11 @@ impl Model {
         let earlier =
             self.policies.iter().filter(|(name, it)| is_database(name) && it.bytes_max > 0);
         let part = DATABASE_PARTS[earlier.count().min(DATABASE_PARTS.len() - 1)];
-        let spare = self.assignable().saturating_sub(self.assigned());
+        let spare = if self.level < LENDING {
+            self.assignable().saturating_sub(self.assigned())
+        } else {
+            0
+        };
         let policy =
             Policy { bytes_max: spare.min(self.cache_bytes_max / part) as u64, ..self.policy(key) };
         match self.configure(name::namespace(key), policy, Some(OnFull::Refuse)) {

@@ -15,6 +15,7 @@ mod changes;
 pub(crate) mod compare;
 mod deadlines;
 mod inspection;
+mod lending;
 mod lists;
 mod lock_history;
 mod locks;
@@ -301,6 +302,7 @@ pub struct Model {
     pub entries: Vec<CacheEntry>,
     policies: BTreeMap<Vec<u8>, Policy>,
     budgets: namespaces::Budgets,
+    loan: lending::Loan,
     /// The history of `policies`, with the time of each change.
     policy_history: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
     /// The commit time and the near cache ids of each `NEAR_CACHE_LEASE` entry. An empty list means that any near cache
@@ -378,6 +380,7 @@ impl Model {
             entries: Vec::new(),
             policies: BTreeMap::new(),
             budgets: namespaces::Budgets::default(),
+            loan: lending::Loan::default(),
             policy_history: Vec::new(),
             lease_holders: Vec::new(),
             leases: Vec::new(),
@@ -455,8 +458,10 @@ impl Model {
         if apply_entry.header.kind == kind::SHARD_SETTINGS {
             return self.take_settings(apply_entry.payload);
         }
-        if apply_entry.header.kind == kind::SPLIT_END {
-            self.growth.is_splitting = false;
+        match apply_entry.header.kind {
+            kind::SPLIT_END => self.end_split(),
+            kind::BUDGET => self.take_budget(apply_entry.payload),
+            _ => {}
         }
         if apply_entry.header.kind == kind::ADOPT {
             return self.adopt(apply_entry.payload);

@@ -2,17 +2,21 @@
 
 use super::cache::EVICTION;
 use super::compare::{Answered, during};
+use super::lending::LENDING;
 use super::{Answer, CacheEntry, Model};
 use engine::machine::{Adoption, read_victims};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::namespaces::{Policy, read_rows};
+use wire::cache::redis::is_database;
 use wire::message::{CachePolicies, Eviction, OnFull};
 use wire::{Code, name};
 
 /// The namespace settings that feature level 14 adds to the policies.
 #[derive(Clone, Default)]
 pub(super) struct Budgets {
-    never_evicting: BTreeSet<Vec<u8>>,
+    pub never_evicting: BTreeSet<Vec<u8>>,
+    /// The namespaces with a pool of their own, each with the number by which splits have divided its budget.
+    pub divisors: BTreeMap<Vec<u8>, usize>,
     /// The namespaces whose budgets must also cover keys that were written before the budget was set.
     covering: BTreeSet<Vec<u8>>,
 }
@@ -39,17 +43,33 @@ impl Model {
 
     /// The namespace whose budget a write of this key is charged to; `None` = the common budget.
     pub(super) fn pool_of(&self, key: &[u8]) -> Option<Vec<u8>> {
-        (self.policy(key).bytes_max > 0).then(|| name::namespace(key).to_vec())
+        self.budgets
+            .divisors
+            .contains_key(name::namespace(key))
+            .then(|| name::namespace(key).to_vec())
     }
 
+    /// The largest write that a pool takes. With a budget, it also limits the pool.
     pub(super) fn budget(&self, pool: Option<&[u8]>) -> usize {
+        let factor = 1 + usize::from(self.growth.is_splitting);
+        let Some(name) = pool else {
+            return factor * self.cache_bytes_max
+                - self.policies.keys().map(|it| self.reserved(it)).sum::<usize>();
+        };
+        let bytes = if self.policies[name].bytes_max == 0 {
+            self.assignable()
+        } else {
+            self.reserved(name) / factor
+        };
+        bytes * factor.max(self.budgets.divisors[name])
+    }
+
+    pub(super) fn reserved(&self, name: &[u8]) -> usize {
         // If the cache was made smaller, the namespaces' budgets may add up to more than `assignable`. Scale them down
         // so that they fit.
         let (assigned, fitting) = (self.assigned().max(1), self.assigned().min(self.assignable()));
-        let share = |policy: &Policy| policy.bytes_max as usize * fitting / assigned;
-        let common = || self.cache_bytes_max - self.policies.values().map(share).sum::<usize>();
-        let bytes = pool.map_or_else(common, |name| share(&self.policies[name]));
-        if self.growth.is_splitting { 2 * bytes } else { bytes }
+        self.policies[name].bytes_max as usize * fitting / assigned
+            * (1 + usize::from(self.growth.is_splitting))
     }
 
     /// Returns the upper limit on the sum of all namespace budgets, in bytes.
@@ -82,8 +102,19 @@ impl Model {
         self.entries.iter().all(|entry| {
             let pool = entry.pool.as_deref();
             (pool.is_some() || !self.budgets.covering.contains(name::namespace(&entry.key)))
-                && (self.never_evicts(&entry.key) || self.taken_of(pool) <= self.budget(pool))
+                && (self.never_evicts(&entry.key)
+                    || self.taken_of(pool) <= self.evictable_max(pool))
         })
+    }
+
+    /// A pool without a budget may use what the others leave, and at least 1/8 of the cache.
+    fn evictable_max(&self, pool: Option<&[u8]>) -> usize {
+        if pool.is_some_and(|name| self.policies[name].bytes_max > 0) {
+            return self.budget(pool);
+        }
+        let others =
+            self.entries.iter().filter(|it| it.pool.as_deref() != pool).map(CacheEntry::cost);
+        self.cache_limit().saturating_sub(others.sum()).max(self.cache_limit() / 8)
     }
 
     /// Applies an `ADOPT` entry, which moves keys from the shard's common cache budget to their namespace's own budget.
@@ -129,8 +160,11 @@ impl Model {
         }
         let before = self.policies.get(name).map_or(0, |policy| policy.bytes_max);
         let spare = self.assignable().saturating_sub(self.assigned()) as u64 + before;
-        let needs_one =
-            before > 0 || policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
+        let is_unbudgeted = self.level >= LENDING
+            && on_full.is_some_and(|it| it == OnFull::Refuse || is_database(name));
+        let had_pool = self.budgets.divisors.contains_key(name);
+        let needs_pool = policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
+        let needs_one = !is_unbudgeted && (before > 0 || (needs_pool && !had_pool));
         if policy.bytes_max > spare || (needs_one && policy.bytes_max == 0) {
             return Answer::Refused(Code::BudgetUnfit, None);
         }
@@ -139,12 +173,16 @@ impl Model {
             Some(OnFull::Evict) => _ = self.budgets.never_evicting.remove(name),
             None => {}
         }
-        if self.level >= EVICTION && policy.bytes_max > 0 {
+        let has_pool = had_pool || is_unbudgeted || policy.bytes_max > 0;
+        if has_pool && (!had_pool || policy.bytes_max != before) {
+            self.budgets.divisors.insert(name.to_vec(), 1);
+        }
+        if self.level >= EVICTION && has_pool {
             self.budgets.covering.insert(name.to_vec());
         }
         match policy {
             // Setting the default policy removes the namespace from the list.
-            Policy::DEFAULT => self.policies.remove(name),
+            Policy::DEFAULT if !has_pool => self.policies.remove(name),
             _ => self.policies.insert(name.to_vec(), policy),
         };
         self.policy_history.push((self.now, self.policies.clone()));

@@ -4,6 +4,7 @@
 //! *cut*), the parent shard's model is copied for the child shard. Each of the two models at once drops the names that
 //! belong to the other shard, and then ignores its log up to the `SPLIT_RESUME` entry.
 
+use super::lending::LENDING;
 use super::{Answer, Ask, Id, Model, Place};
 use engine::engine::Engine;
 use engine::entry::{Entry, kind};
@@ -78,6 +79,11 @@ impl Model {
         for policy in self.policies.values_mut().filter(|it| it.bytes_max > 0) {
             policy.bytes_max = (policy.bytes_max / 2).max(1);
         }
+        self.budgets
+            .divisors
+            .values_mut()
+            .filter(|_| self.level >= LENDING)
+            .for_each(|it| *it *= 2);
         self.policy_history.push((self.now, self.policies.clone()));
         self.share_budget();
         self.topics.iter_mut().for_each(|topics| topics.retain_range(range));
@@ -111,6 +117,7 @@ impl Model {
         let settings = ShardSettings::decode(payload).ok_or("the settings are malformed")?;
         if settings.version > self.growth.settings_version {
             self.growth.settings_version = settings.version;
+            self.loan.version += u64::from(self.level >= LENDING);
             self.growth.total_bytes = settings.cache_total_bytes as usize;
             self.share_budget();
             self.split_cells.insert(("settings", "changed"));

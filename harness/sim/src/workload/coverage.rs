@@ -177,6 +177,13 @@ const GATEWAYS: &[(&str, &[&str])] = &[
     ("settle", &["done", "failed"]),
 ];
 
+/// The cells of runs with little memory and disk space.
+const TIGHT: &[(&str, &[&str])] = &[
+    ("tight", &["a shortage of disk", "a shortage of memory", "locks that stop growing"]),
+    ("tight", &["a loan across a split", "a loan across a change of leader", "a paused split"]),
+    ("tight", &["an unloaded state", "a reloaded state"]),
+];
+
 /// The coverage table cells of a run with principals. In addition, each kind of request that needs a permission must be
 /// denied at least once.
 const AUTH: &[(&str, &[&str])] = &[
@@ -283,6 +290,7 @@ impl Coverage {
         let (all, fuzzed, guarded) = match options.shape {
             _ if options.splits => (super::splits::CELLS, &[][..], &[][..]),
             Shape::Gateways => (GATEWAYS, &[][..], &[][..]),
+            Shape::Tight => (TIGHT, &[][..], &[][..]),
             Shape::Auth => (AUTH, &[][..], FACTS),
             Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
         };

@@ -256,6 +256,22 @@ impl Disk {
         self.high_water_copies.each_ref().map(Option::as_deref)
     }
 
+    /// The number of WAL segments.
+    pub fn segment_count(&self) -> u32 {
+        self.segments.len() as u32
+    }
+
+    /// The size of the WAL and of the snapshots that the engine has not dropped.
+    pub fn allocated_bytes(&self) -> u64 {
+        let snapshots =
+            self.snapshots.iter().chain(&self.saving).filter(|it| !self.replaced.contains(it.0));
+        snapshots.map(|it| it.1).chain(self.segments.values()).map(|it| it.len() as u64).sum()
+    }
+
+    pub fn snapshot(&self, group: GroupId, index: Index) -> &[u8] {
+        &self.snapshots[&(group, index)]
+    }
+
     pub fn begin_write(&mut self, write: Write, bytes: &[u8]) {
         assert!(self.writing.is_none(), "one write is under way at a time");
         assert_eq!(write.length, bytes.len());

@@ -520,6 +520,7 @@ impl World {
             cache_bytes_max: self.conditions.cache_bytes_max,
             queue_budget: self.paging.memory,
             log_bytes: u64::MAX,
+            segments_ceiling: None,
             observed: timings::observed(self.options.seed),
         }
     }

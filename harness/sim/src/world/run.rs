@@ -16,6 +16,10 @@ use engine::time::{Duration, Time};
 /// # Errors
 /// A [`Failure`] if the run violates a safety or liveness property.
 pub fn run(options: Options) -> Result<Report, Failure> {
+    if options.shape == Shape::Tight { super::tight::run(options) } else { run_world(options) }
+}
+
+fn run_world(options: Options) -> Result<Report, Failure> {
     let mut world = World::new(options);
     world.all().for_each(|node| world.schedule(Duration::ZERO, Event::Start { node }));
     world.schedule_actors();

@@ -117,6 +117,7 @@ impl TestCluster {
             kinds: Kinds::REAL,
             queue_budget: engine::engine::QueueBudget::AMPLE,
             log_bytes: u64::MAX,
+            segments_ceiling: None,
             observed: engine::timing::Observed::NOTHING,
             balance_after: Duration::from_secs(5),
             profile: wire::cluster::Profile::plain(1),

@@ -209,6 +209,10 @@ impl Hosted {
         mut learned: impl FnMut(EngineUpdate),
     ) {
         let engine = self.index;
+        for slot in self.effects.surplus_segments.drain(..) {
+            self.wal.close(slot);
+            control.send(ToControl::RemoveSegment { engine, slot });
+        }
         for slot in self.effects.segments.drain(..) {
             control.send(ToControl::MakeSegment { engine, slot });
         }
@@ -218,6 +222,9 @@ impl Hosted {
         }
         for (group, index) in self.effects.drops.drain(..) {
             control.send(ToControl::DropSnapshot { engine, group, index });
+        }
+        for (group, index) in self.effects.loads.drain(..) {
+            control.send(ToControl::ReadSnapshot { engine, group, index });
         }
         for job in self.effects.pages.drain(..) {
             control.send(ToControl::Page { engine, job });

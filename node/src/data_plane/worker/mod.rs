@@ -37,6 +37,7 @@ use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
 use crate::net::{Group, Net, Overdue};
 use crate::storage::wal::Writer;
+use engine::budget::node::{Footprint, Measurement};
 use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::ConnId;
@@ -248,6 +249,9 @@ impl Worker {
                 ToCore::SnapshotSaved { engine, group, index } => {
                     self.hosted(engine).on(now, Input::SnapshotSaved { group, index });
                 }
+                ToCore::SnapshotRead { engine, group, piece } => {
+                    self.hosted(engine).on(now, Input::SnapshotRead { group, piece: &piece })
+                }
                 ToCore::PageSaved { engine, group, page } => {
                     self.hosted(engine).on(now, Input::PageSaved { group, page })
                 }
@@ -268,7 +272,7 @@ impl Worker {
                 ToCore::Report { engine, json } => {
                     self.hosted(engine).on(now, Input::Report { json: &json });
                 }
-                ToCore::Headroom(headroom) => self.hosted(0).engine.set_headroom(headroom),
+                ToCore::Measured(host) => self.on_measured(now, &host),
                 ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
                 ToCore::Status { ticket } => {
                     for hosted in &self.engines {
@@ -286,6 +290,15 @@ impl Worker {
             self.stop_by = Some(now + STOP_MAX);
         }
         Ok(())
+    }
+
+    fn on_measured(&mut self, now: Time, host: &Measurement) {
+        let footprints = &self.common.footprints;
+        self.engines
+            .iter()
+            .for_each(|it| footprints[it.index as usize].store(it.engine.footprint()));
+        let used = &footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load());
+        self.engines.iter_mut().for_each(|it| it.on(now, Input::Measured { host, used }));
     }
 
     fn tick(&mut self, now: Time) -> Result<(), Broken> {

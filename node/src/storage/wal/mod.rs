@@ -186,6 +186,11 @@ impl Wal {
         Ok(())
     }
 
+    /// Closes the file of a free segment, so that removing it frees its space.
+    pub fn close(&mut self, slot: u32) {
+        self.segments[slot as usize] = None;
+    }
+
     /// Sets the files of the high-water mark. This must precede any write that carries a mark.
     pub fn set_high_water_files(&mut self, high_water_files: [File; HIGH_WATER_MARK_COPIES]) {
         self.high_water_files = Some(high_water_files);

@@ -216,9 +216,15 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
 pub fn available_bytes(data_dir: &Path) -> u64 {
     let path = Path::new(".").join(data_dir);
     let free = path.ancestors().find(|it| it.exists()).and_then(disk_free_bytes);
-    let files = (0..).map_while(|engine| list(&engine_dir(data_dir, engine)).ok()).flatten();
-    let allocated = files.filter_map(|(_, path)| Some(path.metadata().ok()?.blocks() * 512));
-    free.map_or(u64::MAX, |free| allocated.fold(free, u64::saturating_add))
+    free.map_or(u64::MAX, |free| free.saturating_add(allocated_bytes(data_dir, &["wal"])))
+}
+
+/// The disk space of the files in these `folders` of every engine, in bytes.
+pub fn allocated_bytes(data_dir: &Path, folders: &[&str]) -> u64 {
+    let engines = (0..).map(|engine| engine_dir(data_dir, engine)).take_while(|it| it.exists());
+    let folders =
+        engines.flat_map(|dir| folders.iter().filter_map(move |it| dir.join(it).read_dir().ok()));
+    folders.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * 512)).sum()
 }
 
 /// Removes the temporary files of segments whose creation was cut short, for example by a full disk.

@@ -98,6 +98,7 @@ fn node(id: u8) -> meta::Node {
 
 fn gathered(leader: Option<u32>) -> Gathered {
     let engine = |engine, groups| EngineStatus {
+        room: Box::default(),
         engine,
         groups,
         lacking: 0,

@@ -47,7 +47,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families(encoder);
         self.node(&mut families)?;
-        resources::encode(&self.facts, &mut families)?;
+        resources::encode(&self.facts, &self.gathered, &mut families)?;
         self.cores(&mut families)?;
         self.requests(&mut families)?;
         self.wals(&mut families)?;

@@ -25,6 +25,8 @@ struct SplitRow {
     shard: u32,
     /// The number of shards once all pending splits are complete.
     target: u32,
+    /// True if the operator has paused the split before this shard.
+    paused: bool,
 }
 
 #[derive(Serialize, Debug)]
@@ -70,7 +72,11 @@ impl GrowthRow {
         GrowthRow {
             shards: gathered.layout(facts).count(),
             birth_shards: facts.shards,
-            split: gathered.nodes.splitting().map(|range| SplitRow { shard: range.shard, target }),
+            split: gathered.nodes.splitting().map(|range| SplitRow {
+                shard: range.shard,
+                target,
+                paused: gathered.nodes.is_split_paused(),
+            }),
             host_cpus: std::thread::available_parallelism().ok().map(usize::from),
             old_clients: clients.collect(),
         }

@@ -5,6 +5,7 @@
 
 mod brief;
 mod growth;
+mod resources;
 mod security;
 
 pub use security::{Certificate, GATEWAY_NAME, HttpCounts, SecurityStatus};
@@ -20,6 +21,7 @@ use node::data_plane::counters::{Counters, FAMILIES, Histogram};
 use node::fatal::Fatal;
 use node::host::environment::disk_free_bytes;
 use node::host::process::Process;
+pub use resources::describe_shortage;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -220,6 +222,7 @@ pub struct Report<'a> {
     /// The free space of the data directory's file system.
     disk_free_bytes: Option<u64>,
     resident_anon_bytes: u64,
+    resources: resources::ResourcesRow,
     /// User and system CPU time since the start.
     cpu_ms: u64,
     /// The cluster's nodes.
@@ -472,6 +475,7 @@ impl<'a> Report<'a> {
             writer_why: &facts.writer_why,
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
             resident_anon_bytes: process.anon_bytes,
+            resources: resources::ResourcesRow::of(gathered),
             cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
             members: gathered.nodes.nodes().map(|it| member_row(it, &gathered.nodes)).collect(),
             nodes_epoch: gathered.topology_epoch(facts) - 1,

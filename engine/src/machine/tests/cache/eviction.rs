@@ -137,11 +137,15 @@ fn writes_do_not_wait_for_all_of_a_lowered_budget_to_be_evicted() {
     let mut kit = kit_for(1_000, Level::NEWEST);
     write_all(&mut kit, &keys("k", 900));
     set(&mut kit, "n", 800, OnFull::Evict);
+    assert!(!kit.machine.needs_eviction(), "an unused reservation evicts nothing");
+    write_all(&mut kit, &keys("n/", 700));
+    set(&mut kit, "n", 800, OnFull::Evict);
     assert!(kit.machine.needs_eviction() && !kit.machine.is_overfull());
     write_all(&mut kit, &keys("more", 20));
     assert!(kit.machine.is_overfull(), "they outrun eviction");
     lead(&mut kit);
-    assert!(kit.machine.status().cache_entries <= 200);
+    assert!(kit.machine.status().cache_entries <= 1_000);
+    assert_eq!(left(&kit, &keys("n/", 700)), 700);
 }
 
 #[test]
@@ -209,7 +213,10 @@ fn raising_the_level_changes_no_cost_until_a_key_is_written_again() {
 #[test]
 fn a_full_namespace_that_never_evicts_refuses_what_would_grow_it() {
     let mut kit = kit_for(100, Level::NEWEST);
-    assert_eq!(set(&mut kit, "n", 0, OnFull::Refuse), refused(Code::BudgetUnfit));
+    assert_eq!(
+        set(&mut kit_for(100, Level::REDIS), "n", 0, OnFull::Refuse),
+        refused(Code::BudgetUnfit)
+    );
     set(&mut kit, "n", 10, OnFull::Refuse);
     let kept = keys("n/", 10);
     write_all(&mut kit, &kept);

@@ -59,6 +59,7 @@ fn below_level_14_a_budget_that_is_lowered_is_not_made_good_in_one_entry() {
     assert_eq!(kit.machine.status().evictions, 11, "a megabyte");
     token(kit.put(1, "new", &[0; 100_000]));
     assert_eq!(kit.machine.status().evictions, 12, "a write makes up for itself");
+    (0..20).for_each(|n| _ = token(kit.put(1, &format!("n/{n}"), &[0; 100_000])));
     assert!(kit.machine.needs_eviction(), "the leader names the rest");
 }
 

@@ -21,7 +21,11 @@ type Group<'a> = &'a [(&'a str, Op<&'a [u8]>)];
 
 /// Creates a test kit for shard 0 of a cluster that was bootstrapped with `shards` shards.
 fn shard_of(shards: u32, cache_bytes_max: u64) -> Kit {
-    let mut kit = Kit::at(Level::NEWEST, MachineConfig { cache_bytes_max, ..CONFIG });
+    shard_at(Level::NEWEST, shards, cache_bytes_max)
+}
+
+fn shard_at(level: Level, shards: u32, cache_bytes_max: u64) -> Kit {
+    let mut kit = Kit::at(level, MachineConfig { cache_bytes_max, ..CONFIG });
     kit.apply(kind::SHARD_RANGE, &range_payload(0, shards));
     kit.open(1);
     kit
@@ -290,8 +294,33 @@ fn a_read_ends_before_the_entry_that_does_not_fit() {
 }
 
 #[test]
-fn every_database_gets_a_budget_at_its_first_write() {
+fn databases_take_what_is_unclaimed_in_the_order_in_which_they_grow() {
     let mut kit = kit();
+    assert_eq!(apply(&mut kit, &[&[("redis0/first", set(b"v"))]]), [Ok(1)]);
+    let counts = [1, 0].map(|database| {
+        let fits = |n: &u32| {
+            apply(&mut kit, &[&[(&format!("redis{database}/{n}"), set(&[0; 10_000]))]]) == [Ok(1)]
+        };
+        (0..).take_while(fits).count()
+    });
+    assert_eq!(counts, [77, 10], "of the 101 that fill the cache");
+}
+
+#[test]
+fn a_shortage_fails_only_the_groups_that_add_data_and_survives_a_snapshot() {
+    let mut kit = kit();
+    apply(&mut kit, &[&[("a", set(b"v")), ("b", set(b"v"))]]);
+    kit.apply(kind::SHORTAGE, &[crate::budget::node::Shortage::DATA.0]);
+    let mut kit = kit.seeded();
+    let groups: [Group<'_>; 3] = [&[("c", set(b"v"))], &[("a", Op::Delete)], &[("b", set(b"w"))]];
+    assert_eq!(apply(&mut kit, &groups), [FULL, Ok(1), Ok(1)]);
+    kit.apply(kind::SHORTAGE, &[0]);
+    assert_eq!(apply(&mut kit, &groups[..1]), [Ok(1)]);
+}
+
+#[test]
+fn below_level_20_every_database_gets_a_budget_at_its_first_write() {
+    let mut kit = shard_at(Level::REDIS, 1, MIB);
     apply(
         &mut kit,
         &[&[("redis0/k", Op::Delete), ("redis0/k", Op::Ttl), ("redis16/k", set(b"v"))]],
@@ -307,7 +336,7 @@ fn every_database_gets_a_budget_at_its_first_write() {
 
 #[test]
 fn a_database_keeps_an_operators_policy_and_refuses_writes_if_no_budget_is_left() {
-    let (mut kit, call) = (kit(), Call::NONE);
+    let (mut kit, call) = (shard_at(Level::REDIS, 1, MIB), Call::NONE);
     let own = Policy { bytes_max: MIB / 4 * 3, ..Policy::DEFAULT };
     let unbudgeted = Policy { sharing: NearCacheMode::Uncopied, ..Policy::DEFAULT };
     assert_eq!(kit.ask(own.request(call, b"redis0")), done(0));
@@ -324,7 +353,7 @@ fn a_database_keeps_an_operators_policy_and_refuses_writes_if_no_budget_is_left(
 
 #[test]
 fn a_full_database_refuses_whole_groups_and_evicts_nothing() {
-    let (mut kit, large) = (kit(), &[0; 100_000][..]);
+    let (mut kit, large) = (shard_of(1, MIB / 3 * 2), &[0; 100_000][..]);
     token(kit.put(1, "redis0/older", b"v"));
     for key in ["redis0/1", "redis0/2", "redis0/3"] {
         assert_eq!(apply(&mut kit, &[&[(key, set(large))]]), [Ok(1)]);

@@ -64,7 +64,13 @@ fn a_split_halves_the_budgets_and_evicts_nothing_that_must_stay() {
     }
     let [parent, child] = &mut halves;
     assert_eq!((count(parent, &tagged), count(child, &tagged)), (0, written));
-    assert_eq!(child.put(1, &format!("{tagged}more"), b"v"), refused(Code::StateFull));
+    token(child.put(1, &format!("{tagged}small"), b"v"));
+    assert_eq!(fill(child, &format!("{tagged}more")), 0, "the tag may hold what it could before");
+    assert_eq!(
+        parent.machine.demands([0; 3])[crate::budget::CACHE].floor,
+        0,
+        "the other half can lend all"
+    );
 }
 
 #[test]

@@ -35,7 +35,7 @@ impl Kit {
     }
 
     /// Creates another replica from a snapshot of this one.
-    fn seeded(&mut self) -> Kit {
+    pub(super) fn seeded(&mut self) -> Kit {
         let mut bytes = Vec::new();
         self.machine.seed_begin(&mut bytes);
         self.machine.snapshot_slice(crate::machine::Slice::WHOLE, &mut bytes);

@@ -1,6 +1,6 @@
 //! The stage: the leader's buffer for writes that cannot be proposed yet.
 //!
-//! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make room, or for a
+//! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make room, for a loan, or for a
 //! leadership transfer to end. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller
 //! is redirected to the new leader.
 //!
@@ -40,6 +40,8 @@ pub enum Awaited {
     /// The write waits until eviction has freed enough space in the cache. See
     /// [`evictions`](crate::shard::leader::cache::evictions).
     Room,
+    /// The write waits for budget that other shards may lend. See [`borrowing`](crate::shard::leader::borrowing).
+    Loan,
 }
 
 /// A client's validated write.

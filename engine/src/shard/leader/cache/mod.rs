@@ -1,5 +1,5 @@
 //! The leader's part of the cache service: near-cache coherence and eviction. Both can make a write wait.
 
 pub mod evictions;
-mod keys;
+pub mod keys;
 pub mod near;

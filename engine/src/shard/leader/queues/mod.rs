@@ -47,19 +47,8 @@ impl Queues {
         if let Request::Queue(QueueRequest::QueueSchedule(it)) = request {
             return schedules::refuses_schedule(replica, step, proposal.caller, it);
         }
-        let kind = match request {
-            Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
-            _ => proposal.kind,
-        };
-        let may_push = matches!(
-            kind,
-            QueuePush::KIND
-                | QueueSend::KIND
-                | QueueSendKeyed::KIND
-                | CacheBatch::KIND
-                | LockGuarded::KIND
-        );
-        let refuses = may_push && replica.is_backlogged(step.shared.queue_share.pages_bytes);
+        let refuses = may_push(proposal, request)
+            && replica.is_backlogged(step.shared.queue_share.pages_bytes);
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
@@ -87,4 +76,21 @@ impl Queues {
         let at = self.duties.wake_at.min(self.deliveries.wake_at());
         self.inquiry.as_ref().map_or(at, |inquiry| at.min(inquiry.wake_at()))
     }
+}
+
+/// True if a write may add messages to a queue.
+#[inline]
+pub fn may_push(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
+    let kind = match request {
+        Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
+        _ => proposal.kind,
+    };
+    matches!(
+        kind,
+        QueuePush::KIND
+            | QueueSend::KIND
+            | QueueSendKeyed::KIND
+            | CacheBatch::KIND
+            | LockGuarded::KIND
+    )
 }

@@ -146,7 +146,9 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
     let bodies_bytes =
         if machine.level() >= Level::BACKLOG_BUDGETS { share.disk_bytes } else { u64::MAX };
-    let matters = |used: u64, new: u64, old: u64| new != old && used > new.min(old) / 16;
+    let matters = |used: u64, new: u64, old: u64| {
+        !machine.has_grant() && new != old && used > new.min(old) / 16
+    };
     let is_due = page_bytes != current.page_bytes
         || matters(rows, share.rows_bytes, current.rows_bytes)
         || matters(

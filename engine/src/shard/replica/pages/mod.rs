@@ -195,6 +195,11 @@ impl PageStore {
         self.unsaved.range(..self.save_below).next().is_none()
     }
 
+    /// The size of the pages in memory, and of those among them that have no file yet, in bytes.
+    pub(in crate::shard) fn memory(&self) -> (u64, u64) {
+        (self.resident_bytes, self.unsaved_bytes)
+    }
+
     /// True if a file operation is in progress.
     pub(in crate::shard) fn is_busy(&self) -> bool {
         !self.busy.is_empty()

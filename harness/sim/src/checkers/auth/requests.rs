@@ -237,6 +237,12 @@ impl Scope<'_> {
             self.cells.add(&format!("forbidden {}", request.facts().message.name), "denied");
             return Ok(());
         }
+        // Only an administrator may forbid eviction without a budget.
+        if matches!(request, Request::Cache(CacheRequest::CacheSetPolicy(it)) if it.bytes_max == 0 && it.on_full == OnFull::Refuse)
+            && self.ever(asked, |it| !it.allows(&ClusterSplit { shards: 2 }.into()))
+        {
+            return Ok(());
+        }
         if self.registry.recipient(shard, &request).is_some() {
             self.cells.add("another's delivery acknowledged", "denied");
             return Ok(());

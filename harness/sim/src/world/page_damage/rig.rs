@@ -1,23 +1,21 @@
 //! The cluster for the page damage tests: one shard, real engines, instantaneous disks, a lossy network and one client.
 
-use crate::world::disk::{Disk, Progress};
-use engine::effects::{Effects, Note, PageJob};
-use engine::engine::{Engine, EngineConfig, Input};
-use engine::ids::{ConnId, GroupId, NodeId};
+use crate::world::member::Member;
+use engine::effects::Note;
+use engine::engine::{EngineConfig, Input};
+use engine::ids::{GroupId, NodeId};
 use engine::machine::LostMessages;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use std::mem::take;
-use wire::header::PROTOCOL_MAX;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{Error, SessionOpen};
 use wire::random::Random;
-use wire::{Call, Code, Header, Kind, Request};
+use wire::{Call, Code, Kind, Request};
 
 /// The Raft group of the test cluster's only shard.
 pub(super) const GROUP: GroupId = GroupId(1);
-const CONN: ConnId = ConnId { index: 0, generation: 1 };
 const SESSION: [u8; 16] = [0xd1; 16];
 /// A session TTL that is longer than any page damage test, so that no heartbeats are needed.
 const SESSION_TTL_MS: u32 = 300_000;
@@ -29,19 +27,6 @@ const LOST_ONE_IN: u32 = 50;
 const ANSWER_STEPS_MAX: u32 = 300;
 /// The time by which a test must have finished.
 const END: Time = Time(120_000_000_000);
-
-/// A node, which may be down.
-pub(super) struct Member {
-    config: EngineConfig,
-    pub(super) disk: Disk,
-    pub(super) engine: Option<Engine>,
-    effects: Effects,
-    /// True if the node is partitioned from all others.
-    pub(super) is_cut_off: bool,
-    /// The time of the node's next crash.
-    pub(super) crash_at: Time,
-    pub(super) start_at: Time,
-}
 
 /// The small cluster on which the page damage tests run.
 pub(super) struct Rig {
@@ -61,16 +46,7 @@ pub(super) struct Rig {
 impl Rig {
     /// Starts a node for each configuration, and waits until the cluster serves requests.
     pub(super) fn start(configs: Vec<EngineConfig>, mut rng: Random) -> Result<Rig, String> {
-        let member = |config: EngineConfig| Member {
-            disk: Disk::new(rng.u64(..), config.segment_bytes),
-            config,
-            engine: None,
-            effects: Effects::default(),
-            is_cut_off: false,
-            crash_at: Time::MAX,
-            start_at: Time::ZERO,
-        };
-        let members = configs.into_iter().map(member).collect();
+        let members = configs.into_iter().map(|it| Member::new(it, rng.u64(..))).collect();
         let (logged, frames, answers) = Default::default();
         let now = Time::ZERO;
         let mut rig = Rig { members, now, rng, logged, frames, answers, requests: 0, sequence: 0 };
@@ -145,10 +121,7 @@ impl Rig {
 
     fn send(&mut self, to: usize, request: &Request<'_>) {
         self.requests += 1;
-        let mut body = Vec::new();
-        request.encode(&mut body);
-        let header = Header::new(request.facts().kind(), self.requests);
-        self.members[to].on(self.now, Input::Frame { conn: CONN, header, body: &body });
+        self.members[to].request(self.now, 0, self.requests, request);
     }
 
     /// Steps the simulation until `time` has elapsed.
@@ -186,14 +159,10 @@ impl Rig {
         Ok(())
     }
 
-    /// Starts or restarts node `at` from the contents of its disk. A restart tears no write, because none is in
-    /// progress between simulation steps.
+    /// Starts or restarts node `at` from the contents of its disk.
     pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
-        let (now, member) = (self.now, &mut self.members[at]);
-        (member.start_at, member.effects) = (Time::MAX, Effects::default());
-        let opened = member.disk.open(member.config.clone(), now, &mut member.effects);
-        member.engine = Some(opened.map_err(|why| why.to_string())?);
-        member.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+        let now = self.now;
+        self.members[at].open(now)?;
         for other in (0..self.members.len()).filter(|other| *other != at) {
             self.members[at].on(now, Input::PeerUp { peer: NodeId(other as u32 + 1) });
             self.members[other].on(now, Input::PeerUp { peer: NodeId(at as u32 + 1) });
@@ -223,74 +192,6 @@ impl Rig {
         for note in effects.notes.drain(..) {
             if let Note::MessagesLost { messages, .. } = note {
                 self.logged.push(*messages);
-            }
-        }
-    }
-}
-
-impl Member {
-    fn on(&mut self, now: Time, input: Input<'_>) {
-        if let Some(engine) = &mut self.engine {
-            engine.on(now, input, &mut self.effects);
-        }
-    }
-
-    /// Runs loop iterations until no disk operation is pending.
-    fn turn(&mut self, now: Time) {
-        self.on(now, Input::Tick);
-        while let Some(engine) = &mut self.engine {
-            engine.end_turn(now, &mut self.effects);
-            if engine.has_work() {
-                engine.work(now, engine::machine::Slice::WHOLE, &mut self.effects);
-            }
-            if !self.use_disk(now) {
-                break;
-            }
-        }
-    }
-
-    /// Performs the engine's disk operations. Returns false if there were none.
-    fn use_disk(&mut self, now: Time) -> bool {
-        let (write, effects) = (self.effects.write.take(), &mut self.effects);
-        let (segments, saves) = (take(&mut effects.segments), take(&mut effects.saves));
-        let (drops, jobs) = (take(&mut effects.drops), take(&mut effects.pages));
-        let is_busy = write.is_some() || segments.len() + saves.len() + jobs.len() > 0;
-        if let (Some(write), Some(engine)) = (write, &self.engine) {
-            self.disk.begin_write(write, engine.in_flight());
-            while self.disk.finish_write(engine.in_flight()) == Progress::HighWater {}
-            self.on(now, Input::Synced { position: write.position });
-        }
-        for slot in segments {
-            self.disk.begin_segment(slot);
-            self.disk.finish_segment(slot);
-            self.on(now, Input::SegmentReady { slot });
-        }
-        drops.into_iter().for_each(|(group, index)| self.disk.drop_snapshot(group, index));
-        for part in saves {
-            let (group, index, last) = (part.group, part.index, part.last);
-            self.disk.write_snapshot(part);
-            if last {
-                self.disk.finish_snapshot(group, index);
-                self.on(now, Input::SnapshotSaved { group, index });
-            }
-        }
-        jobs.into_iter().for_each(|job| self.do_page_job(now, job));
-        is_busy
-    }
-
-    fn do_page_job(&mut self, now: Time, job: PageJob) {
-        let files = &mut self.disk.pages.files;
-        match job {
-            PageJob::Save { group, page, file } => {
-                files.insert((group, page), file);
-                self.on(now, Input::PageSaved { group, page });
-            }
-            PageJob::Load { group, page } => {
-                let file = files.get(&(group, page)).cloned().unwrap_or_default();
-                self.on(now, Input::PageLoaded { group, page, file: Some(&file) });
-            }
-            PageJob::Remove { group, page } | PageJob::SetAside { group, page } => {
-                files.remove(&(group, page));
             }
         }
     }

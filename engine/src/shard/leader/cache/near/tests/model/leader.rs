@@ -459,7 +459,7 @@ impl Leader {
             Awaited::Invalidation(ticket) => {
                 self.directory.keys.values().any(|it| it.awaited == *ticket)
             }
-            Awaited::Transfer | Awaited::Room => false,
+            Awaited::Transfer | Awaited::Room | Awaited::Loan => false,
         };
         let is_stuck = !self.staged.iter().all(|(awaited, _)| ends(awaited));
         let pair = |client_index: usize, key_index: usize| {

@@ -1,0 +1,294 @@
+//! What a node has left of its memory and disk, and which kinds of state must stop growing.
+//!
+//! **Memory.** Replicated state may take half of the budget, or more if the cache and queue settings ask for it. The rest
+//! is for logs, buffers, scripts and copies of a shard. The limit applies to the computed size of the state, which falls as
+//! soon as data is deleted. The cache evicts to stay within it. Resident memory falls later, so it is only the last resort:
+//! near the budget, writes of values get `Busy`.
+//!
+//! **Disk.** The node reserves space for the WALs at their current size, for a snapshot of every shard, and for one more
+//! snapshot in each engine. With that it can start, vote and apply deletions indefinitely.
+
+use alloc::format;
+use alloc::string::String;
+use core::ops::{Add, BitOr};
+
+/// The largest allowance of a table while the disk is short, in bytes.
+const DISK_ALLOWANCE_BYTES: u64 = 4 << 20;
+/// The largest margin of disk space for the writes between two measurements, in bytes.
+const DISK_MARGIN_BYTES_MAX: u64 = 256 << 20;
+
+/// A set of the kinds of state that must not grow, with the cause. The numbers are stored in logs and snapshots.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Shortage(pub u8);
+
+impl Shortage {
+    /// Everything may grow.
+    pub const NONE: Shortage = Shortage(0);
+    /// Keys, messages and the partitions of topics.
+    pub const DATA: Shortage = Shortage(1);
+    /// Lock grants and waiters.
+    pub const LOCKS: Shortage = Shortage(2);
+    /// Sessions. The leader still opens a few, so that clients can connect and delete data.
+    pub const SESSIONS: Shortage = Shortage(4);
+    /// Idempotency records.
+    pub const RECORDS: Shortage = Shortage(8);
+    /// The cause is disk space, and not memory.
+    pub const DISK: Shortage = Shortage(16);
+
+    /// True if the set has any member of `kinds`.
+    #[inline]
+    pub fn has(self, kinds: Shortage) -> bool {
+        self.0 & kinds.0 != 0
+    }
+
+    fn when(self, holds: bool) -> Shortage {
+        if holds { self } else { Shortage::NONE }
+    }
+
+    /// Describes the shortage and its remedy. `node` names the node that has it.
+    pub fn explain(self, node: &str) -> String {
+        let kinds = [
+            (Shortage::DATA, "keys, messages"),
+            (Shortage::LOCKS, "locks"),
+            (Shortage::SESSIONS, "sessions"),
+            (Shortage::RECORDS, "idempotency keys"),
+        ];
+        let kinds = kinds.iter().filter(|it| self.has(it.0)).map(|it| it.1);
+        let kinds = alloc::vec::Vec::from_iter(kinds).join(", ");
+        let (cause, remedy) = match self.has(Shortage::DISK) {
+            true => ("has only its reserve of disk space left", "free space on its volume"),
+            false => ("has used its memory budget", "raise --memory"),
+        };
+        format!("{node} {cause}, and accepts no more of these: {kinds}. Delete data, or {remedy}")
+    }
+}
+
+impl BitOr for Shortage {
+    type Output = Shortage;
+
+    fn bitor(self, other: Shortage) -> Shortage {
+        Shortage(self.0 | other.0)
+    }
+}
+
+/// The computed memory and disk use of a replica, an engine or a node, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Footprint {
+    /// Cache entries.
+    pub cache: u64,
+    /// The rows of queues.
+    pub queues: u64,
+    /// Locks, grants, waiters and leases.
+    pub locks: u64,
+    /// Sessions and their stored replies.
+    pub sessions: u64,
+    /// Idempotency records.
+    pub records: u64,
+    /// Message bodies in memory.
+    pub bodies: u64,
+    /// Log entries in memory.
+    pub logs: u64,
+    /// Snapshots in transit, and the copy of a shard that splits.
+    pub snapshots: u64,
+    /// The disk space to reserve for WALs, snapshots and unwritten message bodies, including the files that exist.
+    pub disk: u64,
+}
+
+impl Footprint {
+    /// The memory of the replicated state.
+    pub fn state(&self) -> u64 {
+        self.cache + self.queues + self.locks + self.sessions + self.records
+    }
+
+    /// Each use of memory, with its name in status reports and metrics.
+    pub fn memory_uses(&self) -> [(&'static str, u64); 8] {
+        [
+            ("cache", self.cache),
+            ("queues", self.queues),
+            ("message_bodies", self.bodies),
+            ("locks", self.locks),
+            ("sessions", self.sessions),
+            ("idempotency_keys", self.records),
+            ("logs", self.logs),
+            ("snapshots", self.snapshots),
+        ]
+    }
+}
+
+impl Add for Footprint {
+    type Output = Footprint;
+
+    fn add(self, other: Footprint) -> Footprint {
+        Footprint {
+            cache: self.cache + other.cache,
+            queues: self.queues + other.queues,
+            locks: self.locks + other.locks,
+            sessions: self.sessions + other.sessions,
+            records: self.records + other.records,
+            bodies: self.bodies + other.bodies,
+            logs: self.logs + other.logs,
+            snapshots: self.snapshots + other.snapshots,
+            disk: self.disk + other.disk,
+        }
+    }
+}
+
+/// What the host reports about a node, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Measurement {
+    /// The node's memory budget.
+    pub memory: u64,
+    /// The process's resident memory, without mapped files.
+    pub resident: u64,
+    /// The memory that the process could still allocate.
+    pub memory_free: u64,
+    /// The size of the data directory's file system.
+    pub disk: u64,
+    /// Its free space.
+    pub disk_free: u64,
+    /// The space that the node's WALs and snapshots take there.
+    pub disk_own: u64,
+}
+
+impl Measurement {
+    /// The measurement of a host without limits.
+    pub const UNLIMITED: Measurement = {
+        let all = 1 << 60;
+        Measurement {
+            memory: all,
+            resident: 0,
+            memory_free: all,
+            disk: all,
+            disk_free: all,
+            disk_own: 0,
+        }
+    };
+}
+
+/// A node's use of its memory and disk, and what follows from it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Room {
+    /// The last measurement.
+    pub host: Measurement,
+    /// The footprint of all engines.
+    pub used: Footprint,
+    /// The limit on [`Footprint::state`].
+    pub state_max: u64,
+    /// The kinds of state that must not grow.
+    pub shortage: Shortage,
+}
+
+impl Default for Room {
+    fn default() -> Room {
+        Room::assess(Measurement::UNLIMITED, Footprint::default(), 0, Shortage::NONE)
+    }
+}
+
+impl Room {
+    /// Assesses a node whose settings give its cache and queues `configured` bytes of memory. A shortage that it had `before`
+    /// ends a little later than it began, so that it does not flap.
+    pub fn assess(host: Measurement, used: Footprint, configured: u64, before: Shortage) -> Room {
+        let state_max = state_max(host.memory, configured);
+        let mut room = Room { host, used, state_max, shortage: before };
+        // A table may always grow to its allowance, so that it is not stopped for the growth of another.
+        let tables_above = |allowance: u64| {
+            Shortage::LOCKS.when(used.locks > allowance)
+                | Shortage::SESSIONS.when(used.sessions > allowance)
+                | Shortage::RECORDS.when(used.records > allowance)
+        };
+        let state = used.state() + if before == Shortage::NONE { 0 } else { state_max / 64 };
+        let of_memory = Shortage::DATA.when(state > state_max)
+            | tables_above(state_max / 16).when(state > room.tables_stop_at());
+        let allowance = DISK_ALLOWANCE_BYTES.min(room.disk_margin() / 4);
+        let of_disk = Shortage::DISK | Shortage::DATA | tables_above(allowance);
+        room.shortage = of_memory | of_disk.when(room.disk_lacking() > 0);
+        room
+    }
+
+    /// The size of the state at which locks, sessions and idempotency records stop growing. They stop before keys and
+    /// messages do, because they have no budget of their own.
+    fn tables_stop_at(&self) -> u64 {
+        self.state_max - self.state_max / 8
+    }
+
+    /// The memory that a table of locks, sessions or idempotency records may still take, if it has `used` bytes.
+    pub fn table_room(&self, used: u64) -> u64 {
+        let allowance = (self.state_max / 16).saturating_sub(used);
+        self.tables_stop_at().saturating_sub(self.used.state()).max(allowance)
+    }
+
+    /// True if resident memory is so close to the budget that writes of values must be refused as `Busy`.
+    pub fn is_critical(&self) -> bool {
+        self.host.resident > self.host.memory - self.host.memory / 8
+    }
+
+    /// The free disk space that the node must keep.
+    pub fn disk_reserve(&self) -> u64 {
+        let margin = self.disk_margin();
+        let to_resume = if self.shortage.has(Shortage::DISK) { margin / 8 } else { 0 };
+        self.used.disk.saturating_sub(self.host.disk_own) + margin + to_resume
+    }
+
+    /// The free disk space beyond the reserve.
+    pub fn disk_spare(&self) -> u64 {
+        self.host.disk_free.saturating_sub(self.disk_reserve())
+    }
+
+    /// The disk space that must be freed before the node accepts more data.
+    pub fn disk_lacking(&self) -> u64 {
+        self.disk_reserve().saturating_sub(self.host.disk_free)
+    }
+
+    fn disk_margin(&self) -> u64 {
+        (self.host.disk / 16).min(DISK_MARGIN_BYTES_MAX)
+    }
+}
+
+/// The memory for replicated state on a node with `memory` bytes, whose settings give the cache and queues `configured` bytes.
+pub fn state_max(memory: u64, configured: u64) -> u64 {
+    configured.saturating_add(memory / 8).clamp(memory / 2, memory - memory / 16 * 3)
+}
+
+/// The state at which the cache evicts, a little before keys and messages would be refused.
+pub fn evicts_at(state_max: u64) -> u64 {
+    state_max - state_max / 16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOST: Measurement = Measurement {
+        memory: 12_800,
+        disk: 16_000,
+        disk_free: 4_000,
+        disk_own: 2_000,
+        ..Measurement::UNLIMITED
+    };
+
+    #[test]
+    fn the_table_that_fills_memory_stops_before_keys_and_messages_do() {
+        let shortage = |cache, locks, configured, before| {
+            let used = Footprint { cache, locks, sessions: 100, ..Footprint::default() };
+            Room::assess(HOST, used, configured, before).shortage
+        };
+        assert_eq!(shortage(500, 5_000, 0, Shortage::NONE), Shortage::NONE);
+        assert_eq!(shortage(500, 5_000, 0, Shortage::LOCKS), Shortage::LOCKS);
+        assert_eq!(shortage(501, 5_000, 0, Shortage::NONE), Shortage::LOCKS);
+        assert_eq!(shortage(1_301, 5_000, 0, Shortage::NONE), Shortage::LOCKS | Shortage::DATA);
+        assert_eq!(shortage(7_000, 100, 0, Shortage::NONE), Shortage::DATA);
+        assert_eq!(shortage(7_000, 100, 7_000, Shortage::NONE), Shortage::NONE);
+    }
+
+    #[test]
+    fn freeing_the_reported_space_ends_a_shortage_of_disk() {
+        let used = Footprint { disk: 5_500, ..Footprint::default() };
+        let short = Room::assess(HOST, used, 0, Shortage::NONE);
+        assert_eq!((short.shortage, short.disk_lacking()), (Shortage::DISK | Shortage::DATA, 625));
+        let after = |freed: u64| {
+            let host = Measurement { disk_free: HOST.disk_free + freed, ..HOST };
+            Room::assess(host, used, 0, short.shortage).shortage
+        };
+        assert_eq!([624, 625].map(after), [short.shortage, Shortage::NONE]);
+    }
+}

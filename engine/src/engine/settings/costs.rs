@@ -1,0 +1,151 @@
+//! Computes what a change to the cluster would cost each node, from the findings of a [survey](super::survey).
+
+use super::lending::{cache_share, shards_by_node};
+use super::survey::Findings;
+use crate::budget::node::state_max;
+use crate::budget::{CACHE, RESOURCES, SHARE_OF_CACHE};
+use crate::engine::Engine;
+use crate::ids::NodeId;
+use crate::machine::meta::Meta;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::cluster::{Cost, NodeCost};
+use wire::peer::ShardUsage;
+use wire::text::Readable;
+
+/// Besides its copy, a split needs a quarter of the shard's size for data in transit. A small shard needs its whole size
+/// again, up to this many bytes.
+const SPLIT_SLACK_BYTES: u64 = 64 << 20;
+/// The maximum number of warnings about one change.
+const WARNINGS_MAX: usize = 16;
+
+impl Findings {
+    /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its largest shard.
+    pub(super) fn split_cost(&self, meta: &Meta) -> Cost {
+        let mut cost = self.gaps(meta);
+        for (node, shards) in shards_by_node(meta) {
+            let (Some(free), Some(largest)) =
+                (self.nodes.get(&node), self.of(&shards).max_by_key(|it| it.memory_bytes))
+            else {
+                continue;
+            };
+            let bytes = largest.memory_bytes;
+            let needs = NodeCost {
+                id: node.0,
+                memory_bytes: bytes + (bytes / 4).max(bytes.min(SPLIT_SLACK_BYTES)),
+                memory_free_bytes: free.memory_bytes,
+                disk_bytes: self.of(&shards).map(|it| it.disk_bytes).fold(0, u64::max),
+                disk_free_bytes: free.disk_bytes,
+            };
+            add_node(&mut cost, needs, &format!("to split shard {}", largest.shard));
+        }
+        cost
+    }
+
+    /// An empty cost, with a warning if a node or shard did not answer.
+    fn gaps(&self, meta: &Meta) -> Cost {
+        Cost {
+            warnings: Vec::from_iter(self.check_complete(meta).err().map(|it| it.text)),
+            ..Cost::default()
+        }
+    }
+
+    fn of<'a>(&'a self, shards: &'a [usize]) -> impl Iterator<Item = &'a ShardUsage> {
+        shards.iter().filter_map(|shard| self.shards.get(&(*shard as u32)))
+    }
+}
+
+impl Engine {
+    /// The cost of going from the placement and settings of `before` to those of `after`.
+    pub(super) fn change_cost(&self, findings: &Findings, before: &Meta, after: &Meta) -> Cost {
+        let (mut cost, had) = (findings.gaps(after), shards_by_node(before));
+        let full = [before, after].map(|meta| self.full_names(findings, meta));
+        cost.warnings.extend(full[1].difference(&full[0]).take(WARNINGS_MAX).cloned());
+        for (node, shards) in shards_by_node(after) {
+            let had = had.get(&node).map_or(&[][..], Vec::as_slice);
+            let sizes = |shards: &[usize]| {
+                findings
+                    .of(shards)
+                    .fold((0, 0), |sum, it| (sum.0 + it.memory_bytes, sum.1 + it.disk_bytes))
+            };
+            let (old, new): ((u64, u64), (u64, u64)) = (sizes(had), sizes(&shards));
+            let cache = cache_share(after, &shards);
+            if cache > cache_share(before, had) && cost.warnings.len() < WARNINGS_MAX {
+                cost.warnings.extend(outgrown_disk(after, node, cache));
+            }
+            let Some(free) = findings.nodes.get(&node).filter(|_| new.0 > old.0 || new.1 > old.1)
+            else {
+                continue;
+            };
+            let configured = cache.saturating_add(self.room_of(node).queue_memory_bytes);
+            let memory = after.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0);
+            let for_state =
+                memory.map_or(u64::MAX, |it| state_max(it, configured).saturating_sub(old.0));
+            let needs = NodeCost {
+                id: node.0,
+                memory_bytes: new.0.saturating_sub(old.0),
+                memory_free_bytes: free.memory_bytes.min(for_state),
+                disk_bytes: new.1.saturating_sub(old.1),
+                disk_free_bytes: free.disk_bytes,
+            };
+            add_node(&mut cost, needs, "for its new replicas");
+        }
+        cost
+    }
+
+    /// Describes the largest queue or namespace under each bound that the present data would fill.
+    pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeSet<String> {
+        let holder = |shard: usize, kind: usize| findings.holders.get(&(shard as u32, kind));
+        let describe = |resource: usize, name: &[u8]| {
+            let (what, setting) = [
+                ("namespace", "cache-total"),
+                ("queue", "--queue-memory"),
+                ("queue", "--queue-disk"),
+            ][resource];
+            format!("{what} \"{}\" would be full. Delete data, or raise {setting}", name.readable())
+        };
+        let mut full = BTreeSet::new();
+        for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
+            for bound in bounds {
+                let holders = || bound.shards.iter().filter_map(|shard| holder(*shard, resource));
+                if holders().map(|it| it.0).sum::<u64>() > bound.bytes {
+                    full.extend(holders().max().map(|(_, name)| describe(resource, name)));
+                }
+            }
+        }
+        for shard in 0..meta.layout().count() as usize {
+            let unfit =
+                holder(shard, SHARE_OF_CACHE).filter(|it| it.0 > cache_share(meta, &[shard]));
+            full.extend(unfit.map(|(_, name)| describe(CACHE, name)));
+        }
+        full
+    }
+}
+
+/// Warns if two snapshots of a node's full cache would not fit its disk.
+fn outgrown_disk(meta: &Meta, node: NodeId, cache: u64) -> Option<String> {
+    let disk = meta.profile(node)?.disk_bytes;
+    (disk > 0 && cache > disk / 2).then(|| format!(
+        "node {node} has {} MiB of disk space, and may refuse writes before its {} MiB of cache are full. Enlarge its volume",
+        disk >> 20,
+        cache >> 20
+    ))
+}
+
+fn add_node(cost: &mut Cost, node: NodeCost, purpose: &str) {
+    let resources = [
+        ("memory", node.memory_bytes, node.memory_free_bytes),
+        ("disk space", node.disk_bytes, node.disk_free_bytes),
+    ];
+    if let Some((what, needs, free)) = resources.into_iter().find(|(_, needs, free)| needs > free) {
+        cost.refusal.get_or_insert(format!(
+            "node {} needs {} MiB of {what} {purpose}, and has {} MiB free. Add {what}, or delete data",
+            node.id,
+            needs.div_ceil(1 << 20),
+            free >> 20
+        ));
+    }
+    cost.nodes.push(node);
+}

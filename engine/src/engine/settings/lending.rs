@@ -1,0 +1,126 @@
+//! Carries the shards' budget reports to the meta leader's [`Ledger`](crate::budget::ledger::Ledger), and its grants back.
+
+use crate::budget::ledger::Bound;
+use crate::budget::node::{evicts_at, state_max};
+use crate::budget::{Grant, PerResource, Report};
+use crate::effects::Effects;
+use crate::engine::Engine;
+use crate::ids::{GroupId, NodeId};
+use crate::machine::meta::Meta;
+use crate::time::{Duration, Time};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::peer::{BudgetGrant, BudgetReport, NodeRoom};
+
+/// The delay between a report and the next plan, for each shard. It bounds the CPU time that plans take.
+const PLAN_DELAY_PER_SHARD: Duration = Duration::from_micros(100);
+/// Loans may raise a node's cache to `1 / CACHE_PART` of its memory.
+const CACHE_PART: u64 = 4;
+
+impl Engine {
+    /// Sends the report of each shard that this engine leads.
+    pub(super) fn report_budgets(&mut self, now: Time, effects: &mut Effects) {
+        self.shards.iter().for_each(|shard| shard.report_budget(&mut self.shared.envelopes));
+        self.send_envelopes(now, effects);
+    }
+
+    pub(super) fn on_budget_report(
+        &mut self,
+        now: Time,
+        message: &BudgetReport<'_>,
+        effects: &mut Effects,
+    ) {
+        let shard = GroupId(message.group).shard().filter(|it| *it < self.nodes.target_shards());
+        let Some((shard, report)) = shard.zip(Report::decode(message.report)) else { return };
+        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
+        else {
+            return;
+        };
+        self.ledger.enter(self.shards[at].raft().term().0);
+        let open = self.ledger.on_report(shard, report);
+        self.send_grants(now, open.map(|grant| (shard, grant)), effects);
+        self.plan_at = self.plan_at.min(now + PLAN_DELAY_PER_SHARD * self.nodes.layout().count());
+    }
+
+    /// Moves budget between the shards, if this engine leads the meta shard.
+    #[cold]
+    pub(in crate::engine) fn plan_budgets(&mut self, now: Time, effects: &mut Effects) {
+        self.plan_at = Time::MAX;
+        if self.leads_group(GroupId::META) && self.nodes.has_settings() {
+            let (layout, bounds) = (self.nodes.layout(), self.bounds(&self.nodes));
+            let grants = self.ledger.plan(layout, self.nodes.settings().version, &bounds);
+            self.send_grants(now, grants, effects);
+        }
+    }
+
+    fn send_grants(
+        &mut self,
+        now: Time,
+        grants: impl IntoIterator<Item = (u32, Grant)>,
+        effects: &mut Effects,
+    ) {
+        for (shard, grant) in grants {
+            let message = BudgetGrant { grant: &grant.encode() };
+            self.shared
+                .envelopes
+                .put(GroupId::of_shard(shard), BudgetGrant::KIND, |b| message.encode(b));
+        }
+        self.send_envelopes(now, effects);
+    }
+
+    /// A node's last report. A node that this engine has never heard from is assumed to be like this one.
+    pub(super) fn room_of(&self, node: NodeId) -> NodeRoom {
+        self.shared
+            .rooms
+            .reports
+            .get(&node)
+            .copied()
+            .unwrap_or_else(|| NodeRoom { taken_bytes: 0, ..self.own_room() })
+    }
+
+    /// The bounds on each resource under the placement and settings of `meta`.
+    pub(super) fn bounds(&self, meta: &Meta) -> PerResource<Vec<Bound>> {
+        let all = Vec::from_iter(0..meta.layout().count() as usize);
+        let cluster = Bound { bytes: cache_share(meta, &all), shards: all };
+        let mut bounds = [alloc::vec![cluster], Vec::new(), Vec::new()];
+        for (node, shards) in shards_by_node(meta) {
+            let NodeRoom {
+                memory_bytes, taken_bytes, queue_memory_bytes, queue_disk_bytes, ..
+            } = self.room_of(node);
+            let memory = meta
+                .profile(node)
+                .map(|it| it.memory_bytes)
+                .filter(|it| *it > 0)
+                .unwrap_or(memory_bytes);
+            let share = cache_share(meta, &shards);
+            let state = evicts_at(state_max(memory, share.saturating_add(queue_memory_bytes)));
+            let cache = share
+                .max(memory / CACHE_PART)
+                .min(state.saturating_sub(taken_bytes).max(state / 16));
+            for (bounds, bytes) in
+                bounds.iter_mut().zip([cache, queue_memory_bytes, queue_disk_bytes])
+            {
+                bounds.push(Bound { bytes, shards: shards.clone() });
+            }
+        }
+        bounds
+    }
+}
+
+/// The existing shards that the placement puts on each node.
+pub(super) fn shards_by_node(meta: &Meta) -> BTreeMap<NodeId, Vec<usize>> {
+    let mut shards = BTreeMap::<_, Vec<_>>::new();
+    let placed = meta.placement().map_or(&[][..], |it| &it[1..=meta.layout().count() as usize]);
+    for (shard, replicas) in placed.iter().enumerate() {
+        for node in replicas.nodes.iter().chain(&replicas.observers) {
+            shards.entry(*node).or_default().push(shard);
+        }
+    }
+    shards
+}
+
+/// The cache memory of these shards if none lends or borrows, in bytes.
+pub(super) fn cache_share(meta: &Meta, shards: &[usize]) -> u64 {
+    let modulus = |shard: &usize| u64::from(meta.layout().range(*shard as u32).modulus);
+    shards.iter().map(|shard| meta.settings().cache_total_bytes / modulus(shard)).sum()
+}

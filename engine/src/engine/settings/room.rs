@@ -1,0 +1,98 @@
+//! Keeps the node within its [memory and disk](crate::budget::node).
+//!
+//! Each node tells its peers what it is short of. A shard's leader logs the shortages of the shard's voting nodes, and the
+//! writes after that entry are refused if they would add to those kinds of state. Refusing in the log gives a retried call
+//! the same outcome as its first attempt, and lets a list of operations delete keys while its puts fail.
+
+use super::lending::{cache_share, shards_by_node};
+use crate::budget::node::{Footprint, Measurement, Room, Shortage};
+use crate::effects::{Effects, Note};
+use crate::engine::Engine;
+use crate::entry::kind;
+use crate::ids::NodeId;
+use crate::level::Level;
+use crate::machine::Machine;
+use crate::shard::Shard;
+use crate::time::Time;
+use alloc::vec::Vec;
+use wire::peer::NodeRoom;
+use wire::{Header, Kind};
+
+impl Engine {
+    /// This engine's use of memory and disk space.
+    pub fn footprint(&self) -> Footprint {
+        let (mut sum, mut largest) = (Footprint::default(), 0);
+        for shard in self.shards.iter() {
+            let it = shard.replica.footprint();
+            (sum, largest) = (sum + it, largest.max(it.disk));
+        }
+        // A shard's old snapshot stays until its new one is complete.
+        Footprint { disk: sum.disk + largest + self.shared.wal.bytes_min(), ..sum }
+    }
+
+    /// Handles a new measurement of the host. `used` is the footprint of all of the node's engines.
+    pub(in crate::engine) fn on_measured(
+        &mut self,
+        now: Time,
+        host: Measurement,
+        used: Footprint,
+        effects: &mut Effects,
+    ) {
+        let before = self.shared.rooms.own;
+        let cache = shards_by_node(&self.nodes)
+            .get(&self.config.node)
+            .map_or(0, |it| cache_share(&self.nodes, it));
+        let configured = cache.saturating_add(self.own_room().queue_memory_bytes);
+        let room = Room::assess(host, used, configured, before.shortage);
+        self.shared.rooms.set_own(now, room);
+        if room.shortage != before.shortage && self.config.engine == 0 {
+            effects.notes.push(Note::Shortage {
+                shortage: room.shortage,
+                disk_lacking: room.disk_lacking(),
+            });
+        }
+        if (room.shortage, room.is_critical()) != (before.shortage, before.is_critical()) {
+            self.broadcast_at = now;
+        }
+        self.fit_wal(effects);
+    }
+
+    pub(super) fn own_room(&self) -> NodeRoom {
+        let (budget, room) = (self.config.queue_budget, &self.shared.rooms.own);
+        NodeRoom {
+            memory_bytes: room.host.memory,
+            taken_bytes: self.shared.rooms.taken_bytes(),
+            queue_memory_bytes: budget.rows_bytes,
+            queue_disk_bytes: budget.disk_bytes,
+            shortage: room.shortage.0,
+            is_critical: room.is_critical().into(),
+        }
+    }
+
+    /// Sends this node's room to its peers.
+    pub(super) fn announce_room(&mut self, effects: &mut Effects) {
+        let (room, header) = (self.own_room(), Header::new(NodeRoom::KIND, 0));
+        self.shared.rooms.reports.insert(self.config.node, room);
+        for peer in self.shared.peers.linked.iter().filter(|_| self.nodes.level() >= Level::LENDING)
+        {
+            wire::frame(effects.peers.to(peer.0), &header, |b| room.encode(b));
+        }
+    }
+
+    pub(super) fn on_node_room(&mut self, now: Time, node: NodeId, room: NodeRoom) {
+        if self.shared.rooms.shortage(node) != Shortage(room.shortage) {
+            self.broadcast_at = now;
+        }
+        self.shared.rooms.reports.insert(node, room);
+    }
+
+    /// The entry that a shard's leader must propose, if the shortage of the shard's nodes has changed.
+    pub(super) fn due_shortage(&self, shard: &Shard, machine: &Machine) -> Option<(Kind, Vec<u8>)> {
+        let shortages = shard.replica.hosts().map(|node| self.shared.rooms.shortage(node));
+        let shortage = shortages.fold(Shortage::NONE, |all, one| all | one);
+        let is_due = shortage != machine.shortage()
+            && machine.level() >= Level::LENDING
+            && !machine.is_paused();
+        is_due.then(|| (kind::SHORTAGE, alloc::vec![shortage.0]))
+    }
+}

@@ -1,0 +1,252 @@
+//! The leader's part in [lending](crate::budget::ledger): it reports the shard's demand, proposes grants, and delays writes
+//! while a loan may be on its way.
+//!
+//! Writes are counted against a *credit*, which is a small part of the room under the limits. Only a write that exhausts the credit is
+//! inspected, so the usual write costs one subtraction.
+
+use super::base::Context;
+use super::base::stage::{Awaited, Proposal};
+use super::cache::keys::keys_written;
+use super::queues::may_push;
+use crate::budget::node::Shortage;
+use crate::budget::{Demand, Grant, PerResource, RESOURCES, Report};
+use crate::entry::kind;
+use crate::ids::{GroupId, Index};
+use crate::machine::Machine;
+use crate::shard::envelopes::Envelopes;
+use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
+use crate::shard::step::Step;
+use crate::time::{Duration, Time};
+use wire::cache::ops::{Keyed, Op};
+use wire::message::{CacheAppend, CachePut, CacheRequest, CacheUpdate};
+use wire::message::{SessionOpen, SessionOpenFor};
+use wire::peer::BudgetReport;
+use wire::{Kind, Request};
+
+/// The largest credit, in bytes of requests.
+const CREDIT_BYTES_MAX: u64 = 64 << 10;
+/// The assumed growth of a shard's demand for each byte of a request.
+const GROWTH_PER_BYTE: u64 = 8;
+/// The longest time for which writes wait for a loan.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+/// The interval between new sessions while they are short of room.
+const OPEN_EVERY: Duration = Duration::from_millis(100);
+/// The value of `Borrowing::proposed` while no grant is unapplied.
+const NONE: Index = Index(u64::MAX);
+
+/// The leader's state for borrowing.
+pub struct Borrowing {
+    credit: i64,
+    /// The earliest time for a new session, while sessions are short of room.
+    open_at: Time,
+    /// The index of the grant that is proposed but not applied.
+    proposed: Index,
+    /// The demands that were last reported ahead of the periodic report.
+    reported: PerResource<Demand>,
+    /// The bytes that unapplied and waiting writes may add.
+    incoming: PerResource<u64>,
+    /// The end of the current wait, or [`Time::MAX`] if no write waits.
+    pub wake_at: Time,
+    /// The limits at which a wait has timed out. Writes do not wait again until the limit changes or has room.
+    denied: PerResource<Option<u64>>,
+}
+
+/// True if the data that cannot be evicted is so close to its limit that a write may be refused.
+fn is_tight(demand: &Demand) -> bool {
+    demand.floor.midpoint(demand.need) > demand.limit
+}
+
+impl Borrowing {
+    pub fn new() -> Borrowing {
+        let (reported, incoming, denied) = Default::default();
+        Borrowing {
+            credit: 0,
+            open_at: Time::ZERO,
+            proposed: NONE,
+            reported,
+            incoming,
+            wake_at: Time::MAX,
+            denied,
+        }
+    }
+
+    /// Returns true if a write was staged to wait for a loan, or refused as `Busy` because a node lacks memory.
+    #[inline]
+    pub fn delays(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        self.credit -= proposal.body.len() as i64;
+        self.credit < 0 && self.inspect(cx, step, proposal, request)
+    }
+
+    #[cold]
+    fn inspect(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        self.credit = 0;
+        let State::Data(machine) = &cx.replica.state else { return false };
+        let critical = cx.replica.hosts().find(|node| step.shared.rooms.is_critical(*node));
+        if let Some(node) =
+            critical.filter(|_| carries_data(proposal, request) && !machine.adds_nothing(request))
+        {
+            let text = alloc::format!(
+                "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
+            );
+            step.responder().busy(proposal.caller, &text);
+            return true;
+        }
+        let lacks_sessions = machine.shortage().has(Shortage::SESSIONS);
+        if lacks_sessions && self.refuses_session(machine, step, proposal) {
+            return true;
+        }
+        let (pushes, is_waiting) = (may_push(proposal, request), self.wake_at < Time::MAX);
+        let pins = keys_written(request).any(|key| machine.may_pin(key));
+        let unapplied =
+            if is_waiting { 0 } else { cx.replica.raft.log().bytes_after(cx.replica.applied) };
+        let bytes = unapplied + proposal.body.len() as u64;
+        let ([cache, rows, bodies], pushed) = (self.incoming, u64::from(pushes) * bytes);
+        // A row's size does not depend on the message's body, so many bytes need not mean many rows.
+        let rows = (rows + pushed).min(machine.queue_room().1.rows_bytes / 4);
+        self.incoming = [cache + u64::from(pins) * 2 * bytes, rows, bodies + pushed];
+        let credit = self.review(cx.replica, step).saturating_sub(bytes).min(CREDIT_BYTES_MAX);
+        if self.wake_at == Time::MAX {
+            self.credit = if critical.is_some() || lacks_sessions { 0 } else { credit as i64 };
+            self.incoming = [0; 3];
+            return false;
+        }
+        // Later writes of keys and messages wait too, so that they keep their order.
+        let waits = pushes || keys_written(request).next().is_some();
+        if waits {
+            cx.hold_back(step, Awaited::Loan, proposal);
+        }
+        waits
+    }
+
+    /// Refuses a new session as `Busy`, unless [`OPEN_EVERY`] has passed since the last one.
+    fn refuses_session(
+        &mut self,
+        machine: &Machine,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+    ) -> bool {
+        let opens = matches!(proposal.kind, SessionOpen::KIND | SessionOpenFor::KIND);
+        if !opens || machine.session_ttl(proposal.call.session).is_some() {
+            return false;
+        }
+        if step.now >= self.open_at {
+            self.open_at = step.now + OPEN_EVERY;
+            return false;
+        }
+        step.responder().busy(proposal.caller, &machine.shortage().explain("a node of this shard"));
+        true
+    }
+
+    /// Reports demand that has risen above a limit, and starts a wait if one is needed. Returns the bytes of requests that
+    /// the limits have room for.
+    fn review(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
+        let machine = replica.state.machine();
+        let Some(report) = machine.budget_report(self.incoming).filter(|it| it.modulus > 1) else {
+            return u64::MAX;
+        };
+        let mut has_risen = false;
+        for it in RESOURCES {
+            let (demand, last) = (report.demands[it], &mut self.reported[it]);
+            self.denied[it].take_if(|limit| {
+                *limit != demand.limit || (self.incoming[it] > 0 && demand.need <= *limit)
+            });
+            (last.need, last.want) =
+                (last.need.min(2 * demand.need), last.want.min(2 * demand.want));
+            let exceeds = |now: u64, last: u64| now > demand.limit.max(last + last / 8);
+            has_risen |= exceeds(demand.need, last.need) || exceeds(demand.want, last.want);
+        }
+        if self.wake_at == Time::MAX && self.awaits_loan(machine) {
+            (self.wake_at, has_risen) = (step.now + WAIT_MAX, true);
+        }
+        if has_risen {
+            self.reported = report.demands;
+            send(replica.group, &report, &mut step.shared.envelopes);
+        }
+        let room = |it: usize| match (report.demands[it], self.denied[it]) {
+            (_, Some(_)) => u64::MAX,
+            (Demand { limit, floor, need, .. }, None) => limit.saturating_sub(floor.midpoint(need)),
+        };
+        RESOURCES.map(room).into_iter().fold(u64::MAX, u64::min) / GROWTH_PER_BYTE
+    }
+
+    fn awaits_loan(&self, machine: &Machine) -> bool {
+        let demands = machine.demands(self.incoming);
+        RESOURCES
+            .into_iter()
+            .any(|it| self.incoming[it] > 0 && self.denied[it].is_none() && is_tight(&demands[it]))
+    }
+
+    /// Ends the wait, whose time has come. The caller must propose the writes that waited.
+    #[cold]
+    pub fn end_wait(&mut self, replica: &Replica) {
+        let demands = replica.state.machine().demands(self.incoming);
+        self.denied = demands.map(|it| is_tight(&it).then_some(it.limit));
+        (self.wake_at, self.incoming) = (Time::MAX, [0; 3]);
+    }
+
+    /// Sends the shard's report to the meta shard's leader.
+    pub fn report(&self, replica: &Replica, envelopes: &mut Envelopes) {
+        if let State::Data(machine) = &replica.state
+            && let Some(report) = machine.budget_report(self.incoming)
+        {
+            send(replica.group, &report, envelopes);
+        }
+    }
+
+    /// Proposes a grant. If that fails, the meta shard's leader repeats the grant after the next report.
+    pub fn on_grant(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, grant: &Grant) {
+        if self.proposed == NONE
+            && matches!(&cx.replica.state, State::Data(it) if it.accepts(grant))
+        {
+            self.proposed = cx.propose_own(step, kind::BUDGET, &grant.encode()).unwrap_or(NONE);
+        }
+    }
+
+    #[inline]
+    pub fn on_batch_applied(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        if self.proposed <= replica.applied {
+            self.on_granted(replica, step);
+        }
+    }
+
+    #[cold]
+    fn on_granted(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        (self.proposed, self.credit) = (NONE, 0);
+        self.report(replica, &mut step.shared.envelopes);
+        if self.wake_at < Time::MAX && !self.awaits_loan(replica.state.machine()) {
+            self.wake_at = step.now;
+        }
+    }
+}
+
+fn send(from: GroupId, report: &Report, envelopes: &mut Envelopes) {
+    let message = BudgetReport { group: from.0, report: &report.encode() };
+    envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
+}
+
+/// True if a write carries a value or a message.
+fn carries_data(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
+    let kind = match request {
+        Request::Cache(CacheRequest::CacheApply(it)) => {
+            let mut ops = Keyed::each(it.ops).map_while(Result::ok);
+            return ops.any(|it| matches!(it.op, Op::Put(..) | Op::Append(_)));
+        }
+        Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
+        _ => proposal.kind,
+    };
+    matches!(kind, CachePut::KIND | CacheAppend::KIND | CacheUpdate::KIND)
+        || may_push(proposal, request)
+}

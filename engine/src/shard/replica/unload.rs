@@ -1,0 +1,130 @@
+//! Frees a follower's large, outdated state before the leader's snapshot arrives, so that the two are never in memory together.
+//!
+//! 1. The follower ignores the snapshot's pieces, which the leader repeats, and saves a snapshot of its own.
+//! 2. It *unloads*: it replaces its state with an empty one, and keeps its log and its applied index.
+//! 3. Once the old state is freed, it receives and installs the leader's snapshot as usual.
+//!
+//! If a new leader continues the follower's log instead, the follower reloads the snapshot of step 1 from its disk.
+//!
+//! # Invariants
+//!
+//! - While the state is unloaded, the durable snapshot is at the applied index, and no entry is appended or applied.
+//! - An unloaded replica still votes, but cannot win an election: its log lacks the committed entry at which the leader's
+//!   snapshot ends.
+
+use super::Replica;
+use super::state::{Restoring, State};
+use crate::ids::{Index, Term};
+use crate::machine::{Machine, Phase, Restored, Slice};
+use crate::raft::{Configuration, Message};
+use crate::shard::step::Step;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use wire::peer::Snapshot;
+
+/// A state is unloaded if it has at least this many bytes, or at least `1 / MEMORY_PART` of the node's memory.
+const LARGE_BYTES: u64 = 16 << 20;
+const MEMORY_PART: u64 = 32;
+
+/// The progress of reading the replica's own snapshot.
+pub(super) struct Reload {
+    restoring: Restoring,
+    /// The pieces that were read and not decoded yet. An empty piece is the last.
+    pieces: VecDeque<Vec<u8>>,
+    has_begun: bool,
+}
+
+impl Replica {
+    /// True while the replica has no state to apply entries to, or to read from.
+    #[inline]
+    pub fn is_unloaded(&self) -> bool {
+        self.is_unloaded
+    }
+
+    /// True if a message must be treated as lost, because the state is being unloaded or reloaded.
+    #[cold]
+    pub(super) fn defers(&mut self, step: &mut Step<'_>, message: &Message<'_>) -> bool {
+        match message {
+            Message::Snapshot(_) if self.is_unloaded => {
+                self.reload.is_some() || self.snapshots.is_freeing_state()
+            }
+            Message::Snapshot(piece) => self.unload_for(step, piece),
+            Message::Append(it) if it.term >= self.raft.term().0 && !it.entries.is_empty() => {
+                let previous = Index(it.prev_index);
+                let continues = previous <= self.raft.commit()
+                    || self.raft.log().term_at(previous) == Some(Term(it.prev_term));
+                if continues {
+                    self.begin_reload(step);
+                }
+                continues
+            }
+            _ => false,
+        }
+    }
+
+    /// Takes the next step towards unloading. Returns false if the state stays.
+    fn unload_for(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
+        let (State::Data(machine), index) = (&self.state, Index(piece.index)) else { return false };
+        let is_outdated = piece.term == self.raft.term().0
+            && index > self.raft.commit()
+            && self.raft.log().term_at(index) != Some(Term(piece.index_term));
+        let is_in_use = self.feeder.is_some()
+            || self.is_forming()
+            || self.has_backup()
+            || machine.phase() != Phase::Serving;
+        let large = LARGE_BYTES.min(step.shared.rooms.own.host.memory / MEMORY_PART);
+        if !is_outdated
+            || is_in_use
+            || self.raft.receiving().is_some()
+            || machine.footprint().state() <= large
+        {
+            return false;
+        }
+        if self.snapshots.durable() == self.applied && !self.snapshots.is_busy() {
+            self.unloaded = machine.footprint();
+            self.replace(State::Data(Box::new(Machine::new(self.machine))));
+            self.is_unloaded = true;
+        } else {
+            self.make_snapshot();
+        }
+        true
+    }
+
+    fn begin_reload(&mut self, step: &mut Step<'_>) {
+        if self.reload.is_none() && self.raft.receiving().is_none() && !self.snapshots.is_busy() {
+            assert_eq!(self.snapshots.durable(), self.applied, "the disk has the unloaded state");
+            let restoring = self.state.restore_begin(&self.machine);
+            self.reload =
+                Some(Box::new(Reload { restoring, pieces: VecDeque::new(), has_begun: false }));
+            step.effects.loads.push((self.group, self.applied));
+        }
+    }
+
+    /// Takes the next piece of the replica's own snapshot.
+    pub fn on_snapshot_read(&mut self, piece: &[u8]) {
+        let reload = self.reload.as_mut().expect("a replica is not removed while it reads");
+        // Skip the Raft configuration, which lies within the first piece.
+        let is_first = !core::mem::replace(&mut reload.has_begun, true);
+        let split = Configuration::split(piece).filter(|_| is_first);
+        reload.pieces.push_back(split.map_or(piece, |(_, state)| state).to_vec());
+    }
+
+    pub(super) fn can_reload(&self) -> bool {
+        self.reload.as_ref().is_some_and(|it| !it.pieces.is_empty())
+    }
+
+    pub(super) fn continue_reload(&mut self, step: &mut Step<'_>, slice: Slice) {
+        const VERIFIED: &str = "this replica wrote the snapshot, and its checksum is verified";
+        let Some(mut reload) = self.reload.take() else { return };
+        if reload.restoring.slice(slice).expect(VERIFIED) != Restored::More {
+            let piece = reload.pieces.pop_front().expect("there is work");
+            if piece.is_empty() {
+                self.replace(reload.restoring.finish().expect(VERIFIED));
+                return self.pages.reconcile(self.state.machine().bodies(), step.now);
+            }
+            reload.restoring.feed(&piece);
+        }
+        self.reload = Some(reload);
+    }
+}

@@ -1,0 +1,78 @@
+//! What an engine knows about the memory and disk of its own node and of the others.
+
+use crate::budget::node::{Room, Shortage, evicts_at};
+use crate::ids::NodeId;
+use crate::time::{Duration, Time};
+use alloc::collections::BTreeMap;
+use wire::peer::NodeRoom;
+
+/// If resident memory stays critical for this long, no burst is the cause, and the cache shrinks by an eighth.
+const SHRINK_AFTER: Duration = Duration::from_secs(3);
+/// The time after which a cache that was shrunk may grow again.
+const SHRUNK_FOR: Duration = Duration::from_secs(600);
+
+/// The last known room of each node.
+#[derive(Default)]
+pub(crate) struct Rooms {
+    /// This node's room.
+    pub own: Room,
+    /// The last report of each node, including this one. A node that is down keeps its budgets, and has no shortage.
+    pub reports: BTreeMap<NodeId, NodeRoom>,
+    critical_since: Option<Time>,
+    /// The size to which resident memory has limited the cache, and when that ends.
+    shrunk: Option<(u64, Time)>,
+}
+
+impl Rooms {
+    pub fn set_own(&mut self, now: Time, room: Room) {
+        self.own = room;
+        self.critical_since = room.is_critical().then(|| self.critical_since.unwrap_or(now));
+        self.shrunk.take_if(|(_, until)| now >= *until);
+        if self.critical_since.take_if(|since| now.since(*since) >= SHRINK_AFTER).is_some() {
+            self.shrunk = Some((room.used.cache - room.used.cache / 8, now + SHRUNK_FOR));
+        }
+    }
+
+    /// The part of this node's memory for state that the cache cannot have, in bytes.
+    pub fn taken_bytes(&self) -> u64 {
+        let Room { used, state_max, .. } = self.own;
+        // Never go below the default size of the cache, which cannot be the cause.
+        let cache = self.shrunk.map_or(u64::MAX, |(bytes, _)| bytes.max(self.own.host.memory / 8));
+        (used.state() - used.cache).max(evicts_at(state_max).saturating_sub(cache))
+    }
+
+    pub fn shortage(&self, node: NodeId) -> Shortage {
+        Shortage(self.reports.get(&node).map_or(0, |it| it.shortage))
+    }
+
+    pub fn is_critical(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|it| it.is_critical != 0)
+    }
+
+    /// Forgets the shortage of a node that cannot be reached, so that it does not stop the majority.
+    pub fn on_down(&mut self, node: NodeId) {
+        if let Some(report) = self.reports.get_mut(&node) {
+            (report.shortage, report.is_critical, report.taken_bytes) = (0, 0, 0);
+        }
+    }
+}
+
+#[test]
+fn only_lasting_pressure_on_resident_memory_shrinks_the_cache() {
+    use crate::budget::node::{Footprint, Measurement};
+    let mut rooms = Rooms::default();
+    let caches = [(0, 1_500), (2, 1_000), (3, 1_500), (6, 1_500), (7, 1_000), (606, 1_000)].map(
+        |(seconds, resident)| {
+            let host = Measurement { memory: 1_600, resident, ..Measurement::UNLIMITED };
+            let room = Room::assess(
+                host,
+                Footprint { cache: 720, ..Footprint::default() },
+                0,
+                Shortage::NONE,
+            );
+            rooms.set_own(Time::ZERO + Duration::from_secs(seconds), room);
+            evicts_at(room.state_max) - rooms.taken_bytes()
+        },
+    );
+    assert_eq!(caches, [750, 750, 750, 630, 630, 750]);
+}

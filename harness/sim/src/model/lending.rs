@@ -1,0 +1,76 @@
+//! The model's cache limit from feature level 20 on, when shards lend to each other.
+
+use super::Model;
+use engine::budget::{CACHE, Grant};
+
+pub(super) const LENDING: u32 = 20;
+
+#[derive(Clone, Default)]
+pub(super) struct Loan {
+    term: u64,
+    pub version: u64,
+    /// The limit, and the shard's share when the limit was set.
+    limit: Option<(usize, usize)>,
+}
+
+impl Model {
+    pub(super) fn cache_limit(&self) -> usize {
+        let (limit, share) = self.loan.limit.unwrap_or((1, 1));
+        self.cache_bytes_max * limit / share * if self.growth.is_splitting { 2 } else { 1 }
+    }
+
+    /// What a namespace has reserved or cannot evict, after it has grown by `halves` halves of its size.
+    fn claim(&self, name: &[u8], halves: usize) -> usize {
+        let (taken, reserved, most) =
+            (self.taken_of(Some(name)), self.reserved(name), self.budget(Some(name)));
+        let grown = taken + taken * halves / 2;
+        match (self.budgets.never_evicting.contains(name), self.policies[name].bytes_max) {
+            _ if taken == 0 && reserved < most => 0,
+            (false, _) => reserved,
+            (true, 0) => grown,
+            (true, _) => grown.clamp(reserved, most).max(taken),
+        }
+    }
+
+    fn claims(&self, halves: usize) -> usize {
+        self.budgets.divisors.keys().map(|name| self.claim(name, halves)).sum()
+    }
+
+    /// The size to which a namespace that never evicts may grow now.
+    pub(super) fn pinned_max(&self, pool: Option<&[u8]>) -> usize {
+        let (Some(name), LENDING..) = (pool, self.level) else { return self.budget(pool) };
+        let limit = self.cache_limit();
+        let unclaimed = (limit - limit / 8).saturating_sub(self.claims(0) - self.claim(name, 0));
+        if self.policies[name].bytes_max == 0 {
+            return unclaimed - unclaimed / 8;
+        }
+        let others = self.budgets.never_evicting.iter().filter(|it| *it != name);
+        let unpinned = limit.saturating_sub(others.map(|it| self.taken_of(Some(it))).sum());
+        unclaimed.clamp(self.reserved(name), self.budget(pool)).min(unpinned)
+    }
+
+    pub(super) fn take_budget(&mut self, payload: &[u8]) {
+        let grant = Grant::decode(payload).expect("a leader made it");
+        if grant.after == self.loan.version
+            && grant.term >= self.loan.term
+            && !self.growth.is_splitting
+        {
+            self.loan.term = grant.term;
+            let floor = self.cache_limit().min(self.claims(0) * 8 / 7);
+            self.set_cache_limit(floor.max(grant.limits[CACHE] as usize));
+        }
+    }
+
+    pub(super) fn end_split(&mut self) {
+        if std::mem::take(&mut self.growth.is_splitting) && self.level >= LENDING {
+            let all: usize = self.entries.iter().map(|it| it.cost()).sum();
+            let needed = usize::max(self.claims(1) * 8 / 7, all * 16 / 15);
+            self.set_cache_limit(needed.clamp(self.cache_limit(), 2 * self.cache_limit()));
+        }
+    }
+
+    fn set_cache_limit(&mut self, limit: usize) {
+        (self.loan.limit, self.loan.version) =
+            (Some((limit, self.cache_bytes_max)), self.loan.version + 1);
+    }
+}

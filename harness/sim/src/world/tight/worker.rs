@@ -1,0 +1,246 @@
+//! A client that fills and empties the names of one hash tag, one call at a time.
+//!
+//! It knows exactly what it has stored. So it detects data that was lost, a refused write that took effect, and a removal
+//! that was refused.
+
+use super::cluster::Cluster;
+use engine::ids::GroupId;
+use engine::time::{Duration, Time};
+use std::collections::VecDeque;
+use wire::cache::namespaces::Policy;
+use wire::message::{
+    CacheDelete, CachePut, Delivery, Done, Error, Expect, LockAcquire, LockMode, LockRelease,
+    OnFull, QueueAck, QueuePop, QueuePush, SessionOpen,
+};
+use wire::random::Random;
+use wire::{Call, Code, Request};
+
+/// A TTL that outlasts the run.
+const FOREVER_MS: u32 = 600_000;
+/// The number of items at which a worker turns back, if it was not refused before.
+const ITEMS_MAX: usize = 120;
+const RESEND_AFTER: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Service {
+    Queue,
+    /// Keys in a namespace that never evicts.
+    Pinned,
+    Evictable,
+    Locks,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Aim {
+    /// Fill and empty in turn.
+    Cycle {
+        fills: bool,
+    },
+    /// Add until the first refusal.
+    Fill,
+    Empty,
+    Rest,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Open,
+    Pin,
+    Add(Item),
+    Pop(Item),
+    /// Removes an item. A message needs its delivery number.
+    Remove(Item, u32),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    number: u64,
+    bytes: usize,
+    /// The version, message id or fencing token.
+    token: u64,
+}
+
+pub(super) struct Worker {
+    id: u8,
+    pub service: Service,
+    pub aim: Aim,
+    pub calls: u64,
+    prefix: String,
+    items: VecDeque<Item>,
+    added: u64,
+    action: Option<Action>,
+    send_at: Time,
+    rng: Random,
+}
+
+impl Worker {
+    pub fn new(id: u8, service: Service, seed: u64) -> Worker {
+        let (prefix, rng) = (format!("{service:?}/{{{seed:x}}}"), Random::new(seed));
+        let (items, action, aim) = (VecDeque::new(), Some(Action::Open), Aim::Rest);
+        Worker {
+            id,
+            service,
+            aim,
+            calls: 1,
+            prefix,
+            items,
+            added: 0,
+            action,
+            send_at: Time::ZERO,
+            rng,
+        }
+    }
+
+    pub fn rests(&self) -> bool {
+        self.aim == Aim::Rest && self.action.is_none()
+    }
+
+    /// The size of the stored values or messages.
+    pub fn bytes(&self) -> u64 {
+        self.items.iter().map(|it| it.bytes as u64).sum()
+    }
+
+    fn request_id(&self) -> u64 {
+        self.calls << 8 | u64::from(self.id)
+    }
+
+    pub fn step(&mut self, cluster: &mut Cluster) -> Result<(), String> {
+        if let Some((action, (kind, body))) =
+            self.action.zip(cluster.replies.remove(&self.request_id()))
+        {
+            let error = Error::decode(&body).ok().filter(|_| kind == Error::KIND);
+            match error.and_then(|it| Code::from_number(it.code)) {
+                Some(Code::NotLeader | Code::WrongShard | Code::Unavailable | Code::Busy) => {}
+                code => {
+                    (self.action, self.calls) =
+                        (self.on_outcome(action, code, &body)?, self.calls + 1)
+                }
+            }
+            self.send_at = cluster.now;
+        }
+        self.action = self.action.or_else(|| self.choose());
+        // The namespace's policy needs the newest feature level, which the cluster has once the worker gets an aim.
+        let is_early = self.calls == 1 && self.aim == Aim::Rest;
+        if let Some(action) = self.action.filter(|_| self.send_at <= cluster.now && !is_early) {
+            self.send_at = cluster.now + RESEND_AFTER;
+            self.send(cluster, action);
+        }
+        Ok(())
+    }
+
+    fn choose(&mut self) -> Option<Action> {
+        match (self.aim, self.items.front().copied()) {
+            (Aim::Rest, _) => return None,
+            (Aim::Fill | Aim::Cycle { fills: true }, _) if self.items.len() < ITEMS_MAX => {
+                return Some(Action::Add(Item {
+                    number: self.added,
+                    bytes: self.rng.usize(2_000..7_000),
+                    token: 0,
+                }));
+            }
+            (Aim::Empty | Aim::Cycle { fills: false }, Some(item)) => {
+                return Some(if self.service == Service::Queue {
+                    Action::Pop(item)
+                } else {
+                    Action::Remove(item, 0)
+                });
+            }
+            _ => self.turn_back(),
+        }
+        None
+    }
+
+    fn turn_back(&mut self) {
+        self.aim = if let Aim::Cycle { fills } = self.aim {
+            Aim::Cycle { fills: !fills }
+        } else {
+            Aim::Rest
+        };
+    }
+
+    /// Checks a call's outcome, and returns the action that must follow it.
+    fn on_outcome(
+        &mut self,
+        action: Action,
+        code: Option<Code>,
+        body: &[u8],
+    ) -> Result<Option<Action>, String> {
+        match (action, code) {
+            (Action::Open, None) if self.service == Service::Pinned => {
+                return Ok(Some(Action::Pin));
+            }
+            (Action::Open | Action::Pin, None) => {}
+            (Action::Add(item), None) => {
+                let token = Done::decode(body).map_err(|why| why.to_string())?.token;
+                self.items.push_back(Item { token, ..item });
+                self.added += 1;
+            }
+            // Keep pressing for a while, so that a limit is tested under faults.
+            (Action::Add(_), Some(Code::StateFull | Code::QueueMemory | Code::QueueDisk)) => {
+                if self.aim == Aim::Fill || self.rng.u32(..20) == 0 {
+                    self.turn_back();
+                }
+            }
+            (Action::Pop(item), None) => {
+                let it = Delivery::decode(body).map_err(|why| why.to_string())?;
+                hold!(
+                    it.id == item.token && it.payload == value(item),
+                    "message {} came in place of {item:?}",
+                    it.id
+                );
+                return Ok(Some(Action::Remove(item, it.delivery)));
+            }
+            (Action::Remove(..), None) => _ = self.items.pop_front(),
+            (Action::Remove(..), Some(Code::KeyUnknown)) if self.service == Service::Evictable => {
+                _ = self.items.pop_front()
+            }
+            _ => return Err(format!("{action:?} of {} got {code:?}", self.prefix)),
+        }
+        Ok(None)
+    }
+
+    fn send(&self, cluster: &mut Cluster, action: Action) {
+        let (session, name) = ([self.id + 1; 16], self.prefix.as_bytes());
+        let call = Call { session, sequence: self.calls, answered_below: self.calls };
+        let (key, value) = match action {
+            Action::Add(it) | Action::Remove(it, _) => {
+                (format!("{}{:0200}", self.prefix, it.number), value(it))
+            }
+            _ => Default::default(),
+        };
+        let (key, value) = (key.as_bytes(), &value[..]);
+        let request: Request<'_> = match (action, self.service) {
+            (Action::Open, _) => SessionOpen { session, ttl_ms: FOREVER_MS }.into(),
+            (Action::Pin, _) => {
+                Policy::DEFAULT.request_with(OnFull::Refuse, call, b"Pinned").into()
+            }
+            (Action::Pop(_), _) => {
+                QueuePop { call, wait_ms: 0, visibility_ms: FOREVER_MS, name }.into()
+            }
+            (Action::Add(_), Service::Queue) => {
+                QueuePush { call, priority: 0, name, payload: value }.into()
+            }
+            (Action::Add(_), Service::Locks) => {
+                LockAcquire { call, mode: LockMode::Exclusive, wait_ms: 0, lease_ms: 0, name: key }
+                    .into()
+            }
+            (Action::Add(_), _) => {
+                CachePut { call, expect: Expect::Absent, version: 0, ttl_ms: 0, key, value }.into()
+            }
+            (Action::Remove(it, delivery), Service::Queue) => {
+                QueueAck { call, id: it.token, delivery, name }.into()
+            }
+            (Action::Remove(it, _), Service::Locks) => {
+                LockRelease { call, fence: it.token, name: key }.into()
+            }
+            (Action::Remove(it, _), _) => {
+                CacheDelete { call, expect: Expect::Version, version: it.token, key }.into()
+            }
+        };
+        cluster.send(GroupId::of_shard(cluster.layout.shard(name)), self.request_id(), &request);
+    }
+}
+
+fn value(item: Item) -> Vec<u8> {
+    vec![item.number as u8; item.bytes]
+}

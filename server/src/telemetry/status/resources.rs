@@ -1,0 +1,54 @@
+//! The part of the status document that shows where the node's memory and disk space are.
+
+use super::Gathered;
+use engine::budget::node::{Room, Shortage};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+#[derive(Serialize, Debug)]
+pub(super) struct ResourcesRow {
+    memory_budget_bytes: u64,
+    /// The part of the budget that replicated state may take.
+    state_max_bytes: u64,
+    memory_bytes: BTreeMap<&'static str, u64>,
+    /// The free disk space below which the node accepts no more data.
+    disk_reserve_bytes: u64,
+    /// What the node refuses, and the remedy.
+    shortage: Option<String>,
+}
+
+impl Gathered {
+    /// The node's use of memory and disk space, at the last measurement.
+    pub fn room(&self) -> Room {
+        self.engines.first().map(|it| *it.room).unwrap_or_default()
+    }
+
+    /// Each use of memory, in bytes. `other` has buffers, scripts, and freed memory that the allocator still holds.
+    pub fn memory_uses(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let uses = self.room().used.memory_uses();
+        let other = self.room().host.resident.saturating_sub(uses.iter().map(|it| it.1).sum());
+        uses.into_iter().chain([("other", other)])
+    }
+}
+
+/// Describes this node's shortage and its remedy, if it has one.
+pub fn describe_shortage(shortage: Shortage, disk_lacking: u64) -> Option<String> {
+    let text = (shortage != Shortage::NONE).then(|| shortage.explain("the node"))?;
+    Some(match disk_lacking {
+        0 => text,
+        bytes => format!("{text}: at least {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20)),
+    })
+}
+
+impl ResourcesRow {
+    pub(super) fn of(gathered: &Gathered) -> ResourcesRow {
+        let room = gathered.room();
+        ResourcesRow {
+            memory_budget_bytes: room.host.memory,
+            state_max_bytes: room.state_max,
+            memory_bytes: gathered.memory_uses().collect(),
+            disk_reserve_bytes: room.disk_reserve(),
+            shortage: describe_shortage(room.shortage, room.disk_lacking()),
+        }
+    }
+}
