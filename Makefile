@@ -109,6 +109,7 @@ endif
 bench: $(if $(PROGRAMS),,bench-programs) ## Measure three local nodes for 2 minutes, against service-level targets (QUICK=1; FULL=1; KEEP=1)
 	$(if $(FULL),$(MAKE) measure WHAT=traces)
 	$(BENCH) suite $(if $(QUICK),--quick) $(if $(FULL),--full) --out "$(REPORTS)"
+	$(if $(FULL),$(MAKE) measure WHAT=size)
 
 .PHONY: help
 help: ## List the main targets (ALL=1: every target)
@@ -274,10 +275,10 @@ console-pictures: ### Take the pictures of docs/operate/console.md anew (needs c
 ##@ Search for faults
 
 SIMULATE = $(CARGO) run --release -p simulator --
-MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
+MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight)
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; VERBOSE=1)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; VERBOSE=1)
 	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
 
 .PHONY: sims
@@ -303,6 +304,11 @@ chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 
 	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/3-nodes.json"
 	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/5-nodes.json"
 	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/kills.json"
+
+.PHONY: soak
+soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, and with 2 GiB for 30 (ONLY=small or large; as root)
+	$(if $(filter large,$(ONLY)),,$(BENCH) soak $(ARGS))
+	$(if $(filter small,$(ONLY)),,$(BENCH) soak --large $(ARGS))
 
 .PHONY: fuzz
 fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)
@@ -358,13 +364,14 @@ compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Va
 measure.backlog = $(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 measure.crowds = $(BENCH) crowds
 measure.restarts = $(BENCH) restarts
+measure.size = mkdir -p "$(REPORTS)" && $(BENCH) size $(ARGS) | tee "$(REPORTS)/size.txt"
 measure.sizing = $(call need,python3)python3 -B harness/bench/sizing.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
 measure.split = $(BENCH) split --state $(or $(MIB),1024)
 measure.traces = mkdir -p "$(REPORTS)" && $(BENCH) traces --picture "$(REPORTS)/cache-traces.svg" | tee "$(REPORTS)/cache-traces.txt"
 measure.watchers = $(BENCH) watchers
 
 .PHONY: measure
-measure: $(if $(PROGRAMS),,release) ## Run one special benchmark (WHAT=backlog, crowds, restarts, sizing, split, traces or watchers)
+measure: $(if $(PROGRAMS),,release) ## Run one special benchmark (WHAT=backlog, crowds, restarts, size, sizing, split, traces or watchers)
 	$(call choose,)
 
 .PHONY: flamegraph

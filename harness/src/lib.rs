@@ -3,6 +3,7 @@
 //! - [`cli`]: the commands of `tercet-bench`.
 //! - [`report`]: results beside their targets and floors, as a table, JSON and a web page.
 //! - [`chaos`]: real nodes under load that are killed, stopped, partitioned or out of disk space.
+//! - [`soak`]: real nodes under overload, with little memory and small volumes.
 //!
 //! The other modules come from the crate `load`. Code that runs for each measured request belongs there, because release
 //! builds do not optimize this crate.
@@ -15,5 +16,6 @@
 pub mod chaos;
 pub mod cli;
 pub mod report;
+pub mod soak;
 
 pub use ::load::{checks, cluster, crowds, floor, load, scenario, traces, zipf};

@@ -42,12 +42,17 @@ impl Disks {
     /// # Errors
     /// [`ChaosError::Tool`], usually for lack of privileges. Nothing stays mounted.
     pub fn mount(dir: &Path, nodes: u32) -> Result<Disks, ChaosError> {
-        sweep(dir);
-        Disks::mount_as(Kind::Ext4, dir, nodes)
-            .or_else(|_| Disks::mount_as(Kind::Tmpfs, dir, nodes))
+        Disks::mount_as(Kind::Ext4, dir, nodes, DISK_MIB)
+            .or_else(|_| Disks::mount_as(Kind::Tmpfs, dir, nodes, DISK_MIB))
     }
 
-    fn mount_as(kind: Kind, dir: &Path, nodes: u32) -> Result<Disks, ChaosError> {
+    pub(crate) fn mount_as(
+        kind: Kind,
+        dir: &Path,
+        nodes: u32,
+        mib: u64,
+    ) -> Result<Disks, ChaosError> {
+        sweep(dir);
         let mut disks = Disks { mounted: Vec::new(), kind };
         for node in 1..=nodes {
             let at = dir.join(format!("node-{node}"));
@@ -55,12 +60,12 @@ impl Disks {
             fs::create_dir_all(&at).map_err(io)?;
             let place = at.to_string_lossy();
             if kind == Kind::Tmpfs {
-                let size = format!("size={DISK_MIB}m");
+                let size = format!("size={mib}m");
                 tool(&["mount", "-t", "tmpfs", "-o", &size, "tercet-chaos", &place])?;
             } else {
                 let image = dir.join(format!("node-{node}.ext4"));
                 let file = File::create(&image).map_err(io)?;
-                file.set_len(DISK_MIB << 20).map_err(io)?;
+                file.set_len(mib << 20).map_err(io)?;
                 let image = image.to_string_lossy();
                 tool(&["mkfs.ext4", "-q", "-F", "-m", "0", &image])?;
                 tool(&["mount", "-o", "loop", &image, &place])?;

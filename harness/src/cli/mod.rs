@@ -9,6 +9,8 @@ mod crowds;
 mod pair;
 mod run;
 mod restarts;
+mod size;
+mod soak;
 mod split;
 mod suite;
 mod traces;
@@ -163,6 +165,10 @@ enum Command {
     Restarts(ClusterArguments),
     /// Split a large shard during writes, and compare the resulting pause with the pause of a failover.
     Split(split::SplitArguments),
+    /// Compare speed and restart time at 3 million keys, 1 million messages and 100,000 locks with those at 100,000 keys.
+    Size(ClusterArguments),
+    /// Overload three nodes with little memory and disk space for many minutes, with kills and a split; needs root.
+    Soak(soak::SoakArguments),
     /// Measure locks with and without a thousand event streams and a metrics scrape each second.
     Watchers(ClusterArguments),
     /// Measure the cache's hit rate under eviction, without a cluster.
@@ -363,6 +369,9 @@ enum Failure {
     /// The cluster did not recover from the faults.
     #[error("after the faults: {0}")]
     Unhealed(String),
+    /// The soak test could not finish.
+    #[error("the soak test: {0}")]
+    Soak(String),
     /// The faults that this host cannot inject.
     #[error("NOT RUN on this machine (see above; --faults leaves faults out): {0}")]
     NotRun(String),
@@ -446,6 +455,8 @@ pub fn main() -> ExitCode {
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),
         Command::Split(arguments) => split::split(arguments),
+        Command::Size(arguments) => size::size(arguments),
+        Command::Soak(arguments) => soak::soak(arguments),
         Command::Watchers(arguments) => restarts::watchers(arguments),
         Command::Traces(arguments) => traces::traces(arguments),
         Command::Nodes(nodes) => nodes::nodes(nodes),

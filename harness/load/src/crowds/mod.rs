@@ -23,6 +23,7 @@ pub mod many;
 pub mod restarts;
 pub mod silence;
 pub mod split;
+pub mod stock;
 pub mod watchers;
 
 use crate::cluster::ask::{Ask, AskError};

@@ -1,0 +1,253 @@
+//! The soak test: three nodes under a kernel memory limit and on small ext4 volumes, for many minutes.
+//!
+//! The nodes hold a standing [`Stock`]. [`witnesses`] use every service on every port, and remember what was acknowledged.
+//! Two [`floods`] run at all times. In each cycle of floods, node 2 or 3 is killed. Once, a node's disk is wiped, and once the
+//! shards split. Node 1 is never restarted, so that a leak shows.
+
+mod cgroups;
+mod floods;
+mod ports;
+mod witnesses;
+
+use crate::chaos::disks::{Disks, Kind};
+use crate::cluster::launch::sibling_program;
+use crate::cluster::{Cluster, ClusterConfig, Keep};
+use crate::crowds::Figure;
+use crate::crowds::stock::{self, Stock};
+use cgroups::Cgroups;
+use client::namespaces::{OnFull, Policy};
+use node::host::environment::{disk_bytes, disk_free_bytes};
+use ports::Ports;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use witnesses::Witnesses;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+const NODES: u32 = 3;
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
+const DOWN_FOR: Duration = Duration::from_secs(5);
+/// The time in which an operator's command must succeed, under the floods.
+const COMMAND_MAX: Duration = Duration::from_secs(240);
+
+/// The limits, the state and the length of a run.
+pub struct Plan {
+    /// The time for which the floods run.
+    pub length: Duration,
+    memory_mib: u64,
+    disk_mib: u64,
+    stock: Stock,
+    flags: &'static [&'static str],
+}
+
+impl Plan {
+    /// Small nodes with the default settings.
+    pub const SMALL: Plan = Plan {
+        length: Duration::from_secs(600),
+        memory_mib: 256,
+        disk_mib: 256,
+        stock: Stock { keys: 40_000, messages: 100_000, locks: 10_000 },
+        flags: &[],
+    };
+    /// Nodes whose cache takes almost half of their memory.
+    pub const LARGE: Plan = Plan {
+        length: Duration::from_secs(1_800),
+        memory_mib: 2_048,
+        disk_mib: 4_096,
+        stock: Stock::LARGE,
+        flags: &["--cache-size", "310MiB"],
+    };
+}
+
+struct Run<'a> {
+    cluster: Cluster,
+    began: Instant,
+    /// Each node's memory and disk use in MiB, with the time of the sample.
+    samples: Vec<(Duration, Vec<[f64; 2]>)>,
+    interrupted: &'a AtomicBool,
+}
+
+/// Runs the test, and returns its figures.
+///
+/// # Errors
+/// If the limits cannot be set up, a node ends by itself, or an operation does not finish.
+pub fn run(
+    plan: &Plan,
+    dir: &Path,
+    tercetd: Option<PathBuf>,
+    cgroup: Option<&Path>,
+    interrupted: &AtomicBool,
+) -> Result<Vec<Figure>> {
+    let cgroups = Cgroups::create(cgroup, NODES, plan.memory_mib << 20)?;
+    let _disks = Disks::mount_as(Kind::Ext4, dir, NODES, plan.disk_mib)?;
+    let tercetd = tercetd.or_else(|| sibling_program("tercetd")).ok_or("tercetd is not built")?;
+    cgroups.write_wrapper(&dir.join("tercetd"), &tercetd)?;
+    let cluster = Cluster::start(ClusterConfig {
+        nodes: NODES,
+        cores: 1,
+        shards: Some(3),
+        tercetd: Some(dir.join("tercetd")),
+        first_port: None,
+        resp: true,
+        data_dir: dir.into(),
+        keep: Keep::Data,
+        flags: plan.flags.iter().map(ToString::to_string).collect(),
+        cpus: Vec::new(),
+        homes: Vec::new(),
+        files_max: None,
+        secret: None,
+    })?;
+    cluster.wait_level(engine::level::Level::LENDING.0)?;
+    let ports = Ports::of(&cluster);
+    let client = ports.client(Duration::from_secs(60))?;
+    client
+        .cache()
+        .namespaces()
+        .set_with(stock::NAMESPACE, Policy::DEFAULT, OnFull::Refuse)
+        .wait()?;
+    let _held = plan.stock.store(&client)?;
+    let (witnesses, is_over) = (Witnesses::new(&ports)?, &AtomicBool::new(false));
+    let mut run = Run { cluster, began: Instant::now(), samples: Vec::new(), interrupted };
+    let tally = floods::Tally::default();
+    std::thread::scope(|scope| {
+        witnesses.spawn(scope, is_over);
+        floods::spawn(scope, &ports, plan.stock, &tally, is_over);
+        let done = run.operate(plan.length);
+        is_over.store(true, Relaxed);
+        done
+    })?;
+    run.command(&["cluster", "status"])?;
+    let Stock { keys, messages, locks } = plan.stock.count_lost(&client)?;
+    let mut figures = vec![Figure::at_most(
+        "keys, messages and locks lost from the stock",
+        (keys + messages + locks) as f64,
+        0.0,
+    )];
+    figures
+        .extend(witnesses.figures()?.into_iter().chain(tally.figures()).chain(run.figures(plan)));
+    figures.push(Figure::at_most(
+        "replicas that diverged",
+        run.cluster.diverged().len() as f64,
+        0.0,
+    ));
+    client.close();
+    Ok(figures)
+}
+
+impl Run<'_> {
+    /// Kills a node in each cycle. The first cycles wipe a node and split the shards instead.
+    fn operate(&mut self, length: Duration) -> Result<()> {
+        for cycle in (0..).take_while(|cycle| floods::CYCLE * *cycle < length) {
+            // Move through the cycle, so that the kills meet different floods.
+            self.watch_until(
+                (floods::CYCLE * cycle + floods::CYCLE * (1 + cycle % 4) / 6).min(length),
+            )?;
+            let node = 2 + cycle % 2;
+            if cycle == 2 {
+                self.command(&["cluster", "split", "--shards", "6", "--timeout", "60s"])?;
+                continue;
+            }
+            self.command(&["cluster", "status"])?;
+            self.cluster.kill(node)?;
+            self.say(&format!("killed node {node}"));
+            self.watch_until(self.began.elapsed() + DOWN_FOR)?;
+            if cycle == 1 {
+                self.wipe(node)?;
+            } else {
+                self.cluster.spawn(node, &[])?;
+            }
+        }
+        self.watch_until(length)
+    }
+
+    fn wipe(&mut self, node: u32) -> Result<()> {
+        let process = &self.cluster.nodes()[node as usize - 1];
+        let address = process.address.to_string();
+        for file in process.data_dir.read_dir()? {
+            let path = file?.path();
+            if path.is_dir() { std::fs::remove_dir_all(path)? } else { std::fs::remove_file(path)? }
+        }
+        self.cluster.spawn(node, &[])?;
+        self.command(&["cluster", "replace-node", &node.to_string(), &address, "--timeout", "60s"])
+    }
+
+    /// Repeats a command of the tool until it succeeds, as an operator would.
+    fn command(&mut self, words: &[&str]) -> Result<()> {
+        let (tool, since) =
+            (sibling_program("tercet").ok_or("tercet is not built")?, Instant::now());
+        let (server, log) =
+            (self.cluster.addresses()[0].to_string(), self.cluster.data_dir().join("tool.log"));
+        while since.elapsed() < COMMAND_MAX {
+            let log = std::fs::File::options().create(true).append(true).open(&log)?;
+            let mut child = Command::new(&tool)
+                .args(["--servers", &server])
+                .args(words)
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn()?;
+            while child.try_wait()?.is_none() {
+                self.watch_until(self.began.elapsed() + SAMPLE_EVERY)
+                    .inspect_err(|_| _ = child.kill())?;
+            }
+            if child.wait()?.success() {
+                self.say(&format!("{} succeeded after {:.0?}", words[1], since.elapsed()));
+                return Ok(());
+            }
+        }
+        Err(format!("`tercet {}` did not succeed: see {}", words.join(" "), log.display()).into())
+    }
+
+    /// Samples the nodes until `end`, and fails if one has ended.
+    fn watch_until(&mut self, end: Duration) -> Result<()> {
+        while self.began.elapsed() < end {
+            std::thread::sleep(SAMPLE_EVERY);
+            (1..=NODES).try_for_each(|node| self.cluster.check(node))?;
+            if self.interrupted.load(Relaxed) {
+                return Err("interrupted".into());
+            }
+            let each =
+                self.cluster.nodes().iter().zip(self.cluster.usages()).map(|(node, usage)| {
+                    let disk =
+                        disk_bytes(&node.data_dir) - disk_free_bytes(&node.data_dir).unwrap_or(0);
+                    [usage.rss_anon_bytes, disk].map(|bytes| (bytes >> 20) as f64)
+                });
+            self.samples.push((self.began.elapsed(), each.collect()));
+        }
+        Ok(())
+    }
+
+    fn say(&self, text: &str) {
+        let last = self.samples.last().map_or(&[][..], |it| &it.1);
+        eprintln!(
+            "{:5} s  {text}; memory and disk in MiB: {last:.0?}",
+            self.began.elapsed().as_secs()
+        );
+    }
+
+    /// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the limit.
+    fn figures(&self, plan: &Plan) -> Vec<Figure> {
+        let mut figures = Vec::new();
+        for (what, name, limit) in
+            [(0, "memory", plan.memory_mib as f64), (1, "disk", plan.disk_mib as f64)]
+        {
+            for node in 0..NODES as usize {
+                let mean = |quarter: u32| {
+                    let period = plan.length * (quarter - 1) / 4..plan.length * quarter / 4;
+                    let within = || self.samples.iter().filter(|it| period.contains(&it.0));
+                    within().map(|it| it.1[node][what]).sum::<f64>() / within().count() as f64
+                };
+                let peak = self.samples.iter().map(|it| it.1[node][what]).fold(0.0, f64::max);
+                figures.push(Figure::of(&format!("{name} of node {}: peak, MiB", node + 1), peak));
+                figures.push(Figure::of("  mean in the third quarter", mean(3)));
+                figures.push(Figure::at_most(
+                    "  mean in the last quarter",
+                    mean(4),
+                    mean(3) + limit / 20.0,
+                ));
+            }
+        }
+        figures
+    }
+}
