@@ -102,3 +102,7 @@ tests:
       - { series: 'tercet_disk_free_bytes', values: '150x40 50x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetDiskNearlyFull, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetDiskNearlyFull", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series: [{ series: 'tercet_resource_shortage', values: '0x40 1x40' }]
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetNodeFull, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeFull", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -81,8 +81,16 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} has less than 10 % free. A full disk stops the node."
+          summary: "The disk of {{ $labels.instance }} has less than 10 % free."
           description: Enlarge the volume, or consume messages.
+
+      - alert: TercetNodeFull
+        expr: tercet_resource_shortage == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is short of memory or disk space, so its shards refuse new data."
+          description: "`tercet status` says which. Delete data, or give the node more."
 
       - alert: TercetDiskSlow
         expr: instance:tercet_journal_sync_seconds:p99_1m > 0.1

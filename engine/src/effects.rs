@@ -40,8 +40,8 @@ pub struct Effects {
     pub saves: Vec<SnapshotPart>,
     /// Obsolete snapshots to delete. One that was abandoned lacks its last part.
     pub drops: Vec<(GroupId, Index)>,
-    /// The snapshots to verify, and then to pass to `Input::SnapshotRead`. If one is unreadable, the node must stop.
-    pub loads: Vec<(GroupId, Index)>,
+    /// The reads of snapshot files. They must be performed in order with `saves` and `drops`.
+    pub reads: Vec<SnapshotRead>,
     /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,
     /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
@@ -87,6 +87,26 @@ impl fmt::Display for LevelDisplay {
 /// A request for the node's status, as returned by `GET /status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportWanted;
+
+/// A read of a snapshot file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotRead {
+    /// Verify the snapshot, and then pass it to `Input::SnapshotRead`. If it is unreadable, the node must stop.
+    Whole(GroupId, Index),
+    /// Pass one piece to `Input::PieceRead`.
+    Piece(PieceRead),
+}
+
+/// A piece of a snapshot file that is read for a follower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PieceRead {
+    /// The snapshot's group.
+    pub group: GroupId,
+    /// The follower.
+    pub to: NodeId,
+    /// The snapshot's index, and the range to read.
+    pub piece: crate::raft::SnapshotPiece,
+}
 
 /// A part of a snapshot to write to disk. A group's parts arrive in order, and a part with offset 0 begins a new
 /// snapshot.

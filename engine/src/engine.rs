@@ -374,6 +374,7 @@ impl Engine {
             Input::SnapshotRead { group, piece } => {
                 self.with_shard(now, group, effects, |it, _| it.replica.on_snapshot_read(piece))
             }
+            Input::PieceRead { read, bytes } => self.on_piece_read(now, read, bytes, effects),
             Input::PageSaved { group, page } => {
                 self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }

@@ -18,7 +18,7 @@ pub const STAGED_RESERVED: usize = 256;
 /// The bytes of log that a group keeps in memory for followers that lag a little. A follower that lags further gets a
 /// snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
-/// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up.
+/// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up, unless the state is larger.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
 /// The value to which a small memory budget may lower [`LOG_PINNED_BYTES_MAX`]. A follower that keeps up can lag by the
 /// uncommitted entries and those in flight, and must not need a snapshot for that.
@@ -32,7 +32,7 @@ pub const FEED_BYTES_MAX: usize = 2 << 20;
 /// to take over its names. The child applies those entries while writes are paused, so this limits the pause.
 pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
 /// The step by which the parent of a split is throttled when its child lags. The parent's write rate halves each time
-/// the log that it keeps for the child grows by this many bytes.
+/// the log that it keeps for the child grows by this many bytes, or by 1/128 of the node's memory if that is less.
 pub const FEED_PRESSURE_BYTES: u64 = 32 << 20;
 /// The maximum bytes of entries that were sent to one follower and are not acknowledged yet.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
@@ -61,7 +61,7 @@ pub const SLICE_ROWS_MAX: usize = 128;
 pub const SLICE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of snapshot bytes per thread that may be waiting to be written to disk. Above this limit,
 /// snapshot creation pauses.
-pub const SNAPSHOT_UNWRITTEN_BYTES_MAX: u64 = 16 << 20;
+pub const SNAPSHOT_UNWRITTEN_BYTES_MAX: u64 = 4 << 20;
 /// The time for which a backup's snapshot is kept without being read, in milliseconds.
 pub const BACKUP_IDLE_MS_MAX: u64 = 10_000;
 /// The maximum number of backup snapshots that an engine keeps in memory at a time.

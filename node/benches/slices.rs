@@ -261,7 +261,7 @@ impl Run {
 
 /// Performs one run, and prints the measurements of its steps for [`compare`].
 fn run(mib: u64, state: &str, first: bool) {
-    allocator::start().expect("a thread can be started");
+    allocator::start(u64::MAX).expect("a thread can be started");
     let (mut run, mut load) = (Run::new(), Load::new(state.parse().unwrap_or(0)));
     let rows = match state {
         "locks" => {

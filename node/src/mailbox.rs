@@ -136,14 +136,12 @@ pub enum ToControl {
         /// The segment's slot.
         slot: u32,
     },
-    /// Send a snapshot's bytes to its engine, as [`ToCore::SnapshotRead`].
+    /// Read from a snapshot's file.
     ReadSnapshot {
         /// The engine that owns the snapshot.
         engine: u32,
-        /// The snapshot's Raft group.
-        group: GroupId,
-        /// The last log index that the snapshot covers.
-        index: Index,
+        /// What to read.
+        read: engine::effects::SnapshotRead,
     },
     /// Remove a snapshot's file.
     DropSnapshot {
@@ -238,6 +236,15 @@ pub enum ToCore {
         group: GroupId,
         /// The bytes. An empty piece follows the last.
         piece: Vec<u8>,
+    },
+    /// A piece of a snapshot has been read for a follower.
+    PieceRead {
+        /// The engine.
+        engine: u32,
+        /// The request.
+        read: Box<engine::effects::PieceRead>,
+        /// The bytes, or `None` if the file is gone or unreadable.
+        bytes: Option<Vec<u8>>,
     },
     /// A WAL segment is ready for writing.
     SegmentReady {

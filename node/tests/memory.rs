@@ -26,7 +26,7 @@ fn resident() -> usize {
 
 #[test]
 fn freed_memory_goes_back_while_the_thread_that_freed_it_sleeps() {
-    node::host::allocator::start().unwrap();
+    node::host::allocator::start(u64::MAX).unwrap();
     let blocks: Vec<Vec<u8>> = (0..BLOCKS).map(|_| vec![7; BLOCK]).collect();
     let before = resident();
     assert!(before > BLOCKS * BLOCK, "all of it was touched: {before}");

@@ -3,7 +3,7 @@
 //! **Memory.** Replicated state may take half of the budget, or more if the cache and queue settings ask for it. The rest
 //! is for logs, buffers, scripts and copies of a shard. The limit applies to the computed size of the state, which falls as
 //! soon as data is deleted. The cache evicts to stay within it. Resident memory falls later, so it is only the last resort:
-//! near the budget, writes of values get `Busy`.
+//! near the budget, writes of values get `Busy`, and large tables stop growing.
 //!
 //! **Disk.** The node reserves space for the WALs at their current size, for a snapshot of every shard, and for one more
 //! snapshot in each engine. With that it can start, vote and apply deletions indefinitely.
@@ -12,6 +12,10 @@ use alloc::format;
 use alloc::string::String;
 use core::ops::{Add, BitOr};
 
+/// The memory that requests in flight may still take after writes have been stopped, in bytes.
+const BURST_BYTES: u64 = 48 << 20;
+/// The size from which a shard's state counts as large on any node.
+const LARGE_BYTES: u64 = 16 << 20;
 /// The largest allowance of a table while the disk is short, in bytes.
 const DISK_ALLOWANCE_BYTES: u64 = 4 << 20;
 /// The largest margin of disk space for the writes between two measurements, in bytes.
@@ -198,7 +202,8 @@ impl Room {
         };
         let state = used.state() + if before == Shortage::NONE { 0 } else { state_max / 64 };
         let of_memory = Shortage::DATA.when(state > state_max)
-            | tables_above(state_max / 16).when(state > room.tables_stop_at());
+            | tables_above(state_max / 16)
+                .when(state > room.tables_stop_at() || room.is_critical());
         let allowance = DISK_ALLOWANCE_BYTES.min(room.disk_margin() / 4);
         let of_disk = Shortage::DISK | Shortage::DATA | tables_above(allowance);
         room.shortage = of_memory | of_disk.when(room.disk_lacking() > 0);
@@ -219,7 +224,13 @@ impl Room {
 
     /// True if resident memory is so close to the budget that writes of values must be refused as `Busy`.
     pub fn is_critical(&self) -> bool {
-        self.host.resident > self.host.memory - self.host.memory / 8
+        let Measurement { memory, resident, .. } = self.host;
+        resident > memory - BURST_BYTES.clamp(memory / 8, memory / 16 * 3)
+    }
+
+    /// True if a shard with `bytes` of state should not be in memory twice while a follower catches up.
+    pub fn is_large(&self, bytes: u64) -> bool {
+        bytes > LARGE_BYTES.min(self.host.memory / 32)
     }
 
     /// The free disk space that the node must keep.

@@ -124,12 +124,19 @@ pub enum Input<'a> {
         /// The last log index that the snapshot includes.
         index: Index,
     },
-    /// The next piece of a snapshot that `Effects::loads` asked for.
+    /// The next piece of a snapshot that `Effects::reads` asked for.
     SnapshotRead {
         /// The group.
         group: GroupId,
         /// The bytes. An empty piece follows the last.
         piece: &'a [u8],
+    },
+    /// A piece of a snapshot file has been read for a follower.
+    PieceRead {
+        /// The request.
+        read: &'a crate::effects::PieceRead,
+        /// The bytes, or `None` if the file is gone or unreadable.
+        bytes: Option<&'a [u8]>,
     },
     /// A page of message bodies has been saved to its file.
     PageSaved {

@@ -6,7 +6,7 @@
 //! far. At a steady rate, no write waits until half of the space is used.
 
 use super::Engine;
-use crate::effects::{Effects, Note};
+use crate::effects::{Effects, Note, PieceRead};
 use crate::shard::Step;
 use crate::time::{Duration, Time};
 use crate::wal::{Pin, Sizing};
@@ -78,6 +78,9 @@ impl Engine {
     /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
     /// and at most [`SNAPSHOTS_MAX`] run at a time.
     pub(super) fn reclaim(&mut self, now: Time, effects: &mut Effects) {
+        if self.shared.is_snapshot_awaited {
+            self.start_awaited_snapshots();
+        }
         let is_full = !self.shared.wal.has_room(0);
         if is_full && !self.pacing.is_full {
             let segments = self.shared.wal.status().segments_live;
@@ -95,7 +98,7 @@ impl Engine {
         if self.pacing.reclaiming.is_none_or(|(segment, _)| segment != oldest) {
             self.pacing.reclaiming = Some((oldest, now));
         }
-        if self.snapshots_running() >= if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX } {
+        if !self.may_start_snapshot() {
             return;
         }
         for at in 0..self.pacing.pins.len() {
@@ -110,6 +113,37 @@ impl Engine {
                 return;
             }
         }
+    }
+
+    /// Starts the snapshots that followers wait for, unless the disk is needed to free the WAL. Raft repeats its request for the others.
+    #[cold]
+    fn start_awaited_snapshots(&mut self) {
+        self.shared.is_snapshot_awaited = false;
+        for at in 0..self.shards.len() {
+            if self.shards[at].replica.is_snapshot_awaited()
+                && self.may_start_snapshot()
+                && !self.pacing.is_full
+            {
+                self.shards.touch(at).replica.make_snapshot();
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn on_piece_read(
+        &mut self,
+        now: Time,
+        read: &PieceRead,
+        bytes: Option<&[u8]>,
+        effects: &mut Effects,
+    ) {
+        self.with_shard(now, read.group, effects, |it, step| {
+            it.replica.on_piece_read(step, read, bytes)
+        });
+    }
+
+    fn may_start_snapshot(&self) -> bool {
+        self.snapshots_running() < if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX }
     }
 
     fn snapshots_running(&self) -> usize {

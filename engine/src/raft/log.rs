@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 /// The size of a chunk, in bytes.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The maximum number of empty chunks kept for reuse.
-const CHUNKS_SPARE_MAX: usize = 4;
+const CHUNKS_SPARE_MAX: usize = 1;
 
 /// The in-memory part of a group's log.
 #[cfg_attr(test, derive(Clone))]

@@ -391,8 +391,7 @@ impl Raft {
 
     /// Limits the log that a leader keeps in memory for a responsive follower. A follower that lags further gets a snapshot.
     pub fn set_log_limit(&mut self, bytes: u64) {
-        let (least, most) = (limits::LOG_PINNED_BYTES_MIN as u64, LIMITS.log_pinned as u64);
-        self.limits.log_pinned = bytes.clamp(least, most) as usize;
+        self.limits.log_pinned = (bytes as usize).max(limits::LOG_PINNED_BYTES_MIN);
     }
 
     /// Handles expired timers. Call it no later than [`Raft::deadline`], and then call [`Raft::flush`] to send the resulting messages.

@@ -69,11 +69,17 @@ impl Raft {
         if is_offer_needed(&leader.followers, now, timeout) {
             offer.needed_at = now;
         } else if now.since(offer.needed_at) > IDLE_MAX {
-            leader.offer = None;
-            for follower in &mut leader.followers {
-                if matches!(follower.state, ProgressState::Snapshot(_)) {
-                    follower.state = ProgressState::Snapshot(Sending::Wanted);
-                }
+            self.withdraw_offer();
+        }
+    }
+
+    /// Reports that the offered snapshot is no longer available. Followers that need one wait for the next.
+    pub fn withdraw_offer(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.offer = None;
+        for follower in &mut leader.followers {
+            if matches!(follower.state, ProgressState::Snapshot(_)) {
+                follower.state = ProgressState::Snapshot(Sending::Wanted);
             }
         }
     }

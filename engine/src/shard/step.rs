@@ -54,6 +54,8 @@ pub struct Shared {
     pub(crate) peers: Peers,
     /// The memory and disk of this node and its peers.
     pub(crate) rooms: Rooms,
+    /// True if a follower may be waiting for a snapshot file that has not been started.
+    pub(crate) is_snapshot_awaited: bool,
     /// The expiry clock of each of this engine's shards, as its leader last reported it.
     pub(crate) readings: Readings,
     /// Peer messages that may be sent only after a WAL sync.
@@ -124,6 +126,7 @@ impl Shared {
             conns: Conns::default(),
             peers: Peers::default(),
             rooms: Rooms::default(),
+            is_snapshot_awaited: false,
             readings: Readings::default(),
             held: Held::default(),
             envelopes: Envelopes::default(),

@@ -38,6 +38,14 @@ impl Wal {
         needed.clamp(SEGMENTS_MIN, self.segments_max)
     }
 
+    /// Frees the memory that earlier, larger batches have left in the buffers.
+    pub fn shrink_buffers(&mut self) {
+        self.pending.shrink_to_fit();
+        if self.in_flight.is_none() {
+            self.flight.shrink_to_fit();
+        }
+    }
+
     /// Gives up a free segment that the WAL no longer needs, and returns its slot. The caller should remove the file.
     pub fn take_surplus_segment(&mut self) -> Option<u32> {
         // Keep twice what the log needs, so that a changing state does not cause files to be created again and again.

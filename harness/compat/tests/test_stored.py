@@ -273,6 +273,12 @@ class Opened:
             self.assertIn(STATE_FULL, [self.visitor.refusal("CachePut", key, value=bytes(900)) for key in keys])
             self.assertEqual(self.visitor.ask("CacheGet", f"{copy}-never/{{a}}kept")["version"], facts["version"])
 
+    def test_a_namespace_without_a_budget_still_never_evicts(self):
+        for copy, facts in self.each("lending"):
+            found = {it["namespace"]: it for it in self.build.rows("cache namespace ls")}
+            self.assertEqual(found[f"{copy}-free"]["eviction"], "never")
+            self.assertEqual(self.visitor.ask("CacheGet", f"{copy}-free/key")["version"], facts["version"])
+
     def test_lists_of_operations_keep_their_keys_results_budgets_and_the_permission_to_run_scripts(self):
         for copy, facts in self.each("lists"):
             if not self.is_restored:

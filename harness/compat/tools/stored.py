@@ -301,6 +301,12 @@ def growth(build: Build, copy: str) -> Facts:
     return {setting: value}
 
 
+def lending(build: Build, copy: str) -> Facts:
+    """Leaves a namespace that never evicts and has no budget."""
+    build.rows(f"{ADMIN} cache namespace set {copy}-free --eviction never")
+    return {"version": build.tool(f"cache put {copy}-free/key kept")["version"]}
+
+
 KINDS = {
     growth: 17,
     sessions: 1,
@@ -316,6 +322,7 @@ KINDS = {
     lists: 18,
     claims: 19,
     setters: 19,
+    lending: 20,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -11,6 +11,7 @@ use std::ffi::{c_int, c_long};
 use std::io;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -19,6 +20,9 @@ use std::time::Duration;
 pub(crate) const GLOMMIO_BUFFER_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
+/// Below this memory budget, every freed page is purged at once. Otherwise mimalloc soon reuses it for blocks of another
+/// size, and it stays resident although few of them are in use.
+const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// The interval between purges. It is long because, under load, much of the purged memory is needed again at once, and
 /// each reused page then costs a page fault.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -60,6 +64,31 @@ fn map_small_pages() -> *mut u8 {
     }
 }
 
+/// The size from which a freed block is purged by itself on a small node. mimalloc purges only whole pages of its own,
+/// and one live block of this size keeps up to 4 MiB resident.
+const LARGE_BLOCK_BYTES: usize = 32 << 10;
+static IS_SMALL_NODE: AtomicBool = AtomicBool::new(false);
+
+fn is_purged(size: usize) -> bool {
+    size >= LARGE_BLOCK_BYTES && IS_SMALL_NODE.load(Relaxed)
+}
+
+/// Frees one of mimalloc's blocks, after purging the pages that lie wholly within it.
+#[cold]
+unsafe fn purge_and_free(memory: *mut u8, layout: Layout) {
+    // SAFETY: the caller owns the block, whose content is no longer needed, and the range lies within it.
+    unsafe {
+        let page = libc::sysconf(libc::_SC_PAGESIZE).unsigned_abs() as usize;
+        let skipped = memory.align_offset(page).min(layout.size());
+        libc::madvise(
+            memory.add(skipped).cast(),
+            (layout.size() - skipped) / page * page,
+            libc::MADV_DONTNEED,
+        );
+        MiMalloc.dealloc(memory, layout);
+    }
+}
+
 // SAFETY: the layout alone decides between `mmap` and mimalloc, so `dealloc` makes the same choice as `alloc`. Memory
 // from `mmap` is page-aligned and zeroed.
 unsafe impl GlobalAlloc for Allocator {
@@ -87,6 +116,7 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             match is_glommio_buffer(layout.size(), layout.align()) {
                 true => _ = libc::munmap(memory.cast(), layout.size()),
+                false if is_purged(layout.size()) => purge_and_free(memory, layout),
                 false => MiMalloc.dealloc(memory, layout),
             }
         }
@@ -97,7 +127,10 @@ unsafe impl GlobalAlloc for Allocator {
         let (old_size, align) = (layout.size(), layout.align());
         // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its alignment.
         unsafe {
-            if !is_glommio_buffer(old_size, align) && !is_glommio_buffer(size, align) {
+            if !is_glommio_buffer(old_size, align)
+                && !is_glommio_buffer(size, align)
+                && !is_purged(old_size)
+            {
                 return MiMalloc.realloc(memory, layout, size);
             }
             let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
@@ -112,22 +145,37 @@ unsafe impl GlobalAlloc for Allocator {
 
 static PURGER: OnceLock<Thread> = OnceLock::new();
 
-/// Has freed memory returned to the operating system now, in the background.
-pub fn purge_soon() {
+/// Trades speed for memory: purges now, in the background, and stops using huge pages.
+pub fn conserve() {
+    disable_huge_pages();
     PURGER.get().into_iter().for_each(Thread::unpark);
 }
 
-/// Starts the thread that returns freed memory to the operating system. It runs for the life of the process.
+/// Huge pages make the unused parts of buffers resident, and the kernel fills purged ranges again to form them.
+fn disable_huge_pages() {
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize) };
+}
+
+/// Starts the thread that returns freed memory to the operating system. It runs for the life of the process. A node
+/// whose memory `budget` is small needs no such thread.
 ///
 /// # Errors
 /// Any error from the operating system.
-pub fn start() -> io::Result<()> {
+pub fn start(budget: u64) -> io::Result<()> {
     // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
     let was = unsafe { mi_option_get(PURGE_DELAY) };
     if was != 1000 {
         // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge delay of 1000 ms.
         // Either the user has set the delay, or `PURGE_DELAY` is the number of a different option in this version of
         // mimalloc.
+        return Ok(());
+    }
+    if budget < SMALL_BUDGET_BYTES {
+        IS_SMALL_NODE.store(true, Relaxed);
+        disable_huge_pages();
+        // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
+        unsafe { mi_option_set(PURGE_DELAY, 0) };
         return Ok(());
     }
     let give_back = || {
@@ -165,6 +213,20 @@ mod tests {
         let is_other = |line: &&str| !range(line).is_some_and(|it| it.contains(&memory.addr()));
         let mut mapping = maps.lines().skip_while(is_other);
         mapping.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" nh")
+    }
+
+    #[test]
+    fn purging_a_block_leaves_its_neighbours_intact() {
+        let layout = Layout::from_size_align(LARGE_BLOCK_BYTES + 100, 1).unwrap();
+        // SAFETY: each block is used within its layout, and freed once.
+        unsafe {
+            let blocks = [(); 9].map(|()| Allocator.alloc(layout));
+            blocks.iter().for_each(|block| block.write_bytes(7, layout.size()));
+            for block in [1, 3, 5, 7, 0, 2, 4, 6, 8].map(|at| blocks[at]) {
+                assert!(std::slice::from_raw_parts(block, layout.size()).iter().all(|it| *it == 7));
+                purge_and_free(block, layout);
+            }
+        }
     }
 
     #[test]

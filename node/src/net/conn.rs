@@ -222,8 +222,8 @@ impl Conn {
         if peer { rest } else { &rest[..rest.len().min(CLIENT_SEND_BYTES_MAX)] }
     }
 
-    /// Records that `bytes` more were sent. Returns true if output remains.
-    pub fn on_sent(&mut self, bytes: usize) -> bool {
+    /// Records that `bytes` more were sent. Returns true if output remains. `output_max` is the thread's limit on output.
+    pub fn on_sent(&mut self, bytes: usize, output_max: usize) -> bool {
         assert!(!self.sending, "the send has completed");
         self.sent += bytes;
         assert!(self.sent <= self.in_flight.len(), "no more is sent than there was");
@@ -233,7 +233,7 @@ impl Conn {
         self.in_flight.clear();
         self.sent = 0;
         let kept_max = match self.role {
-            Role::Peer { .. } => PEER_KEPT_BYTES_MAX,
+            Role::Peer { .. } => PEER_KEPT_BYTES_MAX.min(output_max / 16),
             _ => CLIENT_KEPT_BYTES_MAX,
         };
         if self.in_flight.capacity() > kept_max {

@@ -122,7 +122,7 @@ impl Net {
         conn.queued_bytes -= counted;
         self.queued_bytes -= counted;
         conn.progressed_at = now;
-        if conn.on_sent(sent) {
+        if conn.on_sent(sent, self.buffer_limits.output) {
             list(&mut self.to_send, conn, index);
         } else if conn.role == Role::Lingering {
             conn.shut(Shutdown::Write);

@@ -1,5 +1,5 @@
 //! Snapshot files. Each has a header, followed by a Raft group's serialized state. They are written outside the data
-//! threads, and read only when an engine opens.
+//! threads, and read when an engine opens or a follower catches up.
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
@@ -21,7 +21,7 @@
 //! # How it works
 //!
 //! [`Writing`] receives the state in parts while the engine produces it, and writes them under a temporary name. It uses
-//! direct I/O, because the state is not read before the next start and would only pollute the page cache. The first page,
+//! direct I/O, because the state is rarely read before the next start and would only pollute the page cache. The first page,
 //! which has the header, is written last. The file is then synced and renamed, and the directory is synced. Only then may
 //! the engine record the snapshot in its WAL, and only after that may it free the log that the snapshot covers. [`load`] trusts
 //! only what the checksums cover.
@@ -178,6 +178,22 @@ pub fn load(
         }
     }
     Ok(true)
+}
+
+/// Reads a range of a snapshot's state, without verifying it.
+///
+/// # Errors
+/// Any error from the operating system.
+pub fn read_range(
+    engine_dir: &Path,
+    group: GroupId,
+    index: Index,
+    range: std::ops::Range<usize>,
+) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; range.len()];
+    fs::File::open(path(engine_dir, group, index))?
+        .read_exact_at(&mut bytes, (HEADER_BYTES + range.start) as u64)?;
+    Ok(bytes)
 }
 
 /// Reads a snapshot file once. The inner result is the file's format version, or a description of how the file is

@@ -29,7 +29,7 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
             || disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
         if has_moved || Instant::now() >= due {
             if resident > memory / 2 {
-                allocator::purge_soon();
+                allocator::conserve();
             }
             last = Measurement {
                 memory,

@@ -240,9 +240,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 ToControl::DropSnapshot { engine, group, index } => {
                     snapshots.send(engine, Job::Drop(group, index));
                 }
-                ToControl::ReadSnapshot { engine, group, index } => {
-                    snapshots.send(engine, Job::Read(group, index))
-                }
+                ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => state.on_note(engine, note, &mut leaders),
                 ToControl::Audit { event, .. } => site.guard.audit.record(&event),

@@ -2,7 +2,7 @@
 
 use super::{Cores, FULL_RETRY};
 use crossbeam::channel::Sender;
-use engine::effects::SnapshotPart;
+use engine::effects::{SnapshotPart, SnapshotRead};
 use engine::ids::{GroupId, Index};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
@@ -20,8 +20,8 @@ use std::thread::JoinHandle;
 pub enum Job {
     /// Write one part of a snapshot.
     Save(SnapshotPart),
-    /// Send a snapshot to its engine.
-    Read(GroupId, Index),
+    /// Send a snapshot, or a piece of it, to its engine.
+    Read(SnapshotRead),
     /// Remove a snapshot, which may be incomplete.
     Drop(GroupId, Index),
 }
@@ -89,7 +89,25 @@ impl Writer {
                     Ok(()) => self.report(engine, &part),
                     Err(e) => return self.cores.fail(engine, cannot_save(&dir, part.group, &e)),
                 },
-                Job::Read(group, index) => {
+                Job::Read(SnapshotRead::Piece(read)) => {
+                    let bytes = snapshots::read_range(
+                        &dir,
+                        read.group,
+                        read.piece.index,
+                        read.piece.range(),
+                    );
+                    if let Some(e) =
+                        bytes.as_ref().err().filter(|e| e.kind() != io::ErrorKind::NotFound)
+                    {
+                        tracing::warn!(group = %read.group, shard = %read.group.label(), engine, "cannot read a snapshot, so another will be made: {e}");
+                    }
+                    self.send(engine, || ToCore::PieceRead {
+                        engine,
+                        read: Box::new(read),
+                        bytes: bytes.as_ref().ok().cloned(),
+                    });
+                }
+                Job::Read(SnapshotRead::Whole(group, index)) => {
                     let mut send = |piece: &[u8]| {
                         self.send(engine, || ToCore::SnapshotRead {
                             engine,

@@ -85,7 +85,8 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     }
     logs::start(&config);
     environment::raise_limits();
-    allocator::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
+    allocator::start(config.memory.0)
+        .map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
         choose_backend(&config)?;
         return restore::restore(&config, arguments);

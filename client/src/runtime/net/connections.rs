@@ -30,6 +30,9 @@ use std::sync::Arc;
 use wire::Header;
 use wire::message::Hello;
 
+/// A larger send buffer is freed after a write that used little of it.
+const OUTBOX_KEPT_BYTES: usize = 256 << 10;
+
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
 /// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently failed.
 const UNWELCOMED_MAX: usize = 64;
@@ -121,6 +124,9 @@ impl Write {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.error = Some(error),
             }
+        }
+        if bytes.capacity() > OUTBOX_KEPT_BYTES.max(16 * bytes.len()) {
+            *bytes = Vec::new();
         }
         bytes.clear();
         (*sent, *is_begun) = (0, false);

@@ -54,6 +54,9 @@ impl Engine {
         if (room.shortage, room.is_critical()) != (before.shortage, before.is_critical()) {
             self.broadcast_at = now;
         }
+        if host.resident > host.memory / 2 {
+            self.shared.wal.shrink_buffers();
+        }
         self.fit_wal(effects);
     }
 

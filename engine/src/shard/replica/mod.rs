@@ -25,6 +25,7 @@ pub mod salvage;
 pub(crate) mod snapshots;
 pub mod state;
 pub(super) mod status;
+mod stream;
 mod unload;
 
 use super::clients::caller::Caller;
@@ -71,6 +72,7 @@ pub struct Replica {
     /// The size of the state that was last unloaded. Its room stays reserved for the state that replaces it.
     unloaded: Footprint,
     reload: Option<Box<unload::Reload>>,
+    stream: stream::Stream,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
     /// In the parent of a split: the progress of copying this replica to the child's replica on this node.
@@ -123,6 +125,7 @@ impl Replica {
             is_unloaded: false,
             unloaded: Footprint::default(),
             reload: None,
+            stream: stream::Stream::default(),
             backup: None,
             feeder: None,
             forming: None,
@@ -170,9 +173,11 @@ impl Replica {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
 
-    /// Sets the memory for the log that this replica keeps for lagging followers, in bytes.
+    /// Sets the memory for the log that this replica keeps for lagging followers, in bytes. A large state keeps a longer
+    /// log, because more is written while its snapshot is sent.
     pub fn set_log_limit(&mut self, bytes: u64) {
-        self.raft.set_log_limit(bytes);
+        let useful = self.footprint().state().max(crate::limits::LOG_PINNED_BYTES_MAX as u64);
+        self.raft.set_log_limit(bytes.min(useful));
     }
 
     /// Passes a peer's message to Raft.

@@ -1,9 +1,9 @@
 //! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as `Note`s.
 
 use super::Replica;
-use crate::effects::Note;
+use crate::effects::{Note, PieceRead, SnapshotRead};
 use crate::ids::Position;
-use crate::raft::{Hold, Outgoing, Persist};
+use crate::raft::{Body, Hold, Outgoing, Persist};
 use crate::shard::step::Step;
 use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
@@ -65,6 +65,14 @@ impl Replica {
                 && sent.body == message.body
             {
                 peers.repeat(sent.to.0, message.to.0, bytes);
+            } else if let Body::Snapshot(piece) = message.body
+                && !self.snapshots.is_in_memory()
+            {
+                step.effects.reads.push(SnapshotRead::Piece(PieceRead {
+                    group: self.group,
+                    to: message.to,
+                    piece,
+                }));
             } else {
                 let buffer = peers.to(message.to.0);
                 let start = buffer.len();

@@ -13,7 +13,8 @@
 //! ([`Replica::work`]):
 //!
 //! - A snapshot captures the applied state as of the snapshot's start. It is passed to the disk piece by piece while it
-//!   is made. A snapshot for followers stays in memory until none of them needs it.
+//!   is made. A small snapshot for followers stays in memory until none of them needs it, and a large one is
+//!   [read from its file](super::stream).
 //! - A snapshot received from the leader is decoded into a second state machine. Each piece goes to the disk, and leaves
 //!   memory, once it is decoded. The new state machine then replaces the old one, which is also freed in slices.
 //!   A large old state is [freed beforehand](super::unload).
@@ -191,6 +192,11 @@ impl Snapshots {
         if let Some(incoming) = self.incoming.take_if(|it| Some(it.point) != receiving) {
             self.discarded.extend(incoming.pieces);
         }
+    }
+
+    /// True if the snapshot that is offered to followers is in memory, and not in a file.
+    pub fn is_in_memory(&self) -> bool {
+        self.outgoing.is_some()
     }
 
     /// Returns the memory used by outgoing and incoming snapshots, in bytes.
@@ -376,10 +382,14 @@ impl Replica {
     /// has the applied entry's term, or if the snapshot was for a split's child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
+        let is_for_followers = making.goal == Goal::Followers
+            || (making.goal == Goal::Disk && self.is_snapshot_awaited());
+        if is_for_followers {
+            self.raft.on_snapshot_begun(point.0);
+        }
         match (making.goal, self.state.bodies()) {
-            (Goal::Followers, _) => self.raft.on_snapshot_begun(point.0),
             (Goal::Seed, _) => point = self.begin_seed(point)?,
-            (Goal::Disk | Goal::Backup, None) => {}
+            (Goal::Followers, _) | (_, None) => {}
             (Goal::Disk | Goal::Backup, Some(bodies)) => {
                 self.pages.save_below(bodies.open_page());
                 if making.goal == Goal::Backup {
@@ -391,7 +401,8 @@ impl Replica {
         making.point = Some(point);
         // A snapshot consists of the Raft configuration followed by the state.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
-        if let (Goal::Seed | Goal::Followers, State::Data(machine)) = (making.goal, &mut self.state)
+        if let State::Data(machine) = &mut self.state
+            && (is_for_followers || making.goal == Goal::Seed)
         {
             machine.seed_begin(&mut making.piece);
             return Some((point, SliceProgress::More));
@@ -405,6 +416,7 @@ impl Replica {
         step.effects.notes.push(Note::SnapshotMade { group: self.group, index, bytes });
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
         assert!(bytes > 0, "a snapshot has bytes");
+        self.stream.on_made(point, bytes);
         self.snapshots.saving = Some(Saving { point, installs: None, is_written: false });
     }
 
@@ -552,6 +564,9 @@ impl Replica {
             step.effects.drops.push((self.group, replaced.0));
         }
         self.raft.snapshot_made(point.0, point.1);
+        if core::mem::take(&mut self.stream.is_awaited) && self.raft.is_leader() {
+            self.offer_file(step);
+        }
         self.install();
     }
 
@@ -577,8 +592,10 @@ impl Replica {
             let ((index, term), total) = (outgoing.point, outgoing.total);
             return self.raft.on_snapshot_ready(step.now, index, term, total);
         }
-        match &self.snapshots.making {
-            Some(making) => self.snapshots.wanted = making.goal != Goal::Followers,
+        match self.snapshots.making.as_ref().map(|making| making.goal) {
+            Some(Goal::Followers) => self.snapshots.wanted = false,
+            _ if self.offer_file(step) => {}
+            Some(_) => self.snapshots.wanted = true,
             None => self.snapshots.make(Goal::Followers),
         }
     }

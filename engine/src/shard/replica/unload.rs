@@ -14,6 +14,7 @@
 
 use super::Replica;
 use super::state::{Restoring, State};
+use crate::effects::SnapshotRead;
 use crate::ids::{Index, Term};
 use crate::machine::{Machine, Phase, Restored, Slice};
 use crate::raft::{Configuration, Message};
@@ -22,10 +23,6 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::peer::Snapshot;
-
-/// A state is unloaded if it has at least this many bytes, or at least `1 / MEMORY_PART` of the node's memory.
-const LARGE_BYTES: u64 = 16 << 20;
-const MEMORY_PART: u64 = 32;
 
 /// The progress of reading the replica's own snapshot.
 pub(super) struct Reload {
@@ -73,11 +70,10 @@ impl Replica {
             || self.is_forming()
             || self.has_backup()
             || machine.phase() != Phase::Serving;
-        let large = LARGE_BYTES.min(step.shared.rooms.own.host.memory / MEMORY_PART);
         if !is_outdated
             || is_in_use
             || self.raft.receiving().is_some()
-            || machine.footprint().state() <= large
+            || !step.shared.rooms.own.is_large(machine.footprint().state())
         {
             return false;
         }
@@ -97,7 +93,7 @@ impl Replica {
             let restoring = self.state.restore_begin(&self.machine);
             self.reload =
                 Some(Box::new(Reload { restoring, pieces: VecDeque::new(), has_begun: false }));
-            step.effects.loads.push((self.group, self.applied));
+            step.effects.reads.push(SnapshotRead::Whole(self.group, self.applied));
         }
     }
 

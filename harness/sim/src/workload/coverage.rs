@@ -181,7 +181,7 @@ const GATEWAYS: &[(&str, &[&str])] = &[
 const TIGHT: &[(&str, &[&str])] = &[
     ("tight", &["a shortage of disk", "a shortage of memory", "locks that stop growing"]),
     ("tight", &["a loan across a split", "a loan across a change of leader", "a paused split"]),
-    ("tight", &["an unloaded state", "a reloaded state"]),
+    ("tight", &["an unloaded state", "a reloaded state", "a snapshot sent from its file"]),
 ];
 
 /// The coverage table cells of a run with principals. In addition, each kind of request that needs a permission must be

@@ -268,8 +268,8 @@ impl Disk {
         snapshots.map(|it| it.1).chain(self.segments.values()).map(|it| it.len() as u64).sum()
     }
 
-    pub fn snapshot(&self, group: GroupId, index: Index) -> &[u8] {
-        &self.snapshots[&(group, index)]
+    pub fn snapshot(&self, group: GroupId, index: Index) -> Option<&[u8]> {
+        self.snapshots.get(&(group, index)).map(|it| &it[..])
     }
 
     pub fn begin_write(&mut self, write: Write, bytes: &[u8]) {

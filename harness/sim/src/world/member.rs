@@ -1,6 +1,7 @@
 //! An engine on an instantaneous disk, with one client connection, for the small clusters that run in fixed steps.
 
 use super::disk::{Disk, Progress};
+use engine::effects::SnapshotRead;
 use engine::effects::{Effects, PageJob};
 use engine::engine::{Engine, EngineConfig, Input};
 use engine::ids::ConnId;
@@ -20,6 +21,8 @@ pub(super) struct Member {
     pub(super) effects: Effects,
     /// True once a replica has read its snapshot again.
     pub(super) has_reloaded: bool,
+    /// True once a follower was sent a piece of a snapshot file.
+    pub(super) has_streamed: bool,
     /// True if the node is partitioned from all others.
     pub(super) is_cut_off: bool,
     /// The time of the node's next crash.
@@ -35,6 +38,7 @@ impl Member {
             engine: None,
             effects: Effects::default(),
             has_reloaded: false,
+            has_streamed: false,
             is_cut_off: false,
             crash_at: Time::MAX,
             start_at: Time::ZERO,
@@ -103,15 +107,31 @@ impl Member {
                 self.on(now, Input::SnapshotSaved { group, index });
             }
         }
-        for (group, index) in take(&mut self.effects.loads) {
-            for piece in self.disk.snapshot(group, index).to_vec().chunks(16 << 10).chain([&[][..]])
-            {
-                self.on(now, Input::SnapshotRead { group, piece });
-            }
-            self.has_reloaded = true;
-        }
+        take(&mut self.effects.reads).into_iter().for_each(|read| self.read_snapshot(now, read));
         jobs.into_iter().for_each(|job| self.do_page_job(now, job));
         is_busy
+    }
+
+    fn read_snapshot(&mut self, now: Time, read: SnapshotRead) {
+        match read {
+            SnapshotRead::Whole(group, index) => {
+                let file = self.disk.snapshot(group, index).expect("the snapshot exists").to_vec();
+                file.chunks(16 << 10)
+                    .chain([&[][..]])
+                    .for_each(|piece| self.on(now, Input::SnapshotRead { group, piece }));
+                self.has_reloaded = true;
+            }
+            SnapshotRead::Piece(read) => {
+                // Every fifth file is unreadable.
+                let file = self
+                    .disk
+                    .snapshot(read.group, read.piece.index)
+                    .filter(|_| !read.piece.index.0.is_multiple_of(5));
+                let bytes = file.map(|it| it[read.piece.range()].to_vec());
+                self.has_streamed |= bytes.is_some();
+                self.on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() });
+            }
+        }
     }
 
     fn do_page_job(&mut self, now: Time, job: PageJob) {

@@ -223,8 +223,8 @@ impl Hosted {
         for (group, index) in self.effects.drops.drain(..) {
             control.send(ToControl::DropSnapshot { engine, group, index });
         }
-        for (group, index) in self.effects.loads.drain(..) {
-            control.send(ToControl::ReadSnapshot { engine, group, index });
+        for read in self.effects.reads.drain(..) {
+            control.send(ToControl::ReadSnapshot { engine, read });
         }
         for job in self.effects.pages.drain(..) {
             control.send(ToControl::Page { engine, job });

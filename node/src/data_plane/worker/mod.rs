@@ -252,6 +252,9 @@ impl Worker {
                 ToCore::SnapshotRead { engine, group, piece } => {
                     self.hosted(engine).on(now, Input::SnapshotRead { group, piece: &piece })
                 }
+                ToCore::PieceRead { engine, read, bytes } => self
+                    .hosted(engine)
+                    .on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() }),
                 ToCore::PageSaved { engine, group, page } => {
                     self.hosted(engine).on(now, Input::PageSaved { group, page })
                 }

@@ -233,8 +233,7 @@ impl Replica {
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
-        let report =
-            feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step.now));
+        let report = feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step));
         let Some(feeder) = &mut self.feeder else { return };
         if core::mem::replace(&mut feeder.report, report) == report && step.now < feeder.report_at {
             return;
@@ -255,7 +254,7 @@ impl Replica {
         }
     }
 
-    fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, now: Time) -> SplitReady {
+    fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> SplitReady {
         assert!(self.cut_of(feeder.range).is_none(), "reports end with the cut");
         assert!(ask.child == feeder.child().0, "a report is about the child that is fed");
         let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
@@ -264,8 +263,9 @@ impl Replica {
         // `pressure` tells the leader how much to throttle writes. It rises with the size of the log that is retained
         // for the child, and with each second for which the child fails to catch up.
         let late =
-            feeder.follows_since.filter(|_| ask.durable > 0).map(|at| now.since(at).as_secs());
-        let pressure = (self.pinned_bytes(feeder) / FEED_PRESSURE_BYTES).max(late.unwrap_or(0));
+            feeder.follows_since.filter(|_| ask.durable > 0).map(|at| step.now.since(at).as_secs());
+        let unit = FEED_PRESSURE_BYTES.min(step.shared.rooms.own.host.memory.div_ceil(128));
+        let pressure = (self.pinned_bytes(feeder) / unit).max(late.unwrap_or(0));
         SplitReady {
             replica: self.raft.incarnation().0,
             incarnation: ask.incarnation,

@@ -43,6 +43,10 @@ impl Checks {
                 node.running().flat_map(|it| it.shards()).any(Shard::is_unloaded),
             );
             self.count("a reloaded state", node.engines.iter().any(|it| it.has_reloaded));
+            self.count(
+                "a snapshot sent from its file",
+                node.engines.iter().any(|it| it.has_streamed),
+            );
             self.count("a paused split", node.running().any(|it| it.nodes().is_split_paused()));
         }
         let mut raised = Vec::new();

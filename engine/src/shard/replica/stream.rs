@@ -1,0 +1,85 @@
+//! Sends a follower the leader's snapshot file, so that the leader needs no copy of a large state in memory.
+//!
+//! Each piece that Raft sends is read from the disk first, which to Raft is a delay in the network. If the file has been
+//! replaced or cannot be read, the offer is withdrawn, and Raft asks for another snapshot.
+
+use super::Replica;
+use super::snapshots::Point;
+use super::state::State;
+use crate::effects::PieceRead;
+use crate::raft::Body;
+use crate::shard::step::Step;
+
+/// A file that was sent this many times over is not used again: followers may be rejecting its checksum.
+const SENDS_MAX: u64 = 8;
+
+#[derive(Default)]
+pub(super) struct Stream {
+    /// True from a follower's need of a file until one is offered.
+    pub is_awaited: bool,
+    /// The last snapshot that this replica wrote, and its size in bytes.
+    file: Option<(Point, u64)>,
+    sent_bytes: u64,
+}
+
+impl Stream {
+    pub fn on_made(&mut self, point: Point, bytes: u64) {
+        (self.file, self.sent_bytes) = (Some((point, bytes)), 0);
+    }
+}
+
+impl Replica {
+    /// Offers the snapshot file to followers, or asks the engine for a new file. Returns false if a snapshot in memory is to
+    /// be used instead.
+    pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> bool {
+        let (State::Data(machine), room) = (&self.state, &step.shared.rooms.own) else {
+            return false;
+        };
+        self.stream.is_awaited = false;
+        if !room.is_large(machine.footprint().state())
+            && room.host.memory_free > 2 * room.used.state()
+        {
+            return false;
+        }
+        let durable = self.snapshots.durable();
+        let is_usable = durable.next() >= self.raft.log().first_index();
+        if let Some(((index, term), bytes)) =
+            self.stream.file.filter(|(point, _)| point.0 == durable && is_usable)
+        {
+            self.raft.withdraw_offer();
+            self.snapshots.retain_only(None, None);
+            self.raft.on_snapshot_ready(step.now, index, term, bytes);
+            return true;
+        }
+        self.stream.is_awaited = self.applied > durable;
+        step.shared.is_snapshot_awaited |= self.stream.is_awaited;
+        self.stream.is_awaited
+    }
+
+    /// True if a follower waits for this replica to write a snapshot.
+    pub fn is_snapshot_awaited(&self) -> bool {
+        self.stream.is_awaited && self.raft.is_leader()
+    }
+
+    /// Sends a piece that was read from the snapshot file.
+    pub fn on_piece_read(&mut self, step: &mut Step<'_>, read: &PieceRead, bytes: Option<&[u8]>) {
+        let PieceRead { group, to, piece } = *read;
+        if self.raft.offered() != Some(piece.index) || self.snapshots.is_in_memory() {
+            return;
+        }
+        self.stream.sent_bytes += piece.length as u64;
+        match bytes.filter(|_| self.stream.sent_bytes <= SENDS_MAX * piece.total) {
+            Some(bytes) => super::codec::encode(
+                group,
+                &Body::Snapshot(piece),
+                self.raft.log(),
+                bytes,
+                step.effects.peers.to(to.0),
+            ),
+            None => {
+                self.stream.file.take_if(|(point, _)| point.0 == piece.index);
+                self.raft.withdraw_offer();
+            }
+        }
+    }
+}
