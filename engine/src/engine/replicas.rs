@@ -14,7 +14,7 @@ use super::Engine;
 use super::open;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
-use crate::limits::LOG_KEPT_BYTES_MAX;
+use crate::limits::{LOG_KEPT_BYTES_MAX, LOG_PINNED_BYTES_MIN};
 use crate::shard::Step;
 use crate::time::Time;
 use crate::wal::Record;
@@ -93,15 +93,25 @@ impl Engine {
             self.config.queue_budget.among(self.config.engines as usize).among(shards);
     }
 
-    /// Divides the engine's memory for logs equally among the shards that keep entries for a lagging follower.
+    /// Divides the engine's memory for logs equally among the leaders that keep many entries for a lagging follower. Any
+    /// other leader gets the share that it would have as one of them.
     #[cold]
     pub(super) fn divide_log_budget(&mut self) {
-        let is_long = |at: &usize| {
-            self.shards[*at].raft().log().bytes_after(Index::ZERO) > 2 * LOG_KEPT_BYTES_MAX as u64
+        let held = |at: usize| self.shards[at].raft().log().bytes_after(Index::ZERO);
+        let is_busy = |at: &usize| {
+            self.shards[*at].raft().is_leader() && held(*at) > LOG_KEPT_BYTES_MAX as u64
         };
-        let long = Vec::from_iter((0..self.shards.len()).filter(is_long));
-        for at in &long {
-            self.shards.touch(*at).replica.set_log_limit(self.config.log_bytes / long.len() as u64);
+        let busy = Vec::from_iter(
+            (0..self.shards.len())
+                .filter(is_busy)
+                .map(|at| (at, held(at) > LOG_PINNED_BYTES_MIN as u64)),
+        );
+        let long = busy.iter().filter(|(_, is_long)| *is_long).count() as u64;
+        for (at, is_long) in busy {
+            self.shards
+                .touch(at)
+                .replica
+                .set_log_limit(self.config.log_bytes / (long + u64::from(!is_long)));
         }
     }
 

@@ -6,12 +6,17 @@ use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
 use crate::ids::{Incarnation, Index, NodeId, Term};
-use crate::limits::LOG_FORKED_BYTES_MAX;
+use crate::limits::{LOG_FORKED_BYTES_MAX, LOG_PINNED_BYTES_MAX};
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
 
 /// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
 const LOG_SLACK_DIVISOR: usize = 16;
+
+/// The time for which a long log is kept for a follower that does not answer.
+const LONG_LOG_SILENCE_MAX: core::time::Duration = core::time::Duration::from_secs(30);
+/// The time in which writes at [`Raft::catch_up_rate`] fill a long log.
+const CATCH_UP_SECONDS: u64 = 40;
 
 impl Raft {
     /// Appends an entry to the in-memory log, to be sent by the next [`Raft::flush`]. `time` is a reading of the group's replicated clock.
@@ -264,15 +269,46 @@ impl Raft {
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can catch up.
     fn pinned_from(&self) -> Index {
+        let silence_max =
+            if self.keeps_long_log() { LONG_LOG_SILENCE_MAX } else { self.election_timeout_max };
+        self.needed_after(|f| f.is_heard(self.now, silence_max))
+    }
+
+    /// The index after which the chosen followers need the log. Those that it can no longer help do not count.
+    fn needed_after(&self, is_chosen: impl Fn(&Progress) -> bool) -> Index {
         let Role::Leader(leader) = &self.role else { return self.applied };
-        let timeout = self.election_timeout_max;
+        let is_kept = |index: &Index| index.next() >= self.log.first_index();
         let needs = |f: &Progress| match f.state {
-            _ if !f.is_heard(self.now, timeout) => None,
-            ProgressState::Replicate | ProgressState::Probe(_) => Some(f.matched),
-            ProgressState::Snapshot(Sending::Pieces { index, .. }) => Some(index),
-            ProgressState::Snapshot(Sending::Wanted) => leader.making,
+            ProgressState::Replicate | ProgressState::Probe(_) => Some(f.matched)
+                .filter(|it| is_kept(it) || f.is_heard(self.now, self.election_timeout_max)),
+            ProgressState::Snapshot(Sending::Pieces { index, .. }) if is_kept(&index) => {
+                Some(index)
+            }
+            ProgressState::Snapshot(_) => leader.making,
         };
-        leader.followers.iter().filter_map(needs).min().unwrap_or(self.applied)
+        leader
+            .followers
+            .iter()
+            .filter(|f| is_chosen(f))
+            .filter_map(needs)
+            .min()
+            .unwrap_or(self.applied)
+    }
+
+    /// True if the state is so large that a snapshot costs more than the usual limit on the log.
+    fn keeps_long_log(&self) -> bool {
+        self.limits.log_pinned > LOG_PINNED_BYTES_MAX
+    }
+
+    /// The bytes per second to which large writes should be limited, if a responsive follower lags by a quarter of a long
+    /// log. The majority would otherwise outrun it, and then outrun each snapshot too. Only nodes that `counts` accepts
+    /// slow the leader.
+    pub fn catch_up_rate(&self, counts: impl Fn(NodeId) -> bool) -> Option<u64> {
+        let limit = self.keeps_long_log().then_some(self.limits.log_pinned as u64)?;
+        let needed = self.needed_after(|f| {
+            counts(f.node) && f.is_heard(self.now, 4 * self.election_timeout_max)
+        });
+        (self.log.bytes_after(needed) > limit / 4).then_some(limit / CATCH_UP_SECONDS)
     }
 
     /// Starts a leadership transfer. Once `to` has the whole log, it is sent `TimeoutNow`. Proposals are refused until this leader steps
