@@ -219,6 +219,8 @@ MESSAGES = {
     "ClusterConfigure": (0x58, "changes:bytes"),
     "ClusterSplit": (0x59, "shards:u32"),
     "ZoneNodes": (0x5A, "zone:bytes"),
+    "ClusterPreview": (0x5B, "shards:u32 joining:u32 removed:bytes changes:bytes"),
+    "SplitPause": (0x5C, "pauses:u32"),
     "Welcome": (
         0x81,
         "cluster:id node:u32 engine:u32 engines:u32 shards:u32 epoch:u64 credit_frames:u32 credit_bytes:u32 version:u8",
@@ -255,6 +257,7 @@ MESSAGES = {
     ),
     "AuthPolicy": (0xD4, "policy:bytes"),
     "ClusterState": (0xD7, "state:bytes"),
+    "ClusterCost": (0xDB, "cost:bytes"),
     "ZoneMembers": (0xDA, "nodes:bytes"),
     "AuthIdentity": (0xD6, "principal:u32 expires_unix_ms:u64 name:bytes policy:bytes"),
     "TopologyPush": (0x86, "cursor:u64 epoch:u64 shards:u32 whole:u8 nodes:bytes placement:bytes"),

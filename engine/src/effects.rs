@@ -171,6 +171,13 @@ pub enum Note {
         /// The disk space to free, in bytes.
         disk_lacking: u64,
     },
+    /// The copy of a shard that splits waits for free memory.
+    SplitWaits {
+        /// The shard's group.
+        group: GroupId,
+        /// The missing memory, in bytes.
+        lacking: u64,
+    },
     /// This node's view of a group's leader changed.
     Leader {
         /// The Raft group whose leader changed.

@@ -109,7 +109,7 @@ impl Drop for SmallDisk {
 /// nodes keep serving, and that the node rejoins once it has space.
 fn fill(file: NoRoomFor) {
     let (test, mebibytes, segments_max, says) = match file {
-        NoRoomFor::Segment => ("full-segment", 3 * 20 + 8, "12", ".seg: "),
+        NoRoomFor::Segment => ("full-segment", 20 + 8, "12", ".seg: "),
         NoRoomFor::Snapshot => ("full-snapshot", 4 * 20 + 8, "4", "the snapshot of shard 0 in "),
     };
     let mut config = three_nodes(test);
@@ -137,7 +137,7 @@ fn fill(file: NoRoomFor) {
     }
     let mut puts = 0;
     let (status, tail) = loop {
-        put(puts);
+        put(if file == NoRoomFor::Segment { 0 } else { puts });
         puts += 1;
         assert!(puts < 3_000, "the small disk was never full");
         if let Some(end) = ended(&mut cluster) {
@@ -159,7 +159,7 @@ fn fill(file: NoRoomFor) {
     // The other two nodes keep serving writes.
     let last = puts + 100;
     let versions: Vec<u64> = (puts..last).map(put).collect();
-    disk.grow(4 * mebibytes);
+    disk.grow(352);
     let took = cluster.restart(SMALL, &[]).expect("with room the node starts again");
     println!("ready again after {took:?}");
     // With node 1 stopped, every read and write needs the node whose disk was full.

@@ -153,7 +153,8 @@ fn a_follower_frees_its_outdated_state_before_it_catches_up() {
     let follower = cluster.leader_of(0).unwrap() % 3 + 1;
     cluster.kill(follower).unwrap();
     // More than a leader keeps of its log.
-    write(VALUES / 2);
+    write(VALUES);
+    write(VALUES / 4);
     cluster.spawn(follower, &[]).unwrap();
     let peak =
         peak_mib(cluster.pid(follower).unwrap(), || _ = cluster.wait_ready(follower).unwrap());

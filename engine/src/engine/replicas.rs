@@ -94,18 +94,14 @@ impl Engine {
     }
 
     /// Divides the engine's memory for logs equally among the leaders that keep many entries for a lagging follower. Any
-    /// other leader gets the share that it would have as one of them.
+    /// other replica gets the share that it would have as one of them.
     #[cold]
     pub(super) fn divide_log_budget(&mut self) {
         let held = |at: usize| self.shards[at].raft().log().bytes_after(Index::ZERO);
-        let is_busy = |at: &usize| {
-            self.shards[*at].raft().is_leader() && held(*at) > LOG_KEPT_BYTES_MAX as u64
-        };
-        let busy = Vec::from_iter(
-            (0..self.shards.len())
-                .filter(is_busy)
-                .map(|at| (at, held(at) > LOG_PINNED_BYTES_MIN as u64)),
-        );
+        let is_busy = |at: &usize| held(*at) > LOG_KEPT_BYTES_MAX as u64 / 2;
+        let busy = Vec::from_iter((0..self.shards.len()).filter(is_busy).map(|at| {
+            (at, self.shards[at].raft().is_leader() && held(at) > LOG_PINNED_BYTES_MIN as u64)
+        }));
         let long = busy.iter().filter(|(_, is_long)| *is_long).count() as u64;
         for (at, is_long) in busy {
             self.shards

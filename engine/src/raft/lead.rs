@@ -269,9 +269,10 @@ impl Raft {
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can catch up.
     fn pinned_from(&self) -> Index {
-        let silence_max =
-            if self.keeps_long_log() { LONG_LOG_SILENCE_MAX } else { self.election_timeout_max };
-        self.needed_after(|f| f.is_heard(self.now, silence_max))
+        self.needed_after(|f| match self.keeps_long_log() {
+            true => f.heard_at.is_none() || f.is_heard(self.now, LONG_LOG_SILENCE_MAX),
+            false => f.is_heard(self.now, self.election_timeout_max),
+        })
     }
 
     /// The index after which the chosen followers need the log. Those that it can no longer help do not count.
@@ -279,6 +280,8 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return self.applied };
         let is_kept = |index: &Index| index.next() >= self.log.first_index();
         let needs = |f: &Progress| match f.state {
+            // A new leader does not know yet how far back a follower is.
+            ProgressState::Probe(_) if is_kept(&f.next.prev()) => Some(f.matched),
             ProgressState::Replicate | ProgressState::Probe(_) => Some(f.matched)
                 .filter(|it| is_kept(it) || f.is_heard(self.now, self.election_timeout_max)),
             ProgressState::Snapshot(Sending::Pieces { index, .. }) if is_kept(&index) => {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
-//!                          g7-120034.snap.new  a snapshot that is being written; removed at the next start
+//!                          g7-120034.snap.new  a snapshot that is being written or deleted; removed at the next start
 //!
 //!  at  size  field
 //!   0     8  magic      "TCTSNAP1"
@@ -343,8 +343,7 @@ impl Writing {
     /// # Errors
     /// Any error from the operating system.
     pub fn abandon(self) -> io::Result<()> {
-        fs::remove_file(&self.new)?;
-        free_in_steps(self.file.file)
+        remove_in_steps(&self.new)
     }
 
     fn header(&self) -> [u8; HEADER_BYTES] {
@@ -420,24 +419,31 @@ impl File {
 /// Any error from the operating system.
 pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
     let path = path(engine_dir, group, index);
-    let file = fs::File::options().write(true).open(&path);
-    match fs::remove_file(&path) {
+    let partial = path.with_extension("snap.new");
+    match fs::rename(&path, &partial) {
+        Ok(()) => remove_in_steps(&partial),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| file.map_or(Ok(()), free_in_steps)),
+        // A rename can need space.
+        Err(_) => fs::remove_file(path),
     }
 }
 
-fn free_in_steps(file: fs::File) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    // Shrink the file in steps only if the caller has removed its last name. If a hard link remains, for example in a
-    // copy of the data directory, truncating would destroy that copy too. `length` is then 0, which skips the loop.
-    let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
-    while length > FREE_STEP_BYTES {
-        length -= FREE_STEP_BYTES;
-        file.set_len(length)?;
-        std::thread::sleep(FREE_PAUSE);
+/// The file keeps its name until it is empty, so that its space still counts as the node's own.
+fn remove_in_steps(path: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(path)?;
+    // Truncating would also destroy a hard link, for example in a copy of the data directory.
+    if metadata.nlink() == 1
+        && let Ok(file) = fs::File::options().write(true).open(path)
+    {
+        let mut length = metadata.len();
+        while length > FREE_STEP_BYTES {
+            length -= FREE_STEP_BYTES;
+            file.set_len(length)?;
+            std::thread::sleep(FREE_PAUSE);
+        }
+        file.set_len(0)?;
     }
-    Ok(())
+    fs::remove_file(path)
 }
 
 fn no_direct_io(e: &io::Error) -> bool {

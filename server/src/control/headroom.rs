@@ -53,3 +53,8 @@ pub(super) fn log_shortage(shortage: Shortage, disk_lacking: u64) {
         None => tracing::info!("the node has enough memory and disk space again"),
     }
 }
+
+pub(super) fn log_split_waits(group: engine::ids::GroupId, lacking: u64) {
+    let mib = lacking.div_ceil(1 << 20);
+    tracing::warn!(%group, shard = %group.label(), "the split waits for {mib} MiB more of free memory. If this persists, delete data or raise --memory");
+}

@@ -242,7 +242,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 }
                 ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
                 ToControl::Page { engine, job } => pagers.send(engine, job),
-                ToControl::Note { engine, note } => state.on_note(engine, note, &mut leaders),
+                ToControl::Note { engine, note } => {
+                    state.count_note(&note);
+                    state.log_note(engine, note, &mut leaders);
+                }
                 ToControl::Audit { event, .. } => site.guard.audit.record(&event),
                 ToControl::Nodes { nodes } => {
                     if state.adopt_members(&nodes) {
@@ -535,8 +538,7 @@ impl State {
     }
 
     /// Counts and logs an event that an engine has reported.
-    fn on_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
-        self.count_note(&note);
+    fn log_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
         match note {
             Note::Leader { group, term, leader } => {
                 leaders.entry(leader).or_default().push((group, term));
@@ -602,6 +604,7 @@ impl State {
                 warn!(%group, shard = %group.label(), partitions, "{HALTED}")
             }
             Note::Shortage { shortage, disk_lacking } => log_shortage(shortage, disk_lacking),
+            Note::SplitWaits { group, lacking } => headroom::log_split_waits(group, lacking),
             Note::WalFull { segments } => warn!(segments, engine, "{WAL_FULL}"),
         }
     }

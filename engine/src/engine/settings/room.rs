@@ -57,6 +57,11 @@ impl Engine {
         if host.resident > host.memory / 2 {
             self.shared.wal.shrink_buffers();
         }
+        for at in 0..self.shards.len() {
+            if self.shards[at].replica.needs_compaction() {
+                self.shards.touch(at).replica.is_compacting = true;
+            }
+        }
         self.fit_wal(effects);
     }
 

@@ -34,6 +34,19 @@ impl Cache {
         }
     }
 
+    /// Starts to free the memory that the dropped entries have left between the others.
+    pub(in crate::machine) fn begin_compaction(&mut self) {
+        self.entries.rows_mut().begin_compaction();
+    }
+
+    pub(in crate::machine) fn is_compacting(&self) -> bool {
+        self.entries.rows().is_compacting()
+    }
+
+    pub(in crate::machine) fn compact(&mut self, bytes: u64) -> bool {
+        self.entries.rows_mut().compact(bytes)
+    }
+
     /// Drops an entry.
     pub(in crate::machine) fn drop_entry(&mut self, registry: &mut SessionRegistry, key: &[u8]) {
         let probe = self.entries.probe(key);

@@ -300,6 +300,10 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         &mut self.rows
     }
 
+    pub(in crate::machine) fn rows(&self) -> &S {
+        &self.rows
+    }
+
     /// Every row with its slot, in the order of the slots.
     pub(in crate::machine) fn iter(&self) -> impl Iterator<Item = (u32, &R)> {
         (0..self.slots()).filter_map(|slot| Some((slot, self.get(slot)?)))

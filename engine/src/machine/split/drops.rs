@@ -178,6 +178,16 @@ impl Machine {
         self.registry.remove_unused_leases();
     }
 
+    /// True until the memory of the dropped cache entries has been freed by [`Machine::compact`].
+    pub fn is_compacting(&self) -> bool {
+        self.cache.is_compacting()
+    }
+
+    /// Moves about `bytes` of cache entries closer together. Returns true if more remain.
+    pub fn compact(&mut self, bytes: usize) -> bool {
+        self.cache.compact(bytes as u64)
+    }
+
     /// Drops all rows that belong to other shards in one step, for a restore.
     pub(super) fn drop_all_foreign(&mut self) {
         assert!(self.registry.range().is_some(), "the range to keep is set first");

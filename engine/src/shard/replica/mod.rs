@@ -73,6 +73,8 @@ pub struct Replica {
     unloaded: Footprint,
     reload: Option<Box<unload::Reload>>,
     stream: stream::Stream,
+    /// True while background work frees the memory of the entries that a split has dropped.
+    pub(crate) is_compacting: bool,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
     /// In the parent of a split: the progress of copying this replica to the child's replica on this node.
@@ -126,6 +128,7 @@ impl Replica {
             unloaded: Footprint::default(),
             reload: None,
             stream: stream::Stream::default(),
+            is_compacting: false,
             backup: None,
             feeder: None,
             forming: None,
@@ -145,6 +148,11 @@ impl Replica {
     /// The nodes on which the placement wants a voting replica.
     pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
         self.moves.wanted().iter().copied()
+    }
+
+    /// True if a split has ended, and has left memory to free.
+    pub fn needs_compaction(&self) -> bool {
+        matches!(&self.state, State::Data(machine) if machine.is_compacting())
     }
 
     /// The replica's use of memory and disk space.

@@ -303,6 +303,7 @@ impl Replica {
     pub fn has_work(&self) -> bool {
         self.snapshots.has_work()
             || self.can_reload()
+            || self.is_compacting
             || self.is_seed_due()
             || self.is_backup_due()
             || self.checks.is_running()
@@ -328,6 +329,10 @@ impl Replica {
             self.continue_restoring(step, slice);
         } else if self.can_reload() {
             self.continue_reload(step, slice);
+        } else if self.is_compacting
+            && let State::Data(machine) = &mut self.state
+        {
+            self.is_compacting = machine.compact(slice.bytes);
         } else {
             self.snapshots.free(slice);
         }

@@ -19,6 +19,8 @@
 //! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has grown by another
 //!   eighth of the budget.
 //!
+//! A split removes every second entry, so it ends with a sweep in the background.
+//!
 //! None of this is replicated. A steady mix of sizes causes no sweep.
 
 use super::cost::allocated;
@@ -124,6 +126,24 @@ impl Blocks {
         }
     }
 
+    /// Starts a sweep of all size classes, which [`Blocks::compact`] advances.
+    pub(in crate::machine::cache) fn begin_compaction(&mut self) {
+        let sweep = Some(Sweep { classes: u128::MAX, slot: 0, credit: 0 });
+        self.idle = Idle { by_class: [0; CLASSES], bytes: 0, sweep, ..self.idle };
+    }
+
+    /// Advances the sweep in progress by about `bytes`. Returns true if it is unfinished.
+    pub(in crate::machine::cache) fn compact(&mut self, bytes: u64) -> bool {
+        if self.idle.sweep.is_some() {
+            self.sweep(bytes.min(u32::MAX.into()).div_ceil(IDLE_PART));
+        }
+        self.idle.sweep.is_some()
+    }
+
+    pub(in crate::machine::cache) fn is_compacting(&self) -> bool {
+        self.idle.sweep.is_some_and(|it| it.classes == u128::MAX)
+    }
+
     #[cold]
     fn sweep(&mut self, grown: u64) {
         let mut sweep = self.idle.sweep.take().unwrap_or_else(|| self.idle.begin_sweep());
@@ -213,6 +233,19 @@ mod tests {
             blocks.remove(slot);
         }
         assert_eq!(block_bytes(&blocks), 0);
+    }
+
+    #[test]
+    fn compaction_frees_the_blocks_of_a_dropped_half_without_any_growth() {
+        let mut blocks = Blocks::new(BUDGET);
+        let (slots, whole) = (fill(&mut blocks, 140), block_bytes(&blocks));
+        slots.iter().step_by(2).for_each(|slot| blocks.remove(*slot));
+        blocks.begin_compaction();
+        while blocks.compact(4_096) {}
+        assert!(block_bytes(&blocks) < whole * 55 / 100);
+        assert!(
+            slots.iter().skip(1).step_by(2).all(|slot| blocks[*slot].value() == [*slot as u8; 140])
+        );
     }
 
     #[test]

@@ -137,7 +137,8 @@ fn writes_do_not_wait_for_all_of_a_lowered_budget_to_be_evicted() {
     let mut kit = kit_for(1_000, Level::NEWEST);
     write_all(&mut kit, &keys("k", 900));
     set(&mut kit, "n", 800, OnFull::Evict);
-    assert!(!kit.machine.needs_eviction(), "an unused reservation evicts nothing");
+    lead(&mut kit);
+    assert_eq!(left(&kit, &keys("k", 900)), 900, "an unused reservation evicts nothing");
     write_all(&mut kit, &keys("n/", 700));
     set(&mut kit, "n", 800, OnFull::Evict);
     assert!(kit.machine.needs_eviction() && !kit.machine.is_overfull());

@@ -2,6 +2,7 @@
 //! replica on the same node.
 
 use super::{ACCEPTS_ALL, ACCEPTS_NOTHING, ASK_EVERY};
+use crate::effects::Note;
 use crate::ids::{GroupId, Index, Term};
 use crate::limits::{FEED_PRESSURE_BYTES, FEED_READY_BYTES_MAX};
 use crate::machine::{BodyPage, Cut, Phase};
@@ -39,6 +40,8 @@ pub(in crate::shard) struct Feeder {
     /// answer. The three numbers are the fields of `FeedAsk` with those names.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
+    /// True while the seed waits for free memory.
+    lacks_memory: bool,
     /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
     /// The last report of split readiness that was sent to the leader.
@@ -119,6 +122,7 @@ impl Replica {
                 wanted_at: now,
                 answered: None,
                 seed: Seed::None,
+                lacks_memory: false,
                 follows_since: None,
                 report: None,
                 report_at: now,
@@ -194,7 +198,8 @@ impl Replica {
                 if continues(seed.point().0) && seed.piece_at(next_offset(seed, ask)).is_some() => {
             }
             Seed::Making(_) if self.snapshots.is_seeding() => {}
-            _ => self.set_seed(Seed::Due),
+            Seed::Due => {}
+            _ => self.request_seed(step, ask),
         }
         let Some(feeder) = &mut self.feeder else { return };
         // Ignore a request for a position that was just answered. If the child still asks for it `ASK_EVERY / 2` after
@@ -225,6 +230,24 @@ impl Replica {
             return;
         }
         feeder.answered = Some((position, step.now));
+    }
+
+    /// Requests a seed once the node has the memory for a copy of the shard. After the cut it must not wait, because the
+    /// shard may be paused.
+    fn request_seed(&mut self, step: &mut Step<'_>, ask: &FeedAsk) {
+        let (room, bytes) = (&step.shared.rooms.own, self.footprint().state());
+        // A snapshot in transit, or the copy of the previous shard, may still double.
+        let needed = bytes + bytes / 4 + if ask.last == 0 { room.used.snapshots } else { 0 };
+        let lacking = needed.saturating_sub(room.host.memory_free);
+        let waits =
+            lacking > 0 && self.feeder.as_ref().is_some_and(|it| self.cut_of(it.range).is_none());
+        self.set_seed(if waits { Seed::None } else { Seed::Due });
+        if let Some(feeder) = &mut self.feeder
+            && !core::mem::replace(&mut feeder.lacks_memory, waits)
+            && waits
+        {
+            step.effects.notes.push(Note::SplitWaits { group: self.group, lacking });
+        }
     }
 
     /// Tells the parent's leader whether this node's replica of the child is ready for the split. If that replica has
