@@ -228,6 +228,11 @@ impl Room {
         resident > memory - BURST_BYTES.clamp(memory / 8, memory / 16 * 3)
     }
 
+    /// True if resident memory has grown well past the critical level.
+    pub fn is_exhausted(&self) -> bool {
+        self.host.resident > self.host.memory - self.host.memory / 16
+    }
+
     /// True if a shard with `bytes` of state should not be in memory twice while a follower catches up.
     pub fn is_large(&self, bytes: u64) -> bool {
         bytes > LARGE_BYTES.min(self.host.memory / 32)

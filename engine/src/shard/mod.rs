@@ -446,7 +446,9 @@ impl Shard {
             None => replica.maintain_pages(step, &[]),
         }
         replica.on_recorded(step, step.shared.wal.synced());
-        replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
+        if replica.snapshots.is_in_transit() {
+            replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
+        }
     }
 
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {

@@ -64,13 +64,13 @@ fn map_small_pages() -> *mut u8 {
     }
 }
 
-/// The size from which a freed block is purged by itself on a small node. mimalloc purges only whole pages of its own,
+/// The size from which a freed block is purged by itself while memory is short. mimalloc purges only whole pages of its own,
 /// and one live block of this size keeps up to 4 MiB resident.
 const LARGE_BLOCK_BYTES: usize = 32 << 10;
-static IS_SMALL_NODE: AtomicBool = AtomicBool::new(false);
+static IS_EAGER: AtomicBool = AtomicBool::new(false);
 
 fn is_purged(size: usize) -> bool {
-    size >= LARGE_BLOCK_BYTES && IS_SMALL_NODE.load(Relaxed)
+    size >= LARGE_BLOCK_BYTES && IS_EAGER.load(Relaxed)
 }
 
 /// Frees one of mimalloc's blocks, after purging the pages that lie wholly within it.
@@ -145,10 +145,15 @@ unsafe impl GlobalAlloc for Allocator {
 
 static PURGER: OnceLock<Thread> = OnceLock::new();
 
-/// Trades speed for memory: purges now, in the background, and stops using huge pages.
-pub fn conserve() {
-    disable_huge_pages();
-    PURGER.get().into_iter().for_each(Thread::unpark);
+/// Trades speed for memory while the process has `resident` of its `budget` bytes. Above half, it purges in the background
+/// and stops using huge pages. Above three quarters, every thread purges the large blocks that it frees.
+pub fn conserve(resident: u64, budget: u64) {
+    let Some(purger) = PURGER.get() else { return };
+    IS_EAGER.store(resident > budget / 4 * 3, Relaxed);
+    if resident > budget / 2 {
+        disable_huge_pages();
+        purger.unpark();
+    }
 }
 
 /// Huge pages make the unused parts of buffers resident, and the kernel fills purged ranges again to form them.
@@ -172,7 +177,7 @@ pub fn start(budget: u64) -> io::Result<()> {
         return Ok(());
     }
     if budget < SMALL_BUDGET_BYTES {
-        IS_SMALL_NODE.store(true, Relaxed);
+        IS_EAGER.store(true, Relaxed);
         disable_huge_pages();
         // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
         unsafe { mi_option_set(PURGE_DELAY, 0) };

@@ -28,9 +28,7 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
         let has_moved = resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
             || disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
         if has_moved || Instant::now() >= due {
-            if resident > memory / 2 {
-                allocator::conserve();
-            }
+            allocator::conserve(resident, memory);
             last = Measurement {
                 memory,
                 resident,

@@ -4,6 +4,7 @@ mod simulation;
 mod cluster;
 mod disk;
 mod stickiness;
+mod lag;
 mod model;
 mod parts;
 mod quiet;

@@ -194,6 +194,12 @@ impl Snapshots {
         }
     }
 
+    /// True if a snapshot for a follower, or from the leader, is in memory.
+    #[inline]
+    pub fn is_in_transit(&self) -> bool {
+        self.outgoing.is_some() || self.incoming.is_some()
+    }
+
     /// True if the snapshot that is offered to followers is in memory, and not in a file.
     pub fn is_in_memory(&self) -> bool {
         self.outgoing.is_some()
@@ -562,6 +568,8 @@ impl Replica {
 
     /// Makes the snapshot at `point` the durable one, now that its WAL record is synced, and releases the previous
     /// snapshot.
+    #[cold]
+    #[inline(never)]
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
         let replaced = core::mem::replace(&mut self.snapshots.durable, point);
         assert!(replaced.0 <= point.0, "a newer snapshot replaces an older one");
@@ -654,6 +662,11 @@ impl Replica {
 
     fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
+        if self.is_forming() && step.shared.rooms.own.is_exhausted() && installing.unread.len() > 1
+        {
+            // Give up the copy of a shard that splits. Its parent starts another once there is memory for it.
+            return self.finish_restoring(step, installing);
+        }
         let restored = installing.restoring.slice(slice);
         // Feed a complete state too: the checksum that follows it may lie in a further piece.
         if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
@@ -686,7 +699,7 @@ impl Replica {
                 step.effects.drops.extend((saved > 0).then_some((group, index)));
                 self.snapshots.discarded.extend(unread);
                 self.snapshots.replaced.extend(unfit);
-                return self.raft.on_snapshot_refused(); // Its version or level is unsupported.
+                return self.raft.on_snapshot_refused(); // It is incomplete or unsupported.
             }
         };
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
