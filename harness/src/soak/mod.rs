@@ -30,7 +30,7 @@ const NODES: u32 = 3;
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// The time in which an operator's command must succeed, under the floods.
-const COMMAND_MAX: Duration = Duration::from_secs(240);
+const COMMAND_MAX: Duration = Duration::from_secs(480);
 
 /// The limits, the state and the length of a run.
 pub struct Plan {

@@ -20,6 +20,13 @@ use engine::machine::Slice;
 use engine::time::Time;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 
+/// The background work that follows an iteration of this length: about a third of it, and a few milliseconds at most. With
+/// a fixed slice, a saturated thread would take minutes for a snapshot, and keep every row that changes meanwhile.
+fn slice_after(iteration: std::time::Duration) -> Slice {
+    let times = (iteration.as_micros() / 300).clamp(1, 16) as usize;
+    Slice { rows: times * Slice::SHORT.rows, bytes: times * Slice::SHORT.bytes }
+}
+
 impl Worker {
     /// Ends each engine's batch of inputs, and performs its effects in the order that `Effects` requires.
     pub(super) fn end_turn(&mut self, now: Time) -> Result<(), Broken> {
@@ -54,6 +61,7 @@ impl Worker {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
         self.halted = false;
+        let mut slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {
                 continue;
@@ -63,7 +71,8 @@ impl Worker {
                 return;
             }
             let began = clock::thread_cpu();
-            hosted.engine.work(now, Slice::SHORT, &mut hosted.effects);
+            let slice = *slice.get_or_insert_with(|| slice_after(clock::now().since(now)));
+            hosted.engine.work(now, slice, &mut hosted.effects);
             let spent = clock::thread_cpu().saturating_sub(began);
             counters.snapshot_us.record_us(spent);
             let us = u64::try_from(spent.as_micros()).unwrap_or(u64::MAX);
