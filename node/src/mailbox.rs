@@ -140,7 +140,7 @@ pub enum ToControl {
     ReadSnapshot {
         /// The engine that owns the snapshot.
         engine: u32,
-        /// What to read.
+        /// The snapshot or piece to read.
         read: engine::effects::SnapshotRead,
     },
     /// Remove a snapshot's file.

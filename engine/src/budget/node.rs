@@ -1,4 +1,4 @@
-//! What a node has left of its memory and disk, and which kinds of state must stop growing.
+//! A node's free memory and disk space, and the kinds of state that must stop growing.
 //!
 //! **Memory.** Replicated state may take half of the budget, or more if the cache and queue settings ask for it. The rest
 //! is for logs, buffers, scripts and copies of a shard. The limit applies to the computed size of the state, which falls as
@@ -137,7 +137,7 @@ impl Add for Footprint {
     }
 }
 
-/// What the host reports about a node, in bytes.
+/// The host's measurement of a node, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Measurement {
     /// The node's memory budget.

@@ -165,7 +165,7 @@ pub enum Input<'a> {
     },
     /// The node's memory and disk were measured.
     Measured {
-        /// What the host reports.
+        /// The host's measurement.
         host: &'a Measurement,
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
         used: &'a Footprint,

@@ -1,4 +1,4 @@
-//! What an engine knows about the memory and disk of its own node and of the others.
+//! An engine's view of every node's memory and disk space.
 
 use crate::budget::node::{Room, Shortage, evicts_at};
 use crate::ids::NodeId;

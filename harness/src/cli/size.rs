@@ -105,10 +105,6 @@ fn compare(scenario: Scenario, turns: &[Vec<ScenarioReport>; 2]) -> Vec<Figure> 
         Figure::at_least("  large of small, %", 100.0 * large / small, 70.0),
         Figure::at_most("  refused, retried or wrong", failed as f64, 0.0),
         Figure::of("  longest pause with the small state, ms", pauses[0]),
-        Figure::at_most(
-            "  longest pause with the large state, ms",
-            pauses[1],
-            50.0_f64.max(pauses[0]),
-        ),
+        Figure::at_most("  longest pause with the large state, ms", pauses[1], 50.0),
     ]
 }

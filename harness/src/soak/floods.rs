@@ -91,7 +91,8 @@ pub(super) fn spawn<'s>(
 
 fn small_puts(turn: &Turn<'_>) -> Result<()> {
     let client = turn.ports.client(DEADLINE)?;
-    let keys = turn.numbers().map(|it| it % turn.stock.keys);
+    // Leave the odd keys alone, because rewriting a key would hide its loss.
+    let keys = turn.numbers().map(|it| (it % turn.stock.keys) & !1);
     let puts = keys.map(|it| client.cache().put(stock::name(it), stock::value(it)).send());
     pipelined(puts).for_each(|it| turn.count(it.is_ok()));
     Ok(())

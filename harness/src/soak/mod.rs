@@ -140,6 +140,10 @@ impl Run<'_> {
     /// Kills a node in each cycle. The first cycles wipe a node and split the shards instead.
     fn operate(&mut self, length: Duration) -> Result<()> {
         for cycle in (0..).take_while(|cycle| floods::CYCLE * *cycle < length) {
+            // Slow commands delay the cycles. Only the wipe and the split may extend the run.
+            if cycle > 2 && self.began.elapsed() >= length {
+                break;
+            }
             // Move through the cycle, so that the kills meet different floods.
             self.watch_until(
                 (floods::CYCLE * cycle + floods::CYCLE * (1 + cycle % 4) / 6).min(length),

@@ -537,7 +537,7 @@ impl State {
         }
     }
 
-    /// Counts and logs an event that an engine has reported.
+    /// Logs an event that an engine has reported.
     fn log_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
         match note {
             Note::Leader { group, term, leader } => {

@@ -19,7 +19,7 @@ const SEGMENTS_WAITING_MAX: usize = 256;
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
-/// What to do with a WAL segment's file.
+/// An operation on a WAL segment's file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentJob {
     Make,

@@ -31,7 +31,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Survey {
     running: Option<Findings>,
-    /// The added nodes that get no replicas because they are too small, each with the reason and when it was found.
+    /// The added nodes that get no replicas because they are too small, each with the time of the check and the reason.
     pub(super) unfit: BTreeMap<NodeId, (Time, String)>,
 }
 

@@ -577,9 +577,11 @@ impl Replica {
             step.effects.drops.push((self.group, replaced.0));
         }
         self.raft.snapshot_made(point.0, point.1);
-        if core::mem::take(&mut self.stream.is_awaited) && self.raft.is_leader() {
+        if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
+        // Only Raft may ask for another file. Without a waiting follower the log is not kept, so each would be too old.
+        self.stream.is_awaited = false;
         self.install();
     }
 

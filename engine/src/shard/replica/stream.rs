@@ -15,7 +15,7 @@ const SENDS_MAX: u64 = 8;
 
 #[derive(Default)]
 pub(super) struct Stream {
-    /// True from a follower's need of a file until one is offered.
+    /// True while a follower waits for the next snapshot file.
     pub is_awaited: bool,
     /// The last snapshot that this replica wrote, and its size in bytes.
     file: Option<(Point, u64)>,

@@ -19,7 +19,7 @@ impl Model {
         self.cache_bytes_max * limit / share * if self.growth.is_splitting { 2 } else { 1 }
     }
 
-    /// What a namespace has reserved or cannot evict, after it has grown by `halves` halves of its size.
+    /// The bytes that a namespace has reserved or cannot evict, after it has grown by `halves` halves of its size.
     fn claim(&self, name: &[u8], halves: usize) -> usize {
         let (taken, reserved, most) =
             (self.taken_of(Some(name)), self.reserved(name), self.budget(Some(name)));

@@ -113,15 +113,16 @@ fn unfinished_and_unreferenced_snapshots_are_removed() {
 }
 
 #[test]
-fn a_large_snapshot_is_freed_in_steps_unless_it_has_another_link() {
+fn a_large_snapshot_is_emptied_before_its_removal_unless_it_has_another_link() {
     let temp = engine_dir();
     let (name, length) = (path(temp.path(), GROUP, Index(1)), 2 * FREE_STEP_BYTES + 1);
-    for (link, left) in [(None, 1), (Some(temp.path().join("copy")), length)] {
+    for (link, left) in [(None, 0), (Some(temp.path().join("copy")), length)] {
         let file = fs::File::create(&name).unwrap();
         file.set_len(length).unwrap();
         link.iter().for_each(|link| fs::hard_link(&name, link).unwrap());
         remove(temp.path(), GROUP, Index(1)).unwrap();
         assert_eq!((name.exists(), file.metadata().unwrap().len()), (false, left));
+        assert!(!name.with_extension("snap.new").exists());
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) struct ResourcesRow {
     memory_bytes: BTreeMap<&'static str, u64>,
     /// The free disk space below which the node accepts no more data.
     disk_reserve_bytes: u64,
-    /// What the node refuses, and the remedy.
+    /// The writes that the node refuses, and the remedy.
     shortage: Option<String>,
 }
 
