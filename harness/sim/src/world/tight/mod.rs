@@ -1,8 +1,8 @@
 //! Runs with little memory and disk space, in which shards must lend their budgets and stop growing.
 //!
-//! Each [worker](worker) fills one name until it is refused, and empties it again, so demand keeps moving between shards.
+//! Each [worker] fills one name until it is refused, and empties it again, so demand keeps moving between shards.
 //! Meanwhile nodes crash or are cut off, budget messages are delayed for seconds, and the shards split. The
-//! [checks](checks) run after every step. Once the faults have ended:
+//! [checks] run after every step. Once the faults have ended:
 //!
 //! 1. Something else fills one node's disk. No data may be added then, and all data must be readable and removable.
 //! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's budget before their
