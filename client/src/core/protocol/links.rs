@@ -78,6 +78,7 @@ pub(in crate::core) enum Purpose {
     Map,
     Layout,
     Zone,
+    RoundTrip,
     Subscription(SubscriptionId),
     PushesRead,
 }
@@ -416,6 +417,7 @@ impl<A: ShardRequest> Core<A> {
                 | Purpose::Map
                 | Purpose::Layout
                 | Purpose::Zone
+                | Purpose::RoundTrip
                 | Purpose::Subscription(_)
                 | Purpose::PushesRead => {}
             }

@@ -11,8 +11,11 @@ use crate::core::{Core, LinkId};
 use crate::limits::REPLICA_FARTHER_MAX;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wire::message::{ZoneMembers, ZoneNodes};
+use wire::message::{Heartbeat, ZoneMembers, ZoneNodes};
 use wire::{Header, WireError};
+
+/// The interval at which a replica that seems distant is measured again, while there are reads for it.
+const MEASURE_EVERY: core::time::Duration = core::time::Duration::from_secs(1);
 
 /// The name of the client's zone, and the ids of the nodes in that zone.
 pub(in crate::core) struct Zone {
@@ -55,7 +58,20 @@ impl<A: ShardRequest> Core<A> {
         let drawn = self.rng.number().checked_rem(eligible.clone().count() as u64)?;
         let key = self.route_at(*eligible.nth(usize::try_from(drawn).ok()?)?, shard)?;
         let link = self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)?;
-        (has_local || !self.is_distant(link, shard)).then_some(link)
+        if has_local || !self.is_distant(link, shard) {
+            return Some(link);
+        }
+        self.measure_again(now, link);
+        None
+    }
+
+    /// Measures the round trip of an idle connection. Otherwise one slow reply would exclude its replica for ever.
+    fn measure_again(&mut self, now: Moment, id: LinkId) {
+        let link = &self.links[id.0];
+        if link.others.is_empty() && now.since(link.heard) >= MEASURE_EVERY {
+            let (header, probe) = (Header::new(Heartbeat::KIND, 0), Heartbeat { session: [0; 16] });
+            self.send_prompt(now, id, header, Purpose::RoundTrip, |out| probe.encode(out));
+        }
     }
 
     /// True if a connection's round-trip time is known to be much longer than the round-trip time to the shard's

@@ -117,7 +117,8 @@ impl<A: ShardRequest> Core<A> {
                 self.on_opened(now, link_id, session, incarnation, shard);
             }
             (Purpose::Beat(_) | Purpose::PushesRead | Purpose::Zone, Some(_))
-            | (Purpose::PushesRead, None) => {}
+            | (Purpose::PushesRead, None)
+            | (Purpose::RoundTrip, _) => {}
             (Purpose::Subscription(id), Some(refusal)) => {
                 self.on_subscription_refused(now, link_id, id, &refusal)
             }

@@ -4,6 +4,7 @@ mod denials;
 mod proxied;
 mod near;
 mod subscriptions;
+mod replicas;
 mod seeds;
 mod splits;
 
