@@ -3,12 +3,14 @@
 //! | module | decides |
 //! |---|---|
 //! | [`node`] | what a node has left, and which kinds of state must stop growing |
+//! | `log` | how many entries leaders keep for lagging followers, and when writes slow down for them |
 //! | `plan` | how much of the cache and queue budgets each shard should have |
 //! | [`ledger`] | in which order the shards' limits change, so that no budget is lent twice |
 //!
-//! Each decision reaches a shard as an entry of its own log, so applying an entry never depends on local resources.
+//! Each limit on state reaches a shard as an entry of its own log, so applying an entry never depends on local resources.
 
 pub mod ledger;
+pub(crate) mod log;
 pub mod node;
 mod plan;
 

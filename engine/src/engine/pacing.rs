@@ -7,7 +7,7 @@
 
 use super::Engine;
 use crate::effects::{Effects, Note, PieceRead};
-use crate::shard::Step;
+use crate::shard::{Shard, Step};
 use crate::time::{Duration, Time};
 use crate::wal::{Pin, Sizing};
 use alloc::vec::Vec;
@@ -121,7 +121,10 @@ impl Engine {
         self.shared.is_snapshot_awaited = false;
         for at in 0..self.shards.len() {
             if self.shards[at].replica.is_snapshot_awaited()
-                && self.may_start_snapshot()
+                && self.has_disk_for(
+                    self.shards[at].replica.footprint().disk,
+                    self.snapshots_running(),
+                )
                 && !self.pacing.is_full
             {
                 self.shards.touch(at).replica.make_snapshot();
@@ -156,12 +159,24 @@ impl Engine {
         room.disk_spare() <= 2 * (room.used.state() + room.used.snapshots)
     }
 
-    /// True if the replica at `at` must not begin to catch up by snapshot, because another is using the disk's reserve.
+    /// True if a snapshot of `bytes` may be written beside `running` others. The disk's reserve covers only one.
+    fn has_disk_for(&self, bytes: u64, running: usize) -> bool {
+        let spare = self.shared.rooms.own.disk_spare() / u64::from(self.config.engines);
+        running == 0 || (running < SNAPSHOTS_MAX && bytes < spare / 2 / running as u64)
+    }
+
+    /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, because others use the disk or memory.
     #[cold]
-    pub(super) fn must_defer_snapshot(&self, at: usize) -> bool {
-        self.is_disk_tight()
-            && self.shards[at].raft().receiving().is_none()
-            && self.snapshots_running() > 0
+    pub(super) fn must_defer_snapshot(&self, at: usize, bytes: u64) -> bool {
+        let receives = |shard: &Shard| shard.raft().receiving().is_some();
+        let count = |is: &dyn Fn(&Shard) -> bool| self.shards.iter().filter(|it| is(it)).count();
+        let (incoming, busy) =
+            (count(&receives) as u64, count(&|it| receives(it) || it.replica.is_snapshotting()));
+        let lacks_disk = self.is_disk_tight() && !self.has_disk_for(bytes, busy);
+        // A decoded state is up to twice as large as its snapshot.
+        let lacks_memory =
+            incoming > 0 && bytes > self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
+        !receives(&self.shards[at]) && (lacks_disk || lacks_memory)
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.

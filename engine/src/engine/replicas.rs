@@ -12,10 +12,11 @@
 
 use super::Engine;
 use super::open;
+use crate::budget::log::LogBudget;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
-use crate::limits::{LOG_KEPT_BYTES_MAX, LOG_PINNED_BYTES_MIN};
-use crate::shard::Step;
+use crate::limits::LOG_KEPT_BYTES_MAX;
+use crate::shard::{Shard, Step};
 use crate::time::Time;
 use crate::wal::Record;
 use alloc::vec::Vec;
@@ -93,21 +94,20 @@ impl Engine {
             self.config.queue_budget.among(self.config.engines as usize).among(shards);
     }
 
-    /// Divides the engine's memory for logs equally among the leaders that keep many entries for a lagging follower. Any
-    /// other replica gets the share that it would have as one of them.
+    /// Divides the engine's memory for logs among its shards, and sets the rate of large writes.
     #[cold]
     pub(super) fn divide_log_budget(&mut self) {
-        let held = |at: usize| self.shards[at].raft().log().bytes_after(Index::ZERO);
-        let is_busy = |at: &usize| held(*at) > LOG_KEPT_BYTES_MAX as u64 / 2;
-        let busy = Vec::from_iter((0..self.shards.len()).filter(is_busy).map(|at| {
-            (at, self.shards[at].raft().is_leader() && held(at) > LOG_PINNED_BYTES_MIN as u64)
-        }));
-        let long = busy.iter().filter(|(_, is_long)| *is_long).count() as u64;
-        for (at, is_long) in busy {
-            self.shards
-                .touch(at)
-                .replica
-                .set_log_limit(self.config.log_bytes / (long + u64::from(!is_long)));
+        let held = |shard: &Shard| shard.raft().log().bytes_after(Index::ZERO);
+        let leaders = || self.shards.iter().filter(|it| it.raft().is_leader());
+        let state = self.shared.rooms.own.used.state() / u64::from(self.config.engines);
+        let budget = LogBudget::new(self.config.log_bytes, state, leaders().map(held));
+        self.shared.throttle.rate = budget.rate(leaders().map(|it| it.replica.lag_bytes()).sum());
+        for at in 0..self.shards.len() {
+            let held = held(&self.shards[at]);
+            if held > LOG_KEPT_BYTES_MAX as u64 / 2 {
+                let tail = budget.tail(self.shards.len());
+                self.shards.touch(at).replica.set_log_limit(budget.limit(held), tail);
+            }
         }
     }
 

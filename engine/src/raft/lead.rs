@@ -6,7 +6,7 @@ use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
 use crate::ids::{Incarnation, Index, NodeId, Term};
-use crate::limits::{LOG_FORKED_BYTES_MAX, LOG_PINNED_BYTES_MAX};
+use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
 
@@ -15,8 +15,12 @@ const LOG_SLACK_DIVISOR: usize = 16;
 
 /// The time for which a long log is kept for a follower that does not answer.
 const LONG_LOG_SILENCE_MAX: core::time::Duration = core::time::Duration::from_secs(30);
-/// The time in which writes at [`Raft::catch_up_rate`] fill a long log.
-const CATCH_UP_SECONDS: u64 = 40;
+/// The most entries in the tail of a long log. A log of small entries thus stays within the CPU's cache.
+const TAIL_ENTRIES_MAX: u64 = 2_048;
+/// The silence after which a connected follower no longer slows writes. An overloaded node can pause for seconds.
+const PAUSE_MAX: core::time::Duration = core::time::Duration::from_secs(5);
+/// The time after which a follower that answers, but stores no entry, no longer slows writes. Its disk may hang.
+const STUCK_AFTER: core::time::Duration = core::time::Duration::from_secs(180);
 
 impl Raft {
     /// Appends an entry to the in-memory log, to be sent by the next [`Raft::flush`]. `time` is a reading of the group's replicated clock.
@@ -258,6 +262,10 @@ impl Raft {
         }
         let emitted = self.durability.emitted();
         let mut upto = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
+        if let Some(tail) = self.limits.log_tail {
+            upto = upto
+                .min(self.log.kept_from(tail).max(Index(index.0.saturating_sub(TAIL_ENTRIES_MAX))));
+        }
         if held <= self.limits.log_pinned as u64 {
             upto = upto.min(self.pinned_from());
         }
@@ -269,7 +277,7 @@ impl Raft {
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can catch up.
     fn pinned_from(&self) -> Index {
-        self.needed_after(|f| match self.keeps_long_log() {
+        self.needed_after(|f| match self.limits.log_tail.is_some() {
             true => f.heard_at.is_none() || f.is_heard(self.now, LONG_LOG_SILENCE_MAX),
             false => f.is_heard(self.now, self.election_timeout_max),
         })
@@ -298,20 +306,14 @@ impl Raft {
             .unwrap_or(self.applied)
     }
 
-    /// True if the state is so large that a snapshot costs more than the usual limit on the log.
-    fn keeps_long_log(&self) -> bool {
-        self.limits.log_pinned > LOG_PINNED_BYTES_MAX
-    }
-
-    /// The bytes per second to which large writes should be limited, if a responsive follower lags by a quarter of a long
-    /// log. The majority would otherwise outrun it, and then outrun each snapshot too. Only nodes that `counts` accepts
-    /// slow the leader.
-    pub fn catch_up_rate(&self, counts: impl Fn(NodeId) -> bool) -> Option<u64> {
-        let limit = self.keeps_long_log().then_some(self.limits.log_pinned as u64)?;
+    /// The bytes of applied entries that are kept for followers that run and make progress, among those that `counts` accepts.
+    pub fn lag_bytes(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
         let needed = self.needed_after(|f| {
-            counts(f.node) && f.is_heard(self.now, 4 * self.election_timeout_max)
+            counts(f.node)
+                && f.is_heard(self.now, PAUSE_MAX)
+                && f.advanced_at.is_some_and(|at| at + STUCK_AFTER >= self.now)
         });
-        (self.log.bytes_after(needed) > limit / 4).then_some(limit / CATCH_UP_SECONDS)
+        self.log.bytes_after(needed).saturating_sub(self.log.bytes_after(self.applied))
     }
 
     /// Starts a leadership transfer. Once `to` has the whole log, it is sent `TimeoutNow`. Proposals are refused until this leader steps

@@ -277,6 +277,7 @@ struct Limits {
     uncommitted_own: usize,
     log_kept: usize,
     log_pinned: usize,
+    log_tail: Option<usize>,
     in_flight: usize,
     append: usize,
     piece: usize,
@@ -292,6 +293,7 @@ const LIMITS: Limits = Limits {
     uncommitted_own: limits::UNCOMMITTED_INTERNAL_BYTES_MAX,
     log_kept: limits::LOG_KEPT_BYTES_MAX,
     log_pinned: limits::LOG_PINNED_BYTES_MAX,
+    log_tail: None,
     in_flight: limits::IN_FLIGHT_BYTES_MAX,
     append: limits::APPEND_BYTES_MAX,
     piece: limits::SNAPSHOT_PIECE_BYTES_MAX,
@@ -385,12 +387,17 @@ impl Raft {
 
     /// Replaces [`RaftConfig::append_bytes_max`] and [`RaftConfig::uncommitted_bytes_max`].
     pub fn set_limits(&mut self, append_bytes_max: usize, uncommitted_bytes_max: usize) {
-        let log_pinned = self.limits.log_pinned;
-        self.limits = Limits { log_pinned, ..Limits::of(append_bytes_max, uncommitted_bytes_max) };
+        let Limits { log_pinned, log_tail, .. } = self.limits;
+        self.limits =
+            Limits { log_pinned, log_tail, ..Limits::of(append_bytes_max, uncommitted_bytes_max) };
     }
 
     /// Limits the log that a leader keeps in memory for a responsive follower. A follower that lags further gets a snapshot.
-    pub fn set_log_limit(&mut self, bytes: u64) {
+    ///
+    /// With a `tail`, the log is *long*: it is also kept for a follower that is silent for as long as a restart takes.
+    /// Any replica then keeps that many bytes of large entries, so that a change of leader causes no snapshot.
+    pub fn set_log_limit(&mut self, bytes: u64, tail: Option<usize>) {
+        self.limits.log_tail = tail;
         self.limits.log_pinned = (bytes as usize).max(limits::LOG_PINNED_BYTES_MIN);
     }
 

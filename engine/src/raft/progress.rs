@@ -42,6 +42,8 @@ pub struct Progress {
     pub echoed: Option<Time>,
     /// The time of the follower's last reply.
     pub heard_at: Option<Time>,
+    /// The time at which `matched` last rose, or else of the first reply over the current connection.
+    pub(super) advanced_at: Option<Time>,
     /// A rejection from the follower is ignored if it answers a message sent before this time. The leader raises
     /// `floor` when it changes what it sends, for example after a rejection. Messages already in flight will be
     /// rejected for the same reason, and must not restart the probing.
@@ -100,6 +102,7 @@ impl Progress {
             sent_after: next.prev(),
             echoed: None,
             heard_at: None,
+            advanced_at: None,
             floor: Time::ZERO,
             absences: 0,
         }
@@ -177,10 +180,14 @@ impl Progress {
             self.echoed = self.echoed.max(Some(echo));
         }
         self.heard_at = Some(now);
+        self.advanced_at.get_or_insert(now);
     }
 
     /// Records that the follower's log is durable and matches the leader's up to `index`.
     pub(super) fn on_matched(&mut self, index: Index) {
+        if index > self.matched {
+            self.advanced_at = self.heard_at;
+        }
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());
         assert!(self.matched >= index, "what is matched never falls");

@@ -253,6 +253,7 @@ impl Raft {
         if let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node) {
             follower.floor = stamp + core::time::Duration::from_nanos(1);
             follower.probe(follower.next, Due::Now);
+            follower.advanced_at = None;
         }
     }
 }

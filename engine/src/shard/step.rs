@@ -6,6 +6,7 @@ use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
 use super::rooms::Rooms;
+use crate::budget::log::Throttle;
 use crate::effects::Effects;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
@@ -54,6 +55,8 @@ pub struct Shared {
     pub(crate) peers: Peers,
     /// The memory and disk of this node and its peers.
     pub(crate) rooms: Rooms,
+    /// The limit on large writes while followers catch up.
+    pub(crate) throttle: Throttle,
     /// True if a follower may be waiting for a snapshot file that has not been started.
     pub(crate) is_snapshot_awaited: bool,
     /// The expiry clock of each of this engine's shards, as its leader last reported it.
@@ -126,6 +129,7 @@ impl Shared {
             conns: Conns::default(),
             peers: Peers::default(),
             rooms: Rooms::default(),
+            throttle: Throttle::default(),
             is_snapshot_awaited: false,
             readings: Readings::default(),
             held: Held::default(),

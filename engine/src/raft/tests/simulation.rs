@@ -15,6 +15,7 @@ const SMALL: Limits = Limits {
     uncommitted: 4000,
     log_kept: 1500,
     log_pinned: 6000,
+    log_tail: None,
     in_flight: 1200,
     append: 400,
     piece: 700,

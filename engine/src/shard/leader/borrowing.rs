@@ -32,8 +32,6 @@ const GROWTH_PER_BYTE: u64 = 8;
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The interval between new sessions while they are short of room.
 const OPEN_EVERY: Duration = Duration::from_millis(100);
-/// The size from which a write is slowed down for a lagging follower, in bytes.
-const LARGE_BYTES: usize = 4 << 10;
 /// The value of `Borrowing::proposed` while no grant is unapplied.
 const NONE: Index = Index(u64::MAX);
 
@@ -42,8 +40,6 @@ pub struct Borrowing {
     credit: i64,
     /// The earliest time for a new session, while sessions are short of room.
     open_at: Time,
-    /// The time up to which large writes have used their rate, while a follower catches up.
-    large_at: Time,
     /// The index of the grant that is proposed but not applied.
     proposed: Index,
     /// The demands that were last reported ahead of the periodic report.
@@ -67,7 +63,6 @@ impl Borrowing {
         Borrowing {
             credit: 0,
             open_at: Time::ZERO,
-            large_at: Time::ZERO,
             proposed: NONE,
             reported,
             incoming,
@@ -109,10 +104,14 @@ impl Borrowing {
             step.responder().busy(proposal.caller, &text);
             return true;
         }
-        let rate = cx.replica.raft.catch_up_rate(|node| cx.replica.hosts().any(|it| it == node));
-        if rate.is_some_and(|rate| {
-            carries_data(proposal, request) && self.refuses_large(rate, step, proposal)
-        }) {
+        let is_slowed = step.shared.throttle.rate.is_some();
+        if is_slowed
+            && carries_data(proposal, request)
+            && !step.shared.throttle.admits(step.now, proposal.body.len())
+        {
+            let text =
+                "large writes are slowed while a replica catches up, and nothing was done. Retry";
+            step.responder().busy(proposal.caller, text);
             return true;
         }
         let lacks_sessions = machine.shortage().has(Shortage::SESSIONS);
@@ -130,11 +129,8 @@ impl Borrowing {
         self.incoming = [cache + u64::from(pins) * 2 * bytes, rows, bodies + pushed];
         let credit = self.review(cx.replica, step).saturating_sub(bytes).min(CREDIT_BYTES_MAX);
         if self.wake_at == Time::MAX {
-            self.credit = if critical.is_some() || rate.is_some() || lacks_sessions {
-                0
-            } else {
-                credit as i64
-            };
+            self.credit =
+                if critical.is_some() || is_slowed || lacks_sessions { 0 } else { credit as i64 };
             self.incoming = [0; 3];
             return false;
         }
@@ -144,23 +140,6 @@ impl Borrowing {
             cx.hold_back(step, Awaited::Loan, proposal);
         }
         waits
-    }
-
-    /// Refuses a large write as `Busy`, if such writes are a second ahead of `rate` bytes per second.
-    fn refuses_large(&mut self, rate: u64, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
-        if proposal.body.len() < LARGE_BYTES {
-            return false;
-        }
-        if self.large_at > step.now + Duration::from_secs(1) {
-            step.responder().busy(
-                proposal.caller,
-                "large writes are slowed while a replica catches up, and nothing was done. Retry",
-            );
-            return true;
-        }
-        self.large_at = self.large_at.max(step.now)
-            + Duration::from_micros(proposal.body.len() as u64 * 1_000_000 / rate);
-        false
     }
 
     /// Refuses a new session as `Busy`, unless [`OPEN_EVERY`] has passed since the last one.

@@ -181,11 +181,14 @@ impl Replica {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
 
-    /// Sets the memory for the log that this replica keeps for lagging followers, in bytes. A large state keeps a longer
-    /// log, because more is written while its snapshot is sent.
-    pub fn set_log_limit(&mut self, bytes: u64) {
-        let useful = self.footprint().state().max(crate::limits::LOG_PINNED_BYTES_MAX as u64);
-        self.raft.set_log_limit(bytes.min(useful));
+    /// See [`Raft::set_log_limit`].
+    pub fn set_log_limit(&mut self, bytes: u64, tail: Option<usize>) {
+        self.raft.set_log_limit(bytes, tail);
+    }
+
+    /// The bytes of log that this leader keeps for running followers. Non-voting nodes do not count.
+    pub fn lag_bytes(&self) -> u64 {
+        self.raft.lag_bytes(|node| self.hosts().any(|it| it == node))
     }
 
     /// Passes a peer's message to Raft.
