@@ -173,7 +173,8 @@ impl Run<'_> {
             let path = file?.path();
             if path.is_dir() { std::fs::remove_dir_all(path)? } else { std::fs::remove_file(path)? }
         }
-        self.cluster.spawn(node, &[])?;
+        // The other nodes usually choose the direct writer. This one depends on the page cache, which the limit includes.
+        self.cluster.spawn(node, &["--wal", "mapped"])?;
         self.command(&["cluster", "replace-node", &node.to_string(), &address, "--timeout", "60s"])
     }
 

@@ -348,7 +348,7 @@ fn create_wal(
     segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
     let mut maps = Vec::new();
     for (slot, path) in segments::list(engine_dir)? {
-        let map = segments::map(&path, segment_bytes, writer)?;
+        let map = segments::map(&path, segment_bytes)?;
         maps.push((slot, map));
     }
     let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();

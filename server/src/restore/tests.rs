@@ -83,7 +83,7 @@ pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine 
     let maps: Vec<_> = segments::list(&engine_dir)
         .unwrap()
         .into_iter()
-        .map(|(slot, path)| (slot, segments::map(&path, SEGMENT, Writer::Direct).unwrap()))
+        .map(|(slot, path)| (slot, segments::map(&path, SEGMENT).unwrap()))
         .collect();
     let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
     let mut snapshot = |group: GroupId, index: Index, each: &mut dyn FnMut(&[u8])| {

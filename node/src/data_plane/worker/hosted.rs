@@ -75,7 +75,7 @@ impl Hosted {
         let sparse = &segments::list_sparse(&dir).map_err(failed("listing WAL segments"))?;
         let mut maps = Vec::new();
         for (slot, path) in segments::list(&dir).map_err(failed("listing WAL segments"))? {
-            let map = segments::map(&path, bytes, writer);
+            let map = segments::map(&path, bytes);
             maps.push((slot, map.map_err(|error| unmapped(&dir, index, slot, error))?));
         }
         let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
@@ -108,6 +108,7 @@ impl Hosted {
         drop(maps);
         segments::erase(&dir, engine.torn())
             .map_err(failed("erasing a torn write from the WAL"))?;
+        segments::evict(&dir).map_err(failed("opening WAL segments"))?;
         let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening WAL segments"))?;
         let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark());
         wal.set_high_water_files(mark_files.map_err(failed("writing the WAL's high-water mark"))?);

@@ -184,7 +184,7 @@ impl DataDir {
         }
         let mut segments = Vec::new();
         for (slot, path) in unless_missing(segments::list(&dir))?.unwrap_or_default() {
-            let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
+            let map = segments::map(&path, manifest.segment_bytes);
             segments.push((slot, map.map_err(io::Error::from)?));
         }
         Ok(Source { segments, high_water: high_water::load(&self.path, engine)? })

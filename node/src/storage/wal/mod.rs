@@ -28,8 +28,8 @@
 //! write reported as durable.
 //!
 //! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as damage
-//! ([`segments::map`]). The mapped writer can still hit an unreadable sector, when it writes to a page that the kernel
-//! must first read back from disk. SIGBUS then ends the process, and the next start reports the damage.
+//! ([`segments::map`]). The mapped writer can still hit an unreadable sector, if a page is evicted just before it
+//! stores to it. SIGBUS then ends the process, and the next start reports the damage.
 //!
 //! # Invariants
 //!
@@ -38,6 +38,7 @@
 //!   clean (Rebello et al., Can Applications Recover from fsync Failures?, 2020).
 //! - A segment gets its final name only when it is all zeros on disk.
 
+mod mapped;
 pub mod segments;
 #[cfg(test)]
 mod tests;
@@ -165,12 +166,7 @@ impl Wal {
         segments::check_size(&path, &file, self.segment_bytes)?;
         let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
-            Writer::Direct => {
-                // Evict the pages that recovery left in the page cache. A direct write over cached pages is slow,
-                // because it goes through a kernel worker that drops them one by one.
-                segments::drop_page_cache(&file);
-                None
-            }
+            Writer::Direct => None,
             Writer::Mapped if is_sparse => None,
             Writer::Mapped => {
                 let map = MmapOptions::new().map_raw(&file)?;
@@ -308,16 +304,7 @@ impl Wal {
         let fd = segment.file.as_raw_fd();
         if let Some(map) = &segment.map {
             let offset = usize::try_from(write.offset).expect("a segment fits into memory");
-            assert!(offset + bytes.len() <= map.len(), "the map covers the segment");
-            // SAFETY: the destination lies inside `map`, as just asserted, and nothing else in this process refers to
-            // `map`. The source, `bytes`, is the engine's own buffer, so the two do not overlap.
-            unsafe {
-                std::ptr::copy_nonoverlapping(
-                    bytes.as_ptr(),
-                    map.as_mut_ptr().add(offset),
-                    bytes.len(),
-                );
-            }
+            mapped::store(&segment.file, map, offset, bytes)?;
             ring.fdatasync(fd, token)?;
             return Ok(0);
         }

@@ -19,8 +19,8 @@ const THROTTLE_PAUSE: Duration = Duration::from_millis(4);
 const ZERO_BYTES: usize = 1 << 20;
 /// The size of one zero-filling write while the segment is not yet needed urgently, in bytes.
 const ZERO_BYTES_EARLY: usize = 64 << 10;
-/// The size of one read-ahead request. The kernel may ignore a larger one.
-const AHEAD_BYTES: u64 = 128 << 10;
+/// The size of one read while a segment is checked for bad sectors.
+const READ_BYTES: u64 = 128 << 10;
 /// The unit in which `stat` counts a file's blocks, in bytes.
 const BLOCK_BYTES: u64 = 512;
 /// The read errors with which the disk, or a file system checksum, reports lost data.
@@ -264,29 +264,18 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
 ///
 /// # Errors
 /// When the file can't be opened, read or mapped, or its size is not `bytes`.
-pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
+pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
     // If the process was killed, its last writes may be only in the page cache. Sync them, because recovery treats
     // everything that it reads as durable. Otherwise the node could acknowledge an entry or a vote that a power failure
     // then erases.
     file.sync_data()?;
-    if writer == Writer::Mapped {
-        // The mapped writer needs the file cached in 4 KiB folios (page cache units). A write dirties a whole folio, so
-        // with large folios each sync would write far more data. The cache may have large folios now, so drop them, and
-        // reload the file with `POSIX_FADV_WILLNEED`, which creates small ones.
-        drop_page_cache(&file);
-        for at in (0..bytes).step_by(AHEAD_BYTES as usize) {
-            advise(&file, at, AHEAD_BYTES, libc::POSIX_FADV_WILLNEED);
-        }
-        // Disable the kernel's own read-ahead, so that any pages that the loop above missed get 4 KiB folios too.
-        advise(&file, 0, 0, libc::POSIX_FADV_RANDOM);
-    }
     let used = read_through(&file, bytes)?;
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing writes
     // to it while recovery reads.
     let map = unsafe { Mmap::map(&file)? };
-    map.advise(if writer == Writer::Mapped { Advice::Random } else { Advice::Sequential })?;
+    map.advise(Advice::Sequential)?;
     if is_sparse(&file.metadata()?) {
         detach_zeros(&map, used)?;
     }
@@ -330,9 +319,9 @@ pub fn erase(engine_dir: &Path, torn: &[Torn]) -> io::Result<()> {
 
 /// Reads all of a file into the page cache, and returns the offset after its last byte that is not zero.
 pub(super) fn read_through(file: &File, bytes: u64) -> Result<u64, ReadError> {
-    let zeros = vec![0; AHEAD_BYTES as usize];
+    let zeros = vec![0; READ_BYTES as usize];
     let (mut piece, mut used) = (zeros.clone(), 0);
-    for offset in (0..bytes).step_by(AHEAD_BYTES as usize) {
+    for offset in (0..bytes).step_by(READ_BYTES as usize) {
         let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(piece.len());
         match file.read_exact_at(&mut piece[..length], offset) {
             Err(error) if is_lost(&error) => return Err(ReadError::Lost { offset }),
@@ -364,9 +353,19 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
     )))
 }
 
-/// Evicts a segment from the page cache.
-pub(super) fn drop_page_cache(file: &File) {
-    advise(file, 0, 0, libc::POSIX_FADV_DONTNEED);
+/// Evicts the pages that recovery has cached, once its mappings are dropped. They are in large folios, which the mapped
+/// writer would sync whole. A direct write would have a kernel worker drop them one by one.
+///
+/// # Errors
+/// When a segment cannot be opened.
+pub fn evict(engine_dir: &Path) -> io::Result<()> {
+    list(engine_dir)?
+        .iter()
+        .try_for_each(|(_, path)| File::open(path).map(|file| drop_page_cache(&file)))
+}
+
+fn drop_page_cache(file: &File) {
+    advise(file, libc::POSIX_FADV_DONTNEED);
 }
 
 #[derive(PartialEq, Eq)]
@@ -404,7 +403,7 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
 /// time makes the kernel cache them in 4 KiB units (folios), so that a later sync writes only the pages that changed.
 fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     drop_page_cache(file);
-    advise(file, 0, 0, libc::POSIX_FADV_RANDOM);
+    advise(file, libc::POSIX_FADV_RANDOM);
     pace.fill(bytes, |at, length| {
         let mut pages = (at..at + length as u64).step_by(PAGE_BYTES);
         pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at))
@@ -425,10 +424,8 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Calls `posix_fadvise`. It is only a hint, so errors are ignored.
-fn advise(file: &File, at: u64, length: u64, advice: i32) {
-    let at = i64::try_from(at).expect("a segment is small");
-    let length = i64::try_from(length).expect("a segment is small");
+/// Calls `posix_fadvise` for the whole file. It is only a hint, so errors are ignored.
+fn advise(file: &File, advice: i32) {
     // SAFETY: takes no pointers; the descriptor is open.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), at, length, advice) };
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, advice) };
 }

@@ -85,7 +85,7 @@ fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     assert!(!wal.is_busy());
     drop(wal);
 
-    let map = segments::map(&segments::path(&dir.0, 0), SEGMENT, writer).unwrap();
+    let map = segments::map(&segments::path(&dir.0, 0), SEGMENT).unwrap();
     assert_eq!(map.len() as u64, SEGMENT);
     assert!(map[..PAGE_BYTES].iter().all(|b| *b == 1));
     assert!(map[PAGE_BYTES..4 * PAGE_BYTES].iter().all(|b| *b == 2));
@@ -124,7 +124,7 @@ fn recovery_reads_a_sparse_segment_on_tmpfs_without_allocating_it() {
     let path = segments::path(&dir.0, 1);
     let file = OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(&[7; PAGE_BYTES + 1], 0).unwrap();
-    let map = segments::map(&path, SEGMENT, Writer::Mapped).unwrap();
+    let map = segments::map(&path, SEGMENT).unwrap();
     assert_eq!(map[..], std::fs::read(&path).unwrap());
     assert_eq!(segments::list_sparse(&dir.0).unwrap(), [0, 1]);
 }
@@ -297,7 +297,7 @@ fn a_recycled_segment_is_zeros_and_can_be_written() {
         wal.reopen(0).unwrap();
         append(&mut wal, &mut ring, &write_at(8192, &bytes, 2), &bytes).unwrap();
         drop(wal);
-        let map = segments::map(&path, SEGMENT, writer).unwrap();
+        let map = segments::map(&path, SEGMENT).unwrap();
         assert!(map[..8192].iter().all(|b| *b == 0));
         assert!(map[8192..16_384].iter().all(|b| *b == 7));
     }
@@ -367,11 +367,14 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
     let segment = 4 << 20;
     segments::ensure(&dir.0, segment, Writer::Mapped).unwrap();
     // Read the segment first, as recovery does after a restart.
-    let map = segments::map(&segments::path(&dir.0, 0), segment, Writer::Mapped).unwrap();
+    let map = segments::map(&segments::path(&dir.0, 0), segment).unwrap();
     assert!(map.iter().all(|b| *b == 0));
     drop(map);
+    segments::evict(&dir.0).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
     let mut wal = Wal::open(&dir.0, Writer::Mapped, segment).unwrap();
+    let large = pages(256, 2);
+    append(&mut wal, &mut ring, &write_at(0, &large, 0), &large).unwrap();
     let bytes = pages(1, 1);
     let before = written();
     for number in 0..100 {
@@ -385,7 +388,7 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
 }
 
 #[test]
-fn the_direct_writer_drops_the_pages_that_recovery_cached() {
+fn the_pages_that_recovery_cached_can_be_evicted() {
     let dir = Dir::new("cached");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
     let path = segments::path(&dir.0, 0);
@@ -400,10 +403,32 @@ fn the_direct_writer_drops_the_pages_that_recovery_cached() {
         assert_eq!(rc, 0);
         pages.iter().filter(|page| **page & 1 != 0).count()
     };
-    let map = segments::map(&path, SEGMENT, Writer::Direct).unwrap();
+    let map = segments::map(&path, SEGMENT).unwrap();
     assert!(map.iter().all(|b| *b == 0));
     drop(map);
     assert_eq!(cached(), 64);
-    let _wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
+    segments::evict(&dir.0).unwrap();
     assert_eq!(cached(), 0);
+}
+
+#[test]
+fn the_mapped_writer_reads_no_evicted_page_back() {
+    let major_faults = || {
+        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+        stat.rsplit(") ").next().unwrap().split(' ').nth(9).unwrap().parse::<u64>().unwrap()
+    };
+    let (dir, segment) = (Dir::new("evicted"), 2 << 20);
+    let path = segments::path(&dir.0, 0);
+    segments::ensure(&dir.0, segment, Writer::Mapped).unwrap();
+    let mut ring = Ring::new(SMALL_SIZES).unwrap();
+    let mut wal = Wal::open(&dir.0, Writer::Mapped, segment).unwrap();
+    segments::evict(&dir.0).unwrap();
+    // The second write finds the pages cached.
+    for number in [1, 2] {
+        let bytes = Vec::from_iter((0..400 * PAGE_BYTES).map(|at| (at % 251) as u8 + number));
+        let (write, before) = (write_at(PAGE_BYTES as u64, &bytes, number.into()), major_faults());
+        append(&mut wal, &mut ring, &write, &bytes).unwrap();
+        assert!(major_faults() - before < 100);
+        assert!(std::fs::read(&path).unwrap()[PAGE_BYTES..].starts_with(&bytes));
+    }
 }

@@ -499,7 +499,7 @@ fn open_engine(
     let marks = high_water::load(data_dir, index).map_err(failed)?;
     let mut maps = Vec::new();
     for (slot, path) in segments::list(engine_dir).map_err(failed)? {
-        let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
+        let map = segments::map(&path, manifest.segment_bytes);
         maps.push((slot, map.map_err(|why| failed(io::Error::other(why)))?));
     }
     if maps.is_empty() {
