@@ -1,6 +1,7 @@
 //! Tests the requests that create and read a Raft group's snapshot for a backup.
 
 use super::*;
+use crate::budget::node::Measurement;
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 
@@ -187,4 +188,16 @@ fn a_removed_replica_answers_its_pending_backup_request() {
     node.engine.remove_replica(GROUP, Incarnation([1; 16]), &mut node.effects);
     assert_eq!(node.codes(), [Some(Code::Unavailable)]);
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
+}
+
+#[test]
+fn a_backup_is_busy_until_the_node_has_memory_for_it() {
+    let mut node = with_entries();
+    let used = &node.engine.footprint();
+    for (memory_free, code) in [(used.state() / 2, Some(Code::Busy)), (used.state(), None)] {
+        let host = &Measurement { memory_free, ..Measurement::UNLIMITED };
+        node.engine.on(node.now, Input::Measured { host, used }, &mut node.effects);
+        node.begin(BACKUP, GROUP);
+        assert_eq!(node.work_on()[0].code, code);
+    }
 }

@@ -17,8 +17,8 @@
 //!
 //! # Cost
 //!
-//! The shard's whole snapshot is in memory, as for a follower that lags. [`Engine`](crate::engine::Engine) therefore
-//! allows one backup at a time.
+//! The shard's whole snapshot is in memory. [`Engine`](crate::engine::Engine) therefore allows one backup at a time, and
+//! none while the node lacks the memory.
 
 use super::Replica;
 use super::pages::FileWork;
@@ -135,6 +135,16 @@ impl Replica {
         let Some(until) = self.read_barrier(step).filter(|_| !self.state.is_paused()) else {
             return self.refuse(step, caller);
         };
+        let (needed, free) = (self.footprint().state(), step.shared.rooms.own.host.memory_free);
+        if needed > free {
+            let text = alloc::format!(
+                "a backup of {} needs {} MiB of memory, and its leader has {} MiB free. Retry, lower the cache size, or raise --memory",
+                self.group.shard_name(),
+                needed.div_ceil(1 << 20),
+                free >> 20
+            );
+            return step.responder().busy(caller, &text);
+        }
         assert!(self.backup.is_none(), "a group has one backup at a time");
         self.backup = Some(Backup {
             id,
