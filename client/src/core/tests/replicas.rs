@@ -11,7 +11,7 @@ fn a_replica_that_answered_slowly_is_used_once_it_answers_quickly() {
     };
     picks(&mut world);
     let follower = world.connect();
-    world.core.links[follower.0].round_trip = Some(ms(80));
+    world.core.links.get_mut(follower.0).unwrap().round_trip = Some(ms(80));
     for took in [ms(80), ms(1)] {
         assert!(!picks(&mut world).contains(&follower));
         assert_eq!(world.kinds(), [], "it was measured just now");
