@@ -89,8 +89,8 @@ impl Cache {
 
     /// Sets the limit on all pools together. Nothing is evicted here.
     pub(in crate::machine) fn set_limit(&mut self, limit: u64) {
-        self.limit = limit.saturating_mul(1 + u64::from(self.is_doubled));
-        self.entries.rows_mut().set_budget(limit);
+        self.limit = limit;
+        self.entries.rows_mut().set_budget(limit / (1 + u64::from(self.is_doubled)));
         self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.bytes);
     }
 

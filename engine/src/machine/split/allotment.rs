@@ -33,10 +33,14 @@ impl Allotment {
 }
 
 impl Machine {
-    /// The shard's cache budget after lending and borrowing, in bytes.
+    /// The shard's cache budget after lending and borrowing, in bytes. Both halves of a split have their parent's.
     pub fn cache_limit(&self) -> u64 {
         let (limit, share) = self.allotment.cache;
-        scale(self.cache_bytes_max(), limit, share)
+        scale(
+            self.cache_bytes_max(),
+            limit.saturating_mul(1 + u64::from(self.has_foreign_rows())),
+            share,
+        )
     }
 
     /// True once the meta shard's leader sets the limits of the queues. Until then, the shard's own leader does.

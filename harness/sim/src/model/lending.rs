@@ -16,7 +16,7 @@ pub(super) struct Loan {
 impl Model {
     pub(super) fn cache_limit(&self) -> usize {
         let (limit, share) = self.loan.limit.unwrap_or((1, 1));
-        self.cache_bytes_max * limit / share * if self.growth.is_splitting { 2 } else { 1 }
+        self.cache_bytes_max * limit * (1 + usize::from(self.growth.is_splitting)) / share
     }
 
     /// The bytes that a namespace has reserved or cannot evict, after it has grown by `halves` halves of its size.
@@ -62,10 +62,11 @@ impl Model {
     }
 
     pub(super) fn end_split(&mut self) {
+        let limit = self.cache_limit();
         if std::mem::take(&mut self.growth.is_splitting) && self.level >= LENDING {
             let all: usize = self.entries.iter().map(|it| it.cost()).sum();
             let needed = usize::max(self.claims(1) * 8 / 7, all * 16 / 15);
-            self.set_cache_limit(needed.clamp(self.cache_limit(), 2 * self.cache_limit()));
+            self.set_cache_limit(needed.clamp(limit / 2, limit));
         }
     }
 
