@@ -552,7 +552,7 @@ impl Engine {
             Message::Append(it) => {
                 !self.has_room(it.entries) || self.has_page_backlog(at, it.entries)
             }
-            Message::Snapshot(it) => self.must_defer_snapshot(at, it.total),
+            Message::Snapshot(it) => self.must_defer_snapshot(now, at, it.total),
             _ => false,
         };
         if is_dropped {

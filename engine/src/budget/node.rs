@@ -255,6 +255,11 @@ impl Room {
         self.disk_reserve().saturating_sub(self.host.disk_free)
     }
 
+    /// True if `bytes` can be written, even from the reserve, without filling the disk.
+    pub fn fits_on_disk(&self, bytes: u64) -> bool {
+        bytes <= self.host.disk_free.saturating_sub(self.disk_margin() / 2)
+    }
+
     fn disk_margin(&self) -> u64 {
         (self.host.disk / 16).min(DISK_MARGIN_BYTES_MAX)
     }

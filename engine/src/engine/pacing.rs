@@ -104,6 +104,9 @@ impl Engine {
         for at in 0..self.pacing.pins.len() {
             let pin = self.pacing.pins[at];
             let Some(place) = self.position_of(pin.group) else { continue };
+            if !self.shared.rooms.fits_on_disk(self.shards[place].replica.footprint().disk) {
+                self.give_up_installs(now, effects);
+            }
             let shard = self.shards.touch(place);
             if shard.replica.unpin(
                 &mut Step { now, shared: &mut self.shared, effects },
@@ -111,6 +114,20 @@ impl Engine {
                 pin.last,
             ) {
                 return;
+            }
+        }
+    }
+
+    /// Frees the disk's reserve from the leaders' snapshots that still wait for their pages.
+    #[cold]
+    fn give_up_installs(&mut self, now: Time, effects: &mut Effects) {
+        for at in 0..self.shards.len() {
+            if self.shards[at].raft().receiving().is_some() {
+                self.shards.touch(at).replica.give_up_install(&mut Step {
+                    now,
+                    shared: &mut self.shared,
+                    effects,
+                });
             }
         }
     }
@@ -165,9 +182,9 @@ impl Engine {
         running == 0 || (running < SNAPSHOTS_MAX && bytes < spare / 2 / running as u64)
     }
 
-    /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, because others use the disk or memory.
+    /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, for lack of disk space or memory.
     #[cold]
-    pub(super) fn must_defer_snapshot(&self, at: usize, bytes: u64) -> bool {
+    pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
         let receives = |shard: &Shard| shard.raft().receiving().is_some();
         let count = |is: &dyn Fn(&Shard) -> bool| self.shards.iter().filter(|it| is(it)).count();
         let (incoming, busy) =
@@ -176,7 +193,8 @@ impl Engine {
         // A decoded state is up to twice as large as its snapshot.
         let lacks_memory =
             incoming > 0 && bytes > self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
-        !receives(&self.shards[at]) && (lacks_disk || lacks_memory)
+        !receives(&self.shards[at])
+            && (lacks_disk || lacks_memory || !self.shared.rooms.admits_snapshot(now, bytes))
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.

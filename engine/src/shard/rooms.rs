@@ -11,6 +11,9 @@ const SHRINK_AFTER: Duration = Duration::from_secs(3);
 /// The time after which a cache that was shrunk may grow again.
 const SHRUNK_FOR: Duration = Duration::from_secs(600);
 
+/// The time for which a snapshot that did not fit counts towards the disk's reserve. Its sender repeats it sooner.
+const AWAITED_FOR: Duration = Duration::from_secs(1);
+
 /// The last known room of each node.
 #[derive(Default)]
 pub(crate) struct Rooms {
@@ -18,6 +21,10 @@ pub(crate) struct Rooms {
     pub own: Room,
     /// The last report of each node, including this one. A node that is down keeps its budgets, and has no shortage.
     pub reports: BTreeMap<NodeId, NodeRoom>,
+    /// The bytes of snapshots and pages that this engine has written since the last measurement.
+    pub written_bytes: u64,
+    /// The size of a snapshot that waits for disk space, and when it was last offered.
+    awaited: Option<(u64, Time)>,
     critical_since: Option<Time>,
     /// The size to which resident memory has limited the cache, and when that ends.
     shrunk: Option<(u64, Time)>,
@@ -25,12 +32,32 @@ pub(crate) struct Rooms {
 
 impl Rooms {
     pub fn set_own(&mut self, now: Time, room: Room) {
-        self.own = room;
+        (self.own, self.written_bytes) = (room, 0);
+        self.awaited.take_if(|(_, at)| now.since(*at) > AWAITED_FOR);
         self.critical_since = room.is_critical().then(|| self.critical_since.unwrap_or(now));
         self.shrunk.take_if(|(_, until)| now >= *until);
         if self.critical_since.take_if(|since| now.since(*since) >= SHRINK_AFTER).is_some() {
             self.shrunk = Some((room.used.cache - room.used.cache / 8, now + SHRUNK_FOR));
         }
+    }
+
+    /// True if `bytes` more can be written without filling the disk.
+    pub fn fits_on_disk(&self, bytes: u64) -> bool {
+        self.own.fits_on_disk(bytes.saturating_add(self.written_bytes))
+    }
+
+    /// True if the disk can take a snapshot of `bytes` from another replica. The state may have grown past the reserve while
+    /// this node was away. The reserve then grows too, so that the node reports the space to free.
+    pub fn admits_snapshot(&mut self, now: Time, bytes: u64) -> bool {
+        if !self.own.fits_on_disk(bytes) {
+            self.awaited = Some((bytes.min(self.own.host.disk), now));
+        }
+        self.fits_on_disk(bytes)
+    }
+
+    /// The size of the snapshot that waits for disk space, or 0.
+    pub fn awaited_bytes(&self) -> u64 {
+        self.awaited.map_or(0, |(bytes, _)| bytes)
     }
 
     /// The part of this node's memory for state that the cache cannot have, in bytes.

@@ -21,7 +21,7 @@ use wire::{Header, Kind};
 impl Engine {
     /// This engine's use of memory and disk space.
     pub fn footprint(&self) -> Footprint {
-        let (mut sum, mut largest) = (Footprint::default(), 0);
+        let (mut sum, mut largest) = (Footprint::default(), self.shared.rooms.awaited_bytes());
         for shard in self.shards.iter() {
             let it = shard.replica.footprint();
             (sum, largest) = (sum + it, largest.max(it.disk));

@@ -164,6 +164,11 @@ impl Snapshots {
         self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
 
+    /// The state from the leader's snapshot, once it is decoded and until it replaces the current one.
+    pub(super) fn arriving(&self) -> Option<&State> {
+        self.saving.as_ref()?.installs.as_ref().map(|(_, state)| state)
+    }
+
     /// True until a replaced state machine has been freed.
     pub fn is_freeing_state(&self) -> bool {
         !self.replaced.is_empty()
@@ -434,6 +439,7 @@ impl Replica {
     fn save(&self, step: &mut Step<'_>, point: Point, offset: u64, bytes: Vec<u8>, last: bool) {
         let (group, (index, term)) = (self.group, point);
         assert!(!bytes.is_empty(), "a part has bytes");
+        step.shared.rooms.written_bytes += bytes.len() as u64;
         step.effects.saves.push(SnapshotPart { group, index, term, offset, bytes, last });
     }
 

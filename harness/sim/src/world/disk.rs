@@ -268,6 +268,13 @@ impl Disk {
         snapshots.map(|it| it.1).chain(self.segments.values()).map(|it| it.len() as u64).sum()
     }
 
+    /// Removes the snapshots that a newly opened engine has not loaded, as the server does.
+    pub fn remove_unreferenced(&mut self, engine: &Engine) {
+        let loaded = || engine.shards().iter().map(|it| (it.group(), it.snapshot_index()));
+        self.snapshots.retain(|name, _| loaded().any(|it| it == *name));
+        self.saving.clear();
+    }
+
     pub fn snapshot(&self, group: GroupId, index: Index) -> Option<&[u8]> {
         self.snapshots.get(&(group, index)).map(|it| &it[..])
     }

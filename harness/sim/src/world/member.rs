@@ -49,7 +49,7 @@ impl Member {
     pub(super) fn open(&mut self, now: Time) -> Result<(), String> {
         (self.start_at, self.effects) = (Time::MAX, Effects::default());
         let opened = self.disk.open(self.config.clone(), now, &mut self.effects);
-        self.engine = Some(opened.map_err(|why| why.to_string())?);
+        self.disk.remove_unreferenced(self.engine.insert(opened.map_err(|why| why.to_string())?));
         self.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
         Ok(())
     }

@@ -46,6 +46,12 @@ impl Replica {
     pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
+        if piece.offset == 0
+            && self.raft.receiving().is_none()
+            && !step.shared.rooms.admits_snapshot(step.now, piece.total)
+        {
+            return;
+        }
         if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
             assert!(!self.raft.is_member(), "a member takes no seed");
             self.on_piece(&install, piece.bytes);

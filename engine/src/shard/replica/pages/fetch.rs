@@ -138,7 +138,10 @@ impl Replica {
         if parent.is_some() && self.raft.leader().is_none() {
             others.insert(0, self.node);
         }
-        while pages.fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
+        let has_room = self.snapshots.arriving().is_none()
+            || step.shared.rooms.fits_on_disk(pages.unsaved_bytes + 1);
+        while has_room
+            && pages.fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
             && pages.saving() < PAGES_AT_ONCE_MAX
             && let Some(page) = pages.fetches.ask_next(now)
         {

@@ -277,6 +277,7 @@ impl PageStore {
     fn write(&mut self, step: &mut Step<'_>, group: GroupId, page: u64, file: Vec<u8>) {
         let before = self.busy.insert(page, FileWork::Save(file.len() as u32));
         assert!(before.is_none(), "one thing at a time is done with a file");
+        step.shared.rooms.written_bytes += file.len() as u64;
         step.effects.pages.push(PageJob::Save { group, page, file });
     }
 
@@ -387,14 +388,15 @@ impl Replica {
     /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
         let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
+        // The leader's snapshot is committed, so the pages that it has spent can make room for those that it needs.
+        let arriving = self.snapshots.arriving().and_then(State::bodies);
         let pages = &mut self.pages;
-
         for _ in 0..REVIEWS_TURN_MAX {
             let Some(&page) = pages.shrunk.range(kept..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
                 // Skip the page for now. It is queued again when its file operation completes.
-            } else if bodies.is_spent(page) {
+            } else if bodies.is_spent(page) || arriving.is_some_and(|it| it.is_spent(page)) {
                 let job = match pages.is_unreadable(page) {
                     true => PageJob::SetAside { group, page },
                     false => PageJob::Remove { group, page },
