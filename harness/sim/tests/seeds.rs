@@ -52,7 +52,8 @@ fn seeds_with_principals_run_clean_and_reach_every_cell() {
 #[test]
 fn seeds_with_tight_memory_and_disk_run_clean_and_reach_every_cell() {
     let mut cells = Coverage::default();
-    for seed in 0..60 {
+    // In the added seeds, a catch-up or a split nearly fills a disk, or a shard splits at its limit.
+    for seed in (0..60).chain([363, 521, 921, 1112, 1748]) {
         let report = sim::run(Options::tight(seed));
         cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
     }
