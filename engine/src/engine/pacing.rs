@@ -118,7 +118,7 @@ impl Engine {
         }
     }
 
-    /// Frees the disk's reserve from the leaders' snapshots that still wait for their pages.
+    /// Abandons the received snapshots that still wait for their pages, to free disk space.
     #[cold]
     fn give_up_installs(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {

@@ -11,7 +11,7 @@ const SHRINK_AFTER: Duration = Duration::from_secs(3);
 /// The time after which a cache that was shrunk may grow again.
 const SHRUNK_FOR: Duration = Duration::from_secs(600);
 
-/// The time for which a snapshot that did not fit counts towards the disk's reserve. Its sender repeats it sooner.
+/// The time for which a snapshot that did not fit counts towards the disk's reserve.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// The last known room of each node.

@@ -586,7 +586,7 @@ impl Replica {
         if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
-        // Only Raft may ask for another file. Without a waiting follower the log is not kept, so each would be too old.
+        // If the log does not continue this file, Raft requests another, but only while a follower still needs one.
         self.stream.is_awaited = false;
         self.install();
     }

@@ -388,7 +388,7 @@ impl Replica {
     /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
         let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
-        // The leader's snapshot is committed, so the pages that it has spent can make room for those that it needs.
+        // The leader's snapshot is committed, so delete the pages that it does not use, to make room for its own.
         let arriving = self.snapshots.arriving().and_then(State::bodies);
         let pages = &mut self.pages;
         for _ in 0..REVIEWS_TURN_MAX {
