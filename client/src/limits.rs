@@ -121,6 +121,8 @@ pub const OVERFLOW_GRACE: Duration = Duration::from_millis(250);
 pub const TRANSITION_PAGES_MAX: u32 = 6;
 /// The maximum number of connections to one engine.
 pub const CONNECTIONS_MAX: u32 = 64;
+/// The maximum number of I/O threads of a client.
+pub const IO_THREADS_MAX: u32 = 16;
 
 // Aliases for the names that earlier releases exported.
 #[doc(hidden)]

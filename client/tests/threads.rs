@@ -54,6 +54,13 @@ fn nothing_is_left_of_a_client() {
     client.close();
     no_thread_is_left();
 
+    // A client with several I/O threads is closed.
+    let client = Config::new(fake.addresses()).io_threads(4).connect().unwrap();
+    (0..100).for_each(|n| assert!(client.cache().get(format!("k{n}")).wait().unwrap().is_some()));
+    assert_eq!(threads(), 4);
+    client.close();
+    no_thread_is_left();
+
     // A client is dropped while a guard and a call still exist.
     let client = Client::connect(fake.addresses()).unwrap();
     let guard = client.lock("l").acquire().wait().unwrap();

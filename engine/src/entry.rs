@@ -13,21 +13,23 @@
 //!  32     8  time       the group's replicated clock, in nanoseconds
 //!  40     4  principal  the requester, 0 = none
 //!  44     4  zero
-//!  48        payload    a client's body verbatim, serialized once, by the client
+//!  48        payload    a [`run`] of calls, one request's body, or as the kind says
 //! ```
+
+pub mod run;
 
 use crate::ids::{GroupId, Index, Term};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::Kind;
 use wire::bytes::{put_u16_at, put_u32_at, put_u64_at, u16_at, u32_at, u64_at};
+use wire::{Kind, Request};
 
 /// Size of an entry's header, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 48;
 /// The version of the entry format.
 pub const ENTRY_VERSION: u8 = 1;
 
-/// The kinds of internal log entries, which do not come from client requests.
+/// The kinds of log entries that are not one client request.
 pub mod kind {
     use wire::Kind;
     /// The first entry of a leader's term. No payload.
@@ -54,6 +56,8 @@ pub mod kind {
     /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`). Clients can cause any
     /// number of them, which must not use up the log space reserved for internal entries.
     pub const DEADLOCK: Kind = Kind(0x7f02);
+    /// Several calls of clients: see [`run`](super::run).
+    pub const RUN: Kind = Kind(0x7f03);
     /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
     pub const OUTBOX_ACK: Kind = Kind(0x8005);
     /// Grants near caches a lease on cached entries. Payload: u64 expiry time on the group's clock. From level 11 on, the holders' 16-byte
@@ -150,6 +154,14 @@ pub struct Entry<'a> {
     pub bytes: &'a [u8],
 }
 
+impl<'a> Entry<'a> {
+    /// The valid client requests in this entry.
+    pub fn requests(&self) -> impl Iterator<Item = Request<'a>> + use<'a> {
+        let run = if self.header.kind == kind::RUN { self.payload } else { &[] };
+        run::calls(run).chain(Request::view(self.header.kind, self.payload))
+    }
+}
+
 /// The reason why an entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
@@ -171,6 +183,13 @@ pub enum EntryError {
 #[inline]
 pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
+    write_unsealed(header, payload, out);
+    seal(&mut out[start..]);
+}
+
+/// Appends an entry without its checksum.
+#[inline]
+pub(crate) fn write_unsealed(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     let length = u32::try_from(payload.len()).expect("limits keep a payload under 4 GiB");
     let mut b = [0u8; ENTRY_HEADER_BYTES];
     put_u32_at(&mut b, 4, length);
@@ -183,8 +202,20 @@ pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     put_u32_at(&mut b, 40, header.principal);
     out.extend_from_slice(&b);
     out.extend_from_slice(payload);
-    let sum = crc32c::crc32c(&out[start + 4..]);
-    put_u32_at(out, start, sum);
+}
+
+/// Updates the length of an unsealed entry whose payload has grown.
+#[inline]
+pub(crate) fn set_length(entry: &mut [u8]) {
+    let length = u32::try_from(entry.len() - ENTRY_HEADER_BYTES);
+    put_u32_at(entry, 4, length.expect("limits keep a payload under 4 GiB"));
+}
+
+/// Fills in an entry's checksum.
+#[inline]
+pub(crate) fn seal(entry: &mut [u8]) {
+    let sum = wire::crc::sum(&entry[4..]);
+    put_u32_at(entry, 0, sum);
 }
 
 /// Reads the entry at the front of `bytes`, and verifies its checksum.
@@ -193,7 +224,7 @@ pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
 /// [`EntryError`] if the entry is incomplete, damaged or of an unknown version.
 pub fn read(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     let entry = read_unchecked(bytes)?;
-    if crc32c::crc32c(&entry.bytes[4..]) != u32_at(entry.bytes, 0) {
+    if wire::crc::sum(&entry.bytes[4..]) != u32_at(entry.bytes, 0) {
         return Err(EntryError::Checksum);
     }
     Ok(entry)
@@ -220,6 +251,16 @@ pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
         principal: u32_at(head, 40),
     };
     Ok(Entry { header, payload: &bytes[ENTRY_HEADER_BYTES..], bytes })
+}
+
+/// Continues the checksum `sum` over sealed entries. It uses their own checksums, instead of reading their payloads again.
+pub fn append_sum(mut sum: u32, mut entries: &[u8]) -> u32 {
+    while let Ok(entry) = read_unchecked(entries) {
+        let (own, covered) = entry.bytes.split_at(4);
+        sum = wire::crc::append_known(wire::crc::append(sum, own), covered, u32_at(own, 0));
+        entries = &entries[entry.bytes.len()..];
+    }
+    wire::crc::append(sum, entries)
 }
 
 /// Whether `entries` consists only of well-formed internal entries. Checksums are not verified.

@@ -31,6 +31,7 @@
 //! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts; snapshots of version 16 |
 //! | 19 | provisional grants, cancelled acquires, records of a session's keyed acquires, acks only by the consumer's principal; the setters of quotas; several voters in a zone, redirected moves; snapshots of version 17 |
 //! | 20 | budgets that shards lend, namespaces that never evict without a budget, shortages of memory and disk, paused splits; snapshots of version 18 |
+//! | 21 | log entries that hold several calls |
 //!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
 //! the level with `--level-max` until the new build has proved itself.
@@ -63,7 +64,7 @@ impl Level {
     /// own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level(20);
+    pub const NEWEST: Level = Level(21);
     /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
     /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
@@ -148,6 +149,9 @@ impl Level {
     /// From this level on, shards lend their [budgets](crate::budget) to each other, and stop growing while one of their
     /// nodes is short of memory or disk space.
     pub const LENDING: Level = Level(20);
+
+    /// From this level on, a leader logs calls in [runs](crate::entry::run).
+    pub const RUNS: Level = Level(21);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {
@@ -246,6 +250,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::PAGE_LOST => Level::PAGE_SALVAGE,
         kind::META_SPLIT | kind::META_PROFILE | kind::META_SETTINGS => Level::SCALING,
         kind::BUDGET | kind::SHORTAGE => Level::LENDING,
+        kind::RUN => Level::RUNS,
         kind::STATE_CHECK => Level::SCALING,
         kind::META_REDIRECT | kind::META_REBALANCE => Level::ZONE_SHARING,
         kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::SCALING,

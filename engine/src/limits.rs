@@ -4,6 +4,10 @@ use crate::entry::ENTRY_HEADER_BYTES;
 
 /// The maximum payload of a log entry, in bytes. It fits any client request body, or a batch of session renewals.
 pub const ENTRY_PAYLOAD_BYTES_MAX: usize = wire::limits::FRAME_BYTES_MAX;
+/// The maximum size of a run's entry, in bytes.
+pub const RUN_BYTES_MAX: usize = 8 << 10;
+/// The largest request body that joins a run, in bytes. A larger one gets an entry of its own.
+pub const RUN_BODY_BYTES_MAX: usize = 1 << 10;
 /// The maximum size of one group's uncommitted entries, in bytes. Beyond it, the leader answers `Busy`.
 pub const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 /// The additional uncommitted bytes reserved for a leader's internal entries: renewals, ticks and membership changes.

@@ -86,7 +86,7 @@ impl Stamp {
         out.put_u64(self.at.0);
         out.put_u64(self.unix_ms);
         self.rows.iter().for_each(|&(group, term, time)| put_row(&mut out, group, term, time));
-        out.put_u32(crc32c::crc32c(&out));
+        out.put_u32(wire::crc::sum(&out));
         out
     }
 
@@ -95,7 +95,7 @@ impl Stamp {
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let mut from = Reader::new(body);
         let head = (from.u32().ok()?, from.u32().ok()?, from.array().ok()?);
-        if crc32c::crc32c(body) != u32_at(sum, 0) || head != (MAGIC, VERSION, cluster.0) {
+        if wire::crc::sum(body) != u32_at(sum, 0) || head != (MAGIC, VERSION, cluster.0) {
             return None;
         }
         let (boot, at, unix_ms) = (from.array().ok()?, Time(from.u64().ok()?), from.u64().ok()?);

@@ -84,11 +84,13 @@ fn the_holders_of_a_key_are_explained_and_counted(tool: &Tool, client: &Client) 
     std::thread::scope(|scope| {
         let looks = scope.spawn(|| {
             assert!(tool.text("why back/a", 0).contains(&format!("{near_cache} owns it")));
-            let top = &tool.json("top --count 1 --every 300ms")[0];
+            // A sample that spans a change of leader has no namespaces.
+            let mut tops = (0..5).map(|_| tool.json("top --count 1 --every 300ms").remove(0));
+            let top = tops.find(|it| it["namespaces"][0].is_object()).expect("leaders settle");
             for rates in [&top["all"], &top["namespaces"][0]] {
                 assert!(rates["misses"].as_f64() > Some(0.0) && rates["hit_percent"] == 0.0);
             }
-            assert!(tool.text("top --count 1 --every 100ms", 0).contains(" back "));
+            assert!((0..5).any(|_| tool.text("top --count 1 --every 100ms", 0).contains(" back ")));
         });
         while !looks.is_finished() {
             near.put("back/a", "y").expect("it is written");

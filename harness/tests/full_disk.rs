@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+use wire::Code;
 
 /// The node whose disk is small.
 const SMALL: u32 = 2;
@@ -257,6 +258,20 @@ fn await_shortage(cluster: &Cluster, is_short: bool) -> String {
     }
 }
 
+/// Waits until the shards accept the keys that [`overwrite`] uses. They learn of the end of a shortage through their logs, later
+/// than the node reports it.
+fn await_room(cluster: &Cluster) {
+    await_shortage(cluster, false);
+    let client = Client::connect(servers(cluster)).expect("the cluster answers");
+    let until = Instant::now() + Duration::from_secs(30);
+    for key in 0..8 {
+        while let Err(why) = client.cache().put(format!("key/{key}"), vec![1; VALUE_BYTES]).wait() {
+            assert!(why.code() == Some(Code::StateFull) && Instant::now() < until, "{why}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
 #[test]
 fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
     let (disk, mut cluster) = on_small_disk("shrunk-wal", &["--segment-size", SEGMENT_SIZE]);
@@ -273,14 +288,16 @@ fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
         assert!(Instant::now() < until, "it removes no segment");
         std::thread::sleep(Duration::from_millis(50));
     }
-    await_shortage(&cluster, false);
+    await_room(&cluster);
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
     assert_eq!(overwrite(&mut cluster), None);
 }
 
 #[test]
 fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
-    let (disk, mut cluster) = on_small_disk("reserve", &["--cache-size", "1GiB"]);
+    // A larger WAL could end the shortage by giving a segment back.
+    let flags = ["--cache-size", "1GiB", "--segments-max", "4"];
+    let (disk, mut cluster) = on_small_disk("reserve", &flags);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let put = |key: usize| client.cache().put(key.to_string(), vec![1; VALUE_BYTES]).wait();
     disk.run(&["fallocate", "--length", "100MiB"], &disk.at.join("engine-00/ballast"));
@@ -294,6 +311,5 @@ fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
     cluster.restart(SMALL, &[]).expect("it starts within its reserve");
     assert!(await_shortage(&cluster, true).contains("free space on its volume: at least"));
     (0..1_000).for_each(|key| _ = client.cache().delete(key.to_string()).wait().unwrap());
-    await_shortage(&cluster, false);
-    assert!((0..1_000).any(|key| put(key).is_ok()));
+    await_room(&cluster);
 }

@@ -2,6 +2,7 @@
 //! engine.
 
 mod backup;
+mod bulk;
 mod cache_tool;
 mod clients;
 mod coherence;

@@ -34,6 +34,28 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
     cluster.stop().expect("the nodes stop");
 }
 
+#[test]
+fn a_near_cache_gets_a_lease_after_many_failed_polls() {
+    let mut cluster = Cluster::start(three_nodes("near-outage")).expect("three nodes start");
+    let writer = Client::connect(servers(&cluster)).expect("the cluster answers");
+    writer.cache().put("key", "value").wait().expect("it is written");
+    // With a short deadline, a short outage fails as many polls as a long one otherwise would.
+    let config = || client::Config::new(servers(&cluster)).deadline(Duration::from_millis(200));
+    let client = (0..100).find_map(|_| config().connect().ok()).expect("the cluster answers");
+    let near = client.near_cache(1 << 20).expect("there is randomness");
+    (1..=3).for_each(|node| cluster.kill(node).expect("it is killed"));
+    near.get("key").expect_err("no node runs");
+    std::thread::sleep(Duration::from_secs(4));
+    (1..=3).for_each(|node| cluster.spawn(node, &[]).expect("it starts again"));
+    (1..=3).for_each(|node| _ = cluster.wait_ready(node).expect("it serves"));
+    let begun = Instant::now();
+    while near.get_cached("key").is_none() {
+        let read = near.get("key");
+        assert!(begun.elapsed() < LONG, "the key is not cached: {read:?}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 /// Reads a key until the near cache holds it.
 pub fn await_cached(near: &NearCache, key: &str) {
     let begun = Instant::now();

@@ -107,7 +107,8 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let followers = |signal| {
         (1..=3).filter(|it| *it != leader).for_each(|it| cluster.signal(it, signal).unwrap());
     };
-    let last_index = || cluster.status(leader)?["groups"][1]["last_index"].as_u64();
+    let frames = r#"tercet_core_received_frames_total{core="0",family="cache"}"#;
+    let received = || sum(&cluster.nodes()[leader as usize - 1..][..1], frames) as u64;
 
     let all_lines = || -> Vec<Value> {
         let log = log(&cluster, leader);
@@ -123,12 +124,12 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     // far. One log line summarizes several requests, so a later line could otherwise mix setup requests with the puts
     // below.
     eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
-    let (logged_before, index_before) = (all_lines().len(), last_index().expect("it answers"));
+    let (logged_before, received_before) = (all_lines().len(), received());
 
     followers(Signal::STOP);
     let put = |_| client::traced([7; 16], || client.cache().put("a", "x").send());
     let puts: Vec<_> = (0..PUTS).map(put).collect();
-    eventually("they are proposed", || last_index() >= Some(index_before + PUTS));
+    eventually("they arrive", || received() >= received_before + PUTS);
     // Keep the majority paused long enough to make the requests slow.
     std::thread::sleep(2 * SLOW);
     followers(Signal::CONT);

@@ -1,4 +1,4 @@
-//! The I/O that runs the engine: rings, sockets, files and threads. This is the only crate with `unsafe` code. Protocol
+//! The I/O that runs the engine: rings, sockets, files and threads. All `unsafe` code but that of `wire::crc` is here. Protocol
 //! decisions are made in `engine`; configuration, HTTP and telemetry are in `server`.
 //!
 //! | module | job |

@@ -161,7 +161,7 @@ impl Head {
         put_u32_at(&mut head, 32, self.shards);
         put_u64_at(&mut head, 40, self.cache_bytes_max);
         put_u64_at(&mut head, 48, self.taken_us);
-        let sum = crc32c::crc32c(&head[HEAD_CHECKED_FROM..]);
+        let sum = crate::crc::sum(&head[HEAD_CHECKED_FROM..]);
         put_u32_at(&mut head, 8, sum);
         head
     }
@@ -170,7 +170,7 @@ impl Head {
         if head[..8] != *MAGIC {
             return Err(BackupError::NoBackup);
         }
-        if u32_at(head, 8) != crc32c::crc32c(&head[HEAD_CHECKED_FROM..]) {
+        if u32_at(head, 8) != crate::crc::sum(&head[HEAD_CHECKED_FROM..]) {
             return Err(damaged(HEAD_BYTES as u64, "the head's checksum does not match"));
         }
         match u32_at(head, 12) {
@@ -194,13 +194,13 @@ impl Section {
         put_u64_at(&mut section, 8, self.index);
         put_u64_at(&mut section, 16, self.term);
         put_u64_at(&mut section, 24, self.length);
-        let sum = crc32c::crc32c(&section[SECTION_CHECKED_FROM..]);
+        let sum = crate::crc::sum(&section[SECTION_CHECKED_FROM..]);
         put_u32_at(&mut section, 0, sum);
         section
     }
 
     fn decode(section: &[u8], group: u32, at: u64) -> Result<Section, BackupError> {
-        if u32_at(section, 0) != crc32c::crc32c(&section[SECTION_CHECKED_FROM..]) {
+        if u32_at(section, 0) != crate::crc::sum(&section[SECTION_CHECKED_FROM..]) {
             return Err(damaged(at, "the checksum of a group's head does not match"));
         }
         if u32_at(section, 4) != group {
@@ -245,7 +245,7 @@ impl Writer {
 
     /// Appends the next chunk of the current section's snapshot.
     pub fn bytes(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        self.section = crc32c::crc32c_append(self.section, bytes);
+        self.section = crate::crc::append(self.section, bytes);
         self.put(bytes, out);
     }
 
@@ -268,7 +268,7 @@ impl Writer {
     }
 
     fn put(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        self.sum = crc32c::crc32c_append(self.sum, bytes);
+        self.sum = crate::crc::append(self.sum, bytes);
         self.at += bytes.len() as u64;
         out.extend_from_slice(bytes);
     }
@@ -347,8 +347,8 @@ impl Parser {
                 let (now, later) = bytes.split_at(count);
                 bytes = later;
                 self.at += now.len() as u64;
-                self.sum = crc32c::crc32c_append(self.sum, now);
-                self.section = crc32c::crc32c_append(self.section, now);
+                self.sum = crate::crc::append(self.sum, now);
+                self.section = crate::crc::append(self.section, now);
                 each(Part::Bytes(now));
                 self.next = Parser::bytes_left(left - now.len() as u64);
                 continue;
@@ -397,7 +397,7 @@ impl Parser {
     fn take(&mut self, whole: &[u8], each: &mut dyn FnMut(Part<'_>)) -> Result<(), BackupError> {
         let before = self.sum;
         let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { whole.len() };
-        self.sum = crc32c::crc32c_append(before, &whole[..covered]);
+        self.sum = crate::crc::append(before, &whole[..covered]);
         match self.next {
             Next::Head => {
                 let head = Head::decode(whole)?;

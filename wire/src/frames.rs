@@ -50,7 +50,7 @@ pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, 
     let Some(frame) = bytes.get(..used) else {
         return Ok(None);
     };
-    if crc32c::crc32c(&frame[CHECKED_FROM..]) != u32_at(head, 4) {
+    if crate::crc::sum(&frame[CHECKED_FROM..]) != u32_at(head, 4) {
         return Err(WireError::Checksum);
     }
     Ok(Some(Frame { header, body: &frame[HEADER_BYTES..], used }))
@@ -67,11 +67,25 @@ pub fn begin(out: &mut Vec<u8>, header: &Header) -> usize {
 /// Completes the frame that [`begin`] started at `start` by filling in its length and checksum.
 #[inline]
 pub fn finish(out: &mut [u8], start: usize) {
+    finish_by(out, start, crate::crc::sum);
+}
+
+/// Like [`finish`], for a caller that knows the checksums of parts of the body. `append` continues a checksum over the body.
+#[inline]
+pub fn finish_with(out: &mut [u8], start: usize, append: impl FnOnce(u32, &[u8]) -> u32) {
+    finish_by(out, start, |checked| {
+        let (header, body) = checked.split_at(HEADER_BYTES - CHECKED_FROM);
+        append(crate::crc::sum(header), body)
+    });
+}
+
+#[inline(always)]
+fn finish_by(out: &mut [u8], start: usize, sum: impl FnOnce(&[u8]) -> u32) {
     let frame = &mut out[start..];
     let length = frame.len() - HEADER_BYTES;
     let length = u32::try_from(length).expect("limits keep a body under 4 GiB");
     put_u32_at(frame, 8, length);
-    let sum = crc32c::crc32c(&frame[CHECKED_FROM..]);
+    let sum = sum(&frame[CHECKED_FROM..]);
     put_u32_at(frame, 4, sum);
 }
 

@@ -38,6 +38,7 @@ mod choices;
 pub mod cluster;
 pub mod code;
 mod compat;
+pub mod crc;
 pub mod detail;
 mod error;
 pub mod frames;

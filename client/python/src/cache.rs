@@ -1,7 +1,7 @@
 //! Python bindings for the cache, including listings, watches, fills and near caches.
 
 use crate::call::{Call, lock};
-use crate::convert::{Binary, Data, Integer, Seconds, Text, error, failure};
+use crate::convert::{Binary, Data, Integer, Results, Seconds, Text, error, failure};
 use crate::local::Local;
 use crate::locks::Guard;
 use client::cache::{Change, ChangeKind, List, Position};
@@ -82,6 +82,23 @@ impl Cache {
         // Call `get` inside the future, so that the request is sent on the first poll instead of here. A blocking
         // caller releases the GIL before it polls, so other Python threads can run during the send.
         Ok(Call::new(async move { Ok(cache.get(key).await?.map(|entry| Binary(entry.value))) }))
+    }
+
+    fn get_many(&self, keys: Vec<Bound<'_, PyAny>>) -> PyResult<Call> {
+        let keys = keys.iter().map(|key| key.extract()).collect::<PyResult<Vec<Data<'_>>>>()?;
+        let read = self.0.get()?.get_many(keys);
+        Ok(Call::new(async { Ok(Results::of(read.await?, |it| it.map(|it| Binary(it.value)))) }))
+    }
+
+    fn put_many(
+        &self,
+        entries: Vec<(Bound<'_, PyAny>, Bound<'_, PyAny>)>,
+        ttl: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let entries = entries.iter().map(|(key, value)| Ok((key.extract()?, value.extract()?)));
+        let entries = entries.collect::<PyResult<Vec<(Data<'_>, Data<'_>)>>>()?;
+        let written = self.0.get()?.put_many(entries, ttl.map(|ttl| ttl.0));
+        Ok(Call::new(async { Ok(Results::of(written.await?, |version| version)) }))
     }
 
     fn read(&self, keys: Vec<Bound<'_, PyAny>>) -> PyResult<Call> {

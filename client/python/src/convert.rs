@@ -1,6 +1,7 @@
 //! Conversions of arguments, results and errors.
 
 use client::{Detail, Error};
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
@@ -33,6 +34,9 @@ pub struct Binary<T>(pub T);
 /// A name that is converted to a Python `str`. Bytes that are not UTF-8 become surrogates, which [`Data`] converts
 /// back.
 pub struct Text<T>(pub T);
+
+/// The results of a bulk call. They convert to a list, or raise `BulkError` if any is an error.
+pub struct Results<T>(Vec<Result<T, Error>>);
 
 impl<'a> FromPyObject<'a, '_> for Data<'a> {
     type Error = PyErr;
@@ -112,6 +116,36 @@ impl<'py, T: AsRef<[u8]>> IntoPyObject<'py> for Text<T> {
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
         PyBytes::new(py, self.0.as_ref()).call_method1("decode", ("utf-8", "surrogateescape"))
+    }
+}
+
+impl<T> Results<T> {
+    /// Applies `convert` to each result that is no error.
+    pub fn of<U>(results: Vec<Result<U, Error>>, convert: impl Fn(U) -> T) -> Results<T> {
+        Results(results.into_iter().map(|it| it.map(&convert)).collect())
+    }
+}
+
+impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Results<T> {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let mut errors = self.0.iter().filter_map(|it| it.as_ref().err());
+        let text = errors.next().map(|first| {
+            let (failed, all) = (1 + errors.count(), self.0.len());
+            format!("{failed} of {all} items failed; see `results`. The first: {first}")
+        });
+        let items = self.0.into_iter().map(|result| match result {
+            Ok(value) => value.into_py_any(py),
+            Err(error) => failure(error).into_py_any(py),
+        });
+        let list = items.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)?;
+        let Some(text) = text else { return Ok(list) };
+        let raised = error("BulkError", &text);
+        raised.value(py).setattr("results", list)?;
+        Err(raised)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Topics, their messages, and the consumer that keeps extending the visibility timeout of its current message.
 
 use crate::call::{Call, lock};
-use crate::convert::{Binary, Data, Integer, Seconds, Text};
+use crate::convert::{Binary, Data, Integer, Results, Seconds, Text};
 use crate::local::Local;
 use client::topic::{AckKind, ConsumerOptions, Policy, Received, SubQueue};
 use pyo3::prelude::*;
@@ -105,6 +105,11 @@ impl Topic {
     fn send(&self, message: &Outgoing) -> PyResult<Call> {
         let sent = self.0.get()?.send(message.0.clone());
         Ok(Call::new(async { Ok(sent.await?.id.to_string()) }))
+    }
+
+    fn send_many(&self, messages: Vec<Bound<'_, Outgoing>>) -> PyResult<Call> {
+        let sent = self.0.get()?.send_many(messages.iter().map(|it| it.get().0.clone()));
+        Ok(Call::new(async { Ok(Results::of(sent.await?, |it| it.id.to_string())) }))
     }
 
     fn stats(&self) -> PyResult<Call> {

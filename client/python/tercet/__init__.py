@@ -13,9 +13,10 @@ from ._blocking._election import Election
 from ._blocking._locks import Guard, Lock, Transaction
 from ._blocking._queues import Message, Queue, Topic
 from ._native import VERSION as __version__
-from ._values import Change, Codec, Data, Duration, Entry, Leader, NearStats, QueueStats
+from ._values import Change, Codec, Data, Duration, Entry, Leader, NearStats, Outgoing, QueueStats
 from .errors import (
     AccessDenied,
+    BulkError,
     ChangesForgotten,
     Closed,
     ConnectError,
@@ -38,6 +39,7 @@ from .errors import (
 __all__ = [
     "AccessDenied",
     "Batch",
+    "BulkError",
     "Cache",
     "Change",
     "ChangesForgotten",
@@ -63,6 +65,7 @@ __all__ = [
     "NearCache",
     "NearStats",
     "OutcomeUnknown",
+    "Outgoing",
     "Queue",
     "QueueStats",
     "Refused",

@@ -1,5 +1,6 @@
 """The plain values that the blocking and the asyncio API share."""
 
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
@@ -41,6 +42,18 @@ class Leader(NamedTuple):
 
     address: str
     fence: int
+
+
+class Outgoing(NamedTuple):
+    """A message for `Topic.send_many`, with the options of `Topic.send`."""
+
+    body: Data
+    priority: int = PRIORITY
+    delay: Duration = 0
+    ttl: Duration | None = None
+    group: Data = ""
+    dedup: Data = ""
+    headers: Mapping[str, Data] | None = None
 
 
 class QueueStats(NamedTuple):

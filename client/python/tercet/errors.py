@@ -1,4 +1,4 @@
-"""The exceptions. After `OutcomeUnknown` a call may have been applied. After any other exception it was not."""
+"""The exceptions. After `OutcomeUnknown` or `BulkError` a call may have been applied. After any other it was not."""
 
 
 class TercetError(Exception):
@@ -49,6 +49,13 @@ class DeadlineExceeded(TercetError, TimeoutError):
 
 class OutcomeUnknown(TercetError):
     """The call may or may not have been applied. Check the state before retrying."""
+
+
+class BulkError(TercetError):
+    """Some or all items of `get_many`, `put_many` or `send_many` failed. The others succeeded."""
+
+    results: list[object]
+    """For each item, in order, its result or its `TercetError`."""
 
 
 class SessionLost(TercetError):

@@ -20,6 +20,7 @@
 //! # }
 //! ```
 
+mod bulk;
 mod fill;
 mod list;
 pub mod namespaces;
@@ -41,7 +42,7 @@ use crate::core::Freshness;
 use crate::core::Watermarks;
 use crate::locks::LockGuard;
 use crate::runtime::background::NonBlockingDrop;
-use crate::runtime::call::{Answer, Expect, Guard, Op, OwnedReply};
+use crate::runtime::call::{Answer, Buffer, Expect, Guard, Op, Outcome, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -89,13 +90,7 @@ impl Cache {
     /// write that was acknowledged before this call.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let op = Op::new(CacheGet { key: key.as_ref() });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
-            Some(Answer { reply: OwnedReply::Value { version, value }, .. }) => {
-                Ok(Some(Entry { version, value }))
-            }
-            Some(_) => unreachable!("a get is answered with a value"),
-            None => Ok(None),
-        })
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| entry_of(outcome))
     }
 
     /// Reads up to 64 keys with the same `{tag}` as one consistent snapshot with the given
@@ -299,7 +294,7 @@ impl Cache {
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Put {
         Put {
             handle: NonBlockingDrop::new(Arc::clone(&self.handle)),
-            key: key.as_ref().to_vec(),
+            key: Buffer::copy_of(key.as_ref()),
             value: value.into(),
             ttl: None,
             expect: Expect::Anything,
@@ -311,7 +306,7 @@ impl Cache {
     /// Prepares a deletion of a key. The deletion returns the deleted version, or `None` if the key did not exist. It
     /// is not sent until you wait for it, await it or call `send`.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
-        let key = key.as_ref().to_vec();
+        let key = Buffer::copy_of(key.as_ref());
         let handle = NonBlockingDrop::new(Arc::clone(&self.handle));
         Delete { handle, key, expect: Expect::Anything, guard: None, sent: None }
     }
@@ -340,11 +335,29 @@ pub(crate) fn found(outcome: Result<Answer, Error>) -> Result<Option<Answer>, Er
     }
 }
 
+/// Decodes the outcome of a get.
+#[inline]
+fn entry_of(outcome: Outcome) -> Result<Option<Entry>, Error> {
+    Ok(found(outcome)?.map(|answer| match answer.reply {
+        OwnedReply::Value { version, value } => Entry { version, value },
+        _ => unreachable!("a get is answered with a value"),
+    }))
+}
+
+/// Decodes the outcome of a put.
+#[inline]
+fn version_of(outcome: Outcome) -> Result<u64, Error> {
+    match outcome?.reply {
+        OwnedReply::Token(version) => Ok(version),
+        _ => unreachable!("a put is answered with a token"),
+    }
+}
+
 /// A prepared cache write. Send it with [`Put::send`] or [`Put::wait`], or by awaiting it.
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Put {
     handle: NonBlockingDrop<Arc<Handle>>,
-    key: Vec<u8>,
+    key: Buffer,
     value: Vec<u8>,
     ttl: Option<Duration>,
     expect: Expect,
@@ -413,10 +426,7 @@ impl Put {
             Ok(op) => op,
             Err(error) => return Pending::failed(error),
         };
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
-            OwnedReply::Token(version) => Ok(version),
-            _ => unreachable!("a put is answered with a token"),
-        })
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| version_of(outcome))
     }
 }
 
@@ -437,7 +447,7 @@ impl Future for Put {
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Delete {
     handle: NonBlockingDrop<Arc<Handle>>,
-    key: Vec<u8>,
+    key: Buffer,
     expect: Expect,
     guard: Option<Guard>,
     sent: Option<Pending<Option<u64>>>,

@@ -20,7 +20,7 @@ use crate::locks::{Lock, LockGuard};
 use crate::queues::Queue;
 use crate::queues::topic::{Topic, Topics};
 use crate::runtime::background::Promise;
-use crate::runtime::call::{Op, Slot};
+use crate::runtime::call::{Op, SlotId};
 use crate::runtime::config::Config;
 use crate::runtime::driver::Driver;
 use crate::runtime::error::Error;
@@ -79,10 +79,8 @@ impl Config {
     }
 }
 
-fn connecting(handle: Arc<Handle>, ready: Arc<Slot>) -> Pending<Client> {
-    Pending::new(handle, ready, None, |handle, outcome| {
-        outcome.map(|_| Next::Done(Client { handle }))
-    })
+fn connecting(handle: Arc<Handle>, ready: SlotId) -> Pending<Client> {
+    Pending::new(handle, ready, |handle, outcome| outcome.map(|_| Next::Done(Client { handle })))
 }
 
 impl Client {
@@ -189,6 +187,8 @@ impl Client {
 
     /// Creates a near cache, which keeps up to `bytes_max` bytes of entries in this process and is
     /// as fresh as the cluster. Share one among all threads. Needs feature level 8.
+    ///
+    /// Entries that were invalidated or evicted can take another 1/32 of `bytes_max`.
     ///
     /// # Errors
     /// [`Error::Machine`] if the operating system cannot provide randomness.

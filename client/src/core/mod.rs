@@ -407,6 +407,11 @@ impl<A: ShardRequest> Core<A> {
         self.due_at = self.due_at.min(at);
     }
 
+    /// Returns whether [`Core::next_event`] or [`Core::next_finished`] would return something.
+    pub fn has_output(&self) -> bool {
+        !(self.out.events.is_empty() && self.out.finished.is_empty())
+    }
+
     /// Returns the next event for the driver. Handle events before finished calls.
     pub fn next_event(&mut self) -> Option<Event> {
         self.out.events.pop_front()

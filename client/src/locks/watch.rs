@@ -9,7 +9,7 @@
 use crate::core::{Failure, Outcome as CoreOutcome, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
 use crate::runtime::call::session::SharedLease;
-use crate::runtime::call::{Answer, Op, Outcome, OwnedReply, Slot};
+use crate::runtime::call::{Answer, Op, Outcome, OwnedReply, SlotId};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -119,10 +119,10 @@ impl Held {
         event: LockEvent,
         finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        let slot = Arc::<Slot>::default();
+        let slot = handle.shared().slots.open();
         handle.shared().with(|inner, now| {
             inner.with_task(now, |it: &mut Notices, cx| {
-                it.begin(self, event, Arc::clone(&slot), cx);
+                it.begin(self, event, slot, cx);
             });
         });
         Pending::detached(Arc::clone(handle.shared()), slot, finish)
@@ -168,14 +168,14 @@ fn key_of(token: u64) -> WatchKey {
 struct Watch {
     held: Arc<Held>,
     /// The callers that wait for the event.
-    slots: Vec<Arc<Slot>>,
+    slots: Vec<SlotId>,
 }
 
 impl Watch {
     /// Returns true if a poll that ended without an event should be repeated. That is the case while a caller still
     /// waits. A watch for the loss of a lock also continues while the lock's guard exists.
-    fn is_wanted(&mut self, event: LockEvent) -> bool {
-        self.slots.retain(|slot| slot.is_awaited());
+    fn is_wanted(&mut self, event: LockEvent, cx: &Context<'_>) -> bool {
+        self.slots.retain(|slot| cx.is_awaited(*slot));
         let guarded = event == LockEvent::Loss && self.held.guarded.load(Ordering::Relaxed);
         guarded || !self.slots.is_empty()
     }
@@ -193,14 +193,14 @@ struct Notices {
 
 impl Notices {
     /// Adds a caller to a grant's watch, and starts the watch if necessary.
-    fn begin(&mut self, held: &Arc<Held>, event: LockEvent, slot: Arc<Slot>, cx: &mut Context<'_>) {
+    fn begin(&mut self, held: &Arc<Held>, event: LockEvent, slot: SlotId, cx: &mut Context<'_>) {
         let number = held.number.get_or_init(|| {
             self.guards += 1;
             self.guards
         });
         let key = (*number, event);
         if let Some(watch) = self.watches.get_mut(&key) {
-            watch.slots.retain(|slot| slot.is_awaited());
+            watch.slots.retain(|slot| cx.is_awaited(*slot));
             return watch.slots.push(slot);
         }
         if self.watches.len() >= NOTICES_MAX {
@@ -246,13 +246,13 @@ impl Task for Notices {
         match outcome {
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
                 let given = OwnedReply::Notice(notice);
-                let answer = Answer::without_grant(cx.now, given);
+                let answer = Answer::without_grant(given);
                 self.end(key, &Ok(answer), cx);
             }
             // The poll ended without an event, or timed out. If the lease has expired, `poll` reports the loss instead
             // of polling again.
             CoreOutcome::Done { .. } | CoreOutcome::Failed(Failure::Deadline { .. }) => {
-                if watch.is_wanted(key.1) {
+                if watch.is_wanted(key.1, cx) {
                     self.poll(key, cx);
                 } else {
                     self.watches.remove(&key);
@@ -297,7 +297,7 @@ impl Task for Notices {
         while self.wake_at() <= cx.now
             && let Some((_, key)) = self.retries.pop_first()
         {
-            if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1)) {
+            if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1, cx)) {
                 self.poll(key, cx);
             } else {
                 self.watches.remove(&key);

@@ -3,7 +3,7 @@
 use super::connection_string::{ConnectionString, invalid, joined};
 use super::error::Error;
 use super::net::transport::Transport;
-use crate::limits::CONNECTIONS_MAX;
+use crate::limits::{CONNECTIONS_MAX, IO_THREADS_MAX};
 use std::time::Duration;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::text::{PORT, address};
@@ -31,6 +31,7 @@ pub struct Config {
     pub(crate) name: String,
     pub(crate) zone: Option<String>,
     pub(crate) connections: u32,
+    pub(crate) io_threads: u32,
     pub(crate) resume: Option<[u8; 16]>,
     pub(crate) transport: Transport,
     /// The error from parsing the connection string or reading its files. It is reported when the client connects.
@@ -74,6 +75,7 @@ impl Config {
             name: String::from("rust"),
             zone: None,
             connections: 1,
+            io_threads: 1,
             resume: None,
             problem: transport.as_ref().err().cloned(),
             transport: transport.unwrap_or_default(),
@@ -133,6 +135,16 @@ impl Config {
         self
     }
 
+    /// Sets the number of I/O threads, from 1 (the default) to 16. It overrides `io-threads` in the connection string.
+    ///
+    /// The client's connections are divided among the threads. More threads help only if one is saturated and the host
+    /// has idle CPUs. [`Config::start_driven`] refuses more than 1.
+    #[must_use]
+    pub fn io_threads(mut self, threads: u32) -> Config {
+        self.io_threads = threads;
+        self
+    }
+
     /// Continues a session that another process left open with [`Client::detach`](crate::Client::detach), instead of
     /// opening a new one.
     ///
@@ -175,6 +187,10 @@ impl Config {
         if self.connections == 0 || self.connections > CONNECTIONS_MAX {
             return wrong(format!("connections per engine must be 1 to {CONNECTIONS_MAX}"));
         }
+        if !(1..=IO_THREADS_MAX).contains(&self.io_threads) {
+            let got = self.io_threads;
+            return wrong(format!("I/O threads must be 1 to {IO_THREADS_MAX}; got {got}"));
+        }
         Ok(())
     }
 }
@@ -184,5 +200,6 @@ impl From<&ConnectionString> for Config {
     /// the client connects.
     fn from(servers: &ConnectionString) -> Config {
         Config::of(servers.addresses().to_vec(), servers.transport())
+            .io_threads(servers.io_threads())
     }
 }

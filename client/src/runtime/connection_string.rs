@@ -4,6 +4,7 @@ use super::error::Error;
 use super::net::files::{check_no_pipe, is_pipe, read_text, unwrapped};
 use super::net::secure::Files;
 use super::net::transport::{Access, Reload, Token, Transport};
+use crate::limits::IO_THREADS_MAX;
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -28,6 +29,7 @@ const HIDDEN: &str = "***";
 /// | `ca-file` | a PEM file of trusted CAs, in place of `ca`. Host names are checked |
 /// | `token-file` | a file with the token, or with a connection string that has it, in place of `TOKEN@` |
 /// | `cert`, `key` | the PEM files of a client certificate |
+/// | `io-threads` | the [number of I/O threads](crate::Config::io_threads). It needs no TLS: `host1,host2?io-threads=4` |
 ///
 /// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and credentials can be
 /// replaced while the client runs. A reload never changes the client's addresses or turns TLS off.
@@ -53,6 +55,7 @@ pub struct ConnectionString {
     ca_file: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+    io_threads: Option<u32>,
     origin: Origin,
 }
 
@@ -116,6 +119,11 @@ impl ConnectionString {
     /// Returns the fingerprints of the trusted CAs. The list is empty if the connection string uses `ca-file`.
     pub fn fingerprints(&self) -> &[[u8; 32]] {
         &self.fingerprints
+    }
+
+    /// Returns the number of I/O threads, which is 1 unless the string has `io-threads`.
+    pub fn io_threads(&self) -> u32 {
+        self.io_threads.unwrap_or(1)
     }
 
     /// Replaces the addresses. An address without a port gets port 7400.
@@ -230,6 +238,7 @@ impl ConnectionString {
             ca_file: None,
             cert: None,
             key: None,
+            io_threads: None,
             origin: Origin::default(),
         }
     }
@@ -256,12 +265,14 @@ impl ConnectionString {
 
     fn from_text(text: &str) -> Result<ConnectionString, String> {
         let Some(rest) = strip_scheme(text) else {
-            if text.contains(['@', '?']) || has_token(text) {
+            let (hosts, threads) = text.split_once("?io-threads=").unzip();
+            let hosts = hosts.unwrap_or(text);
+            if hosts.contains(['@', '?']) || has_token(text) {
                 return Err(format!("a token or a parameter needs TLS and an address. {FORM}"));
             }
-            return wire::text::addresses(text)
-                .and_then(some_addresses)
-                .map(ConnectionString::plain);
+            let addresses = wire::text::addresses(hosts).and_then(some_addresses)?;
+            let io_threads = threads.map(parse_io_threads).transpose()?;
+            return Ok(ConnectionString { io_threads, ..Self::plain(addresses) });
         };
         let (authority, parameters) = rest.split_once('?').unwrap_or((rest, ""));
         let (token, hosts) = match authority.rsplit_once('@') {
@@ -279,7 +290,14 @@ impl ConnectionString {
 
     fn set(&mut self, parameter: &str) -> Result<(), String> {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+        let twice = || Err(format!("the connection string has {name}= twice. Remove one"));
         let file = match name {
+            "io-threads" => {
+                return self
+                    .io_threads
+                    .replace(parse_io_threads(value)?)
+                    .map_or(Ok(()), |_| twice());
+            }
             "ca" => {
                 for item in decoded(value)?.split(',') {
                     self.fingerprints.push(parse_fingerprint(item)?);
@@ -292,17 +310,14 @@ impl ConnectionString {
             "key" => &mut self.key,
             _ => {
                 return Err(String::from(
-                    "the connection string has an unknown parameter. The parameters are ca, ca-file, token-file, cert and key",
+                    "the connection string has an unknown parameter. The parameters are ca, ca-file, token-file, cert, key and io-threads",
                 ));
             }
         };
         if value.is_empty() || has_token(value) {
             return Err(format!("{name}= must be followed by the path of a file"));
         }
-        match file.replace(PathBuf::from(decoded(value)?)) {
-            Some(_) => Err(format!("the connection string has {name}= twice. Remove one")),
-            None => Ok(()),
-        }
+        file.replace(PathBuf::from(decoded(value)?)).map_or(Ok(()), |_| twice())
     }
 
     fn check_parameters(&self) -> Result<(), String> {
@@ -322,8 +337,9 @@ impl ConnectionString {
 
     fn format(&self, token: Option<&str>) -> String {
         let hosts = self.addresses.join(",");
+        let threads = self.io_threads.map(|threads| format!("io-threads={threads}"));
         if !self.is_tls {
-            return hosts;
+            return threads.map(|threads| format!("{hosts}?{threads}")).unwrap_or(hosts);
         }
         let hex = |it: &[u8; 32]| it.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let pins: Vec<String> = self.fingerprints.iter().map(hex).collect();
@@ -338,6 +354,7 @@ impl ConnectionString {
             let file = file.as_ref().map(|file| encoded(&file.to_string_lossy()));
             parameters.extend(file.map(|file| format!("{name}={file}")));
         }
+        parameters.extend(threads);
         let token = token.map(|token| format!("{token}@")).unwrap_or_default();
         format!("{SCHEME}{token}{hosts}?{}", parameters.join("&"))
     }
@@ -434,6 +451,13 @@ fn some_addresses(addresses: Vec<String>) -> Result<Vec<String>, String> {
         return Err(String::from("no address given. Name at least one node as host:port"));
     }
     Ok(addresses)
+}
+
+fn parse_io_threads(text: &str) -> Result<u32, String> {
+    let threads = text.parse().ok().filter(|threads| (1..=IO_THREADS_MAX).contains(threads));
+    threads.ok_or_else(|| {
+        format!("io-threads= must be followed by a number from 1 to {IO_THREADS_MAX}")
+    })
 }
 
 /// Parses 64 hexadecimal digits. Colons are ignored, because `openssl x509 -fingerprint` prints them.

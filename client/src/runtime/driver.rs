@@ -1,7 +1,8 @@
 //! Runs the client's I/O on the application's event loop instead of on a dedicated I/O thread.
 
-use super::call::Slot;
+use super::call::SlotId;
 use super::config::Config;
+use super::connection_string::invalid;
 use super::error::Error;
 use super::handle::Handle;
 use super::io::shared::{DoingIo, Shared, Step};
@@ -30,10 +31,14 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates a client and its driver. The returned `Slot` signals when the client has learned the cluster's topology.
-    pub(crate) fn launch(config: Config) -> Result<(Driver, Arc<Handle>, Arc<Slot>), Error> {
+    /// Creates a client and its driver. The returned slot signals when the client has learned the cluster's topology.
+    pub(crate) fn launch(config: Config) -> Result<(Driver, Arc<Handle>, SlotId), Error> {
+        if config.io_threads > 1 {
+            let what = "a driven client has no I/O threads. Remove io-threads, or set it to 1";
+            return Err(invalid(what.into()));
+        }
         let (poller, registry) = Poller::for_driver().map_err(no_poller)?;
-        let (handle, ready) = assemble(config, poller, registry)?;
+        let (handle, ready) = assemble(config, poller, vec![registry])?;
         let shared = Arc::clone(handle.shared());
         shared.with(|inner, _| inner.connections.allows_direct_writes = false);
         Ok((Driver { shared }, handle, ready))

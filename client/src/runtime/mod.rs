@@ -1,10 +1,10 @@
 //! The runtime: the threads, sockets and clock that drive the [core](crate::core), and the futures
 //! through which callers receive results. Locks, queues and the cache are built on it.
 //!
-//! A service encodes a request as an `Op` and submits it through a `Handle`. The handle locks the
-//! client's state, which contains the core, and returns a `Pending`. The I/O thread or the blocked
-//! caller itself reads the reply from the socket, passes it to the core, and leaves the outcome in
-//! a `Slot`, which the `Pending` polls.
+//! A service encodes a request as an `Op` and submits it through a `Handle`. The handle passes a
+//! lone call to the core, or queues a pipelined one for the next batch, and returns a `Pending`. An
+//! I/O thread or the blocked caller itself reads the reply from the socket, passes it to the core,
+//! and leaves the outcome in a slot, which the `Pending` polls.
 //!
 //! # Layers
 //! Each module imports only those listed before it. `make tidy` rejects any import cycle here.
@@ -18,7 +18,7 @@
 //! | `io` | the running client: its state, I/O thread, timers and shutdown |
 //! | `handle` | the reference that keeps a client alive |
 //! | `operation`, `joint`, `pending` | the futures that callers receive |
-//! | `submit`, `paging` | making calls to one shard or to all |
+//! | `submit`, `paging`, `pipeline` | making calls to one shard, to all, or in bulk |
 //! | `grants` | the client's own permissions |
 //! | `startup`, `driver` | starting a client with or without an I/O thread |
 //!
@@ -41,6 +41,7 @@ pub(crate) mod net;
 pub(crate) mod operation;
 pub(crate) mod paging;
 pub(crate) mod pending;
+pub(crate) mod pipeline;
 pub(crate) mod startup;
 mod submit;
 pub(crate) mod text;

@@ -1,11 +1,13 @@
 //! The future for one call.
 
 use super::background::NonBlocking;
-use super::call::{Outcome, Slot};
+use super::call::{Outcome, SlotId};
+use super::clock::Moment;
 use super::error::Error;
 use super::handle::Handle;
 use super::io::park::{block_on, poll_slot};
 use super::io::shared::Shared;
+use super::io::state::Inner;
 use super::operation::Operation;
 use crate::core::CallId;
 use std::future::Future;
@@ -33,65 +35,66 @@ pub struct Pending<T> {
 }
 
 enum Stage<T> {
-    Failed(Error),
+    Failed(Box<Error>),
     /// An operation that consists of several calls.
     Steps(Operation<T>),
     Call {
         handle: Arc<Handle>,
-        slot: Arc<Slot>,
-        call: Option<CallId>,
+        slot: SlotId,
         finish: Finish<T>,
     },
     /// A wait for a lock notification, or one of the library's internal calls. It does not keep the client alive, and
     /// ends when the client stops.
     Detached {
         shared: Arc<Shared>,
-        slot: Arc<Slot>,
+        slot: SlotId,
         finish: FinishDetached<T>,
     },
 }
 
 impl<T> Pending<T> {
     pub(crate) fn failed(error: Error) -> Pending<T> {
-        Pending { stage: Some(Stage::Failed(error)) }
+        Pending { stage: Some(Stage::Failed(Box::new(error))) }
     }
 
     pub(crate) fn new(
         handle: Arc<Handle>,
-        slot: Arc<Slot>,
-        call: Option<CallId>,
+        slot: SlotId,
         finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
     ) -> Pending<T> {
-        Pending { stage: Some(Stage::Call { handle, slot, call, finish: Box::new(finish) }) }
+        Pending { stage: Some(Stage::Call { handle, slot, finish: Box::new(finish) }) }
     }
 
     pub(crate) fn of_steps(steps: Operation<T>) -> Pending<T> {
         Pending { stage: Some(Stage::Steps(steps)) }
     }
 
+    /// Runs `f` on the client's state, if this is a single submitted call.
+    fn with_call<R>(&self, f: impl FnOnce(&mut Inner, Moment, CallId) -> R) -> Option<R> {
+        let Some(Stage::Call { handle, slot, .. }) = &self.stage else { return None };
+        handle.shared().with(|inner, now| inner.call_of(*slot).map(|call| f(inner, now, call)))
+    }
+
     /// Returns the call's id, if this is a single submitted call.
     pub(crate) fn call(&self) -> Option<CallId> {
-        if let Some(Stage::Call { call, .. }) = &self.stage { *call } else { None }
+        self.with_call(|_, _, call| call)
     }
 
     /// Asks the shard to stop waiting for a lock or a message on this call's behalf. The call still gets a reply, which
     /// grants the lock or message if that became available before the cancellation arrived.
     pub(crate) fn cancel_wait(&self) {
-        if let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage {
-            handle.shared().with(|inner, now| inner.core.cancel(now, *call));
-        }
+        self.with_call(|inner, now, call| inner.core.cancel(now, call));
     }
 
     /// Returns true if the call has not been redirected or lost its connection so far.
     pub(crate) fn is_in_first_attempt(&self) -> bool {
-        let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage else { return false };
-        handle.shared().with(|inner, _| inner.core.is_in_first_attempt(*call))
+        self.with_call(|inner, _, call| inner.core.is_in_first_attempt(call)) == Some(true)
     }
 
     /// Creates a future that does not keep the client alive.
     pub(crate) fn detached(
         shared: Arc<Shared>,
-        slot: Arc<Slot>,
+        slot: SlotId,
         finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         Pending { stage: Some(Stage::Detached { shared, slot, finish: Box::new(finish) }) }
@@ -108,26 +111,31 @@ impl<T> Pending<T> {
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
         let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
         {
-            Stage::Failed(_) => None,
+            Stage::Failed(error) => return Poll::Ready(Err(Error::clone(error))),
             Stage::Steps(steps) => return Pin::new(steps).poll(context),
-            Stage::Call { slot, handle, .. } => {
-                Some(ready!(poll_slot(slot, handle.shared(), context)))
-            }
-            Stage::Detached { slot, shared, .. } => Some(ready!(poll_slot(slot, shared, context))),
+            Stage::Call { slot, handle, .. } => ready!(poll_slot(*slot, handle.shared(), context)),
+            Stage::Detached { slot, shared, .. } => ready!(poll_slot(*slot, shared, context)),
         };
-        match (self.stage.take().expect("it was there a moment ago"), outcome) {
-            (Stage::Failed(error), _) => Poll::Ready(Err(error)),
-            (Stage::Call { handle, finish, .. }, Some(outcome)) => match finish(handle, outcome)? {
+        match self.stage.take().expect("it was there a moment ago") {
+            Stage::Call { handle, finish, .. } => match finish(handle, outcome)? {
                 Next::Done(result) => Poll::Ready(Ok(result)),
                 Next::Steps(steps) => {
                     self.stage = Some(Stage::Steps(steps));
                     self.advance(context)
                 }
             },
-            (Stage::Detached { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
-            (Stage::Call { .. } | Stage::Detached { .. }, None) | (Stage::Steps(_), _) => {
-                unreachable!("a call under way is ready with an outcome")
-            }
+            Stage::Detached { finish, .. } => Poll::Ready(finish(outcome)),
+            Stage::Failed(_) | Stage::Steps(_) => unreachable!("it has no slot"),
+        }
+    }
+
+    fn abandon(&mut self) {
+        let _scope = NonBlocking::enter();
+        self.with_call(|inner, now, call| inner.core.abandon(now, call));
+        match &self.stage.take() {
+            Some(Stage::Call { handle, slot, .. }) => handle.shared().abandon(*slot),
+            Some(Stage::Detached { shared, slot, .. }) => shared.abandon(*slot),
+            Some(Stage::Failed(_) | Stage::Steps(_)) | None => {}
         }
     }
 }
@@ -145,15 +153,10 @@ impl<T> Future for Pending<T> {
 }
 
 impl<T> Drop for Pending<T> {
+    #[inline]
     fn drop(&mut self) {
-        let _scope = NonBlocking::enter();
-        match self.stage.take() {
-            Some(Stage::Call { handle, slot, call, .. }) => {
-                let unseen = slot.abandon();
-                handle.shared().abandon(call, unseen);
-            }
-            Some(Stage::Detached { shared, slot, .. }) => shared.abandon(None, slot.abandon()),
-            Some(Stage::Failed(_) | Stage::Steps(_)) | None => {}
+        if self.stage.is_some() {
+            self.abandon();
         }
     }
 }

@@ -1,22 +1,27 @@
 //! The client's startup: its state, its first handle and its I/O thread.
 
-use super::call::Slot;
+use super::call::SlotId;
 use super::clock::Moment;
 use super::config::Config;
 use super::error::Error;
 use super::handle::Handle;
 use super::io::shared::Shared;
 use super::io::state::{Inner, SESSION, SESSIONS};
-use super::net::poller::Poller;
+use super::io::threads;
+use super::net::poller::{Poller, Reader};
 use crate::core::{Resume, Settings};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Starts a client. The returned `Slot` completes once the client knows the cluster's topology.
-pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
+/// Starts a client. The returned slot completes once the client knows the cluster's topology.
+pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, SlotId), Error> {
     let (poller, sleeper, registry) = Poller::new().map_err(no_poller)?;
-    let (handle, slot) = assemble(config, poller, registry)?;
-    handle.shared().start(sleeper).map_err(|what| Error::Machine { what })?;
+    let extra = (1..config.io_threads).map(|_| Reader::new());
+    let (readers, mut registries): (Vec<_>, Vec<_>) =
+        extra.collect::<Result<_, _>>().map_err(no_poller)?;
+    registries.insert(0, registry);
+    let (handle, slot) = assemble(config, poller, registries)?;
+    threads::start(handle.shared(), sleeper, readers).map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
 }
 
@@ -29,15 +34,14 @@ pub(super) fn no_poller(error: std::io::Error) -> Error {
 pub(super) fn assemble(
     config: Config,
     poller: Poller,
-    registry: mio::Registry,
-) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
+    registries: Vec<mio::Registry>,
+) -> Result<(Arc<Handle>, SlotId), Error> {
     let mut seed = [0u8; 16];
     if let Err(error) = getrandom::fill(&mut seed) {
         let what = format!("no randomness for a session's id: {error}");
         return Err(Error::Machine { what });
     }
-    let slot = Arc::<Slot>::default();
-    let inner = Inner::new(Moment::now(), settings(&config, seed), &config, registry, &slot);
+    let (inner, slot) = Inner::new(Moment::now(), settings(&config, seed), &config, registries);
     let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
     Ok((handle, slot))
 }

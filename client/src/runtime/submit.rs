@@ -1,11 +1,12 @@
 //! The methods through which the services submit requests to the client's state. Each returns a `Pending`, except those
 //! whose outcome nobody waits for.
 
-use super::call::{Answer, CallRequest, Op, Outcome, Recipient, Slot};
+use super::call::{Answer, CallRequest, Op, Outcome, Recipient, SlotId};
 use super::error::Error;
 use super::handle::Handle;
 use super::io::shared::Shared;
-use super::io::state::{SESSION, Target};
+use super::io::state::{BUFFER_SESSION, SESSION};
+use super::io::submissions::{NewCall, Target};
 use super::pending::{Next, Pending};
 use crate::core::{CallId, SessionId};
 use std::sync::Arc;
@@ -65,16 +66,15 @@ impl Handle {
 
     /// Sends a release in the background, and retries until it is answered or the session ends.
     pub fn send_release(&self, op: Op, bound: SessionId) {
-        self.shared().with(|inner, now| {
-            let request = CallRequest::new(op, Recipient::Nobody);
-            inner.submit(now, self.session, request, Target::Named, Duration::MAX, Some(bound));
-        });
+        let request = CallRequest::new(op, Recipient::Nobody);
+        self.shared().submit(NewCall::release(request, self.session, bound));
     }
 
     /// Like [`Handle::send_release`], but first cancels the waiting `call`. The release is sent once that call has
     /// ended.
     pub fn send_release_after(&self, call: CallId, op: Op, bound: SessionId) {
-        self.shared().with(|inner, now| inner.give_back_after(now, call, self.session, op, bound));
+        let release = NewCall::release(op.into(), self.session, bound);
+        self.shared().with(|inner, now| inner.give_back_after(now, call, release));
     }
 
     fn submit<T>(
@@ -88,17 +88,20 @@ impl Handle {
         if let Err(error) = check(&op) {
             return Pending::failed(error);
         }
-        let slot = Arc::<Slot>::default();
+        Pending::new(Arc::clone(self), self.start(op, target, wait, bound), finish)
+    }
+
+    /// Submits a valid request, and returns the slot for its outcome.
+    fn start(&self, op: Op, target: Target, wait: Duration, bound: Option<SessionId>) -> SlotId {
         let op = match self.behalf {
             Some(behalf) => op.on_behalf(behalf),
             None => op,
         };
-        let request = CallRequest::new(op, Recipient::Caller(Arc::clone(&slot)));
+        let slot = self.shared().slots.open();
+        let request = CallRequest::new(op, Recipient::Caller(slot));
         let limit = self.shared().config.deadline + wait;
-        let call = self
-            .shared()
-            .with(|inner, now| inner.submit(now, self.session, request, target, limit, bound));
-        Pending::new(Arc::clone(self), slot, Some(call), finish)
+        self.shared().submit(NewCall { request, session: self.session, target, limit, bound });
+        slot
     }
 }
 
@@ -112,12 +115,10 @@ impl Shared {
         wait: Duration,
         finish: impl FnOnce(Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        let slot = Arc::<Slot>::default();
-        let request = CallRequest::own(op, Recipient::Caller(Arc::clone(&slot)));
-        let limit = self.config.deadline + wait;
-        self.with(|inner, now| {
-            inner.submit(now, SESSION, request, Target::Shard(shard), limit, None)
-        });
+        let slot = self.slots.open();
+        let request = CallRequest::own(op, Recipient::Caller(slot));
+        let (target, limit) = (Target::Shard(shard), self.config.deadline + wait);
+        self.submit(NewCall { request, session: SESSION, target, limit, bound: None });
         Pending::detached(Arc::clone(self), slot, finish)
     }
 
@@ -132,22 +133,29 @@ impl Shared {
         if let Err(error) = check(&op) {
             return Pending::failed(error);
         }
-        let slot = Arc::<Slot>::default();
-        let request = CallRequest::new(op, Recipient::Caller(Arc::clone(&slot)));
-        self.with(|inner, now| inner.submit_for_buffer(now, request, self.config.deadline + wait));
+        let slot = self.slots.open();
+        let request = CallRequest::new(op, Recipient::Caller(slot));
+        let (target, limit) = (Target::Named, self.config.deadline + wait);
+        self.submit(NewCall { request, session: BUFFER_SESSION, target, limit, bound: None });
         Pending::detached(Arc::clone(self), slot, finish)
     }
 }
 
 /// Checks that a request's name and value are within their limits.
+#[inline]
 fn check(op: &Op) -> Result<(), Error> {
+    // Nearly every request is far smaller than the limit of a value, and need not be decoded.
+    if op.has_valid_name() && op.bytes() <= VALUE_BYTES_MAX { Ok(()) } else { check_fully(op) }
+}
+
+#[cold]
+fn check_fully(op: &Op) -> Result<(), Error> {
     let invalid = |what: String| Err(Error::Invalid { subject: op.to_string(), what });
     if !op.has_valid_name() {
         let length = op.name().len();
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
-    // Decode the request only if its total size exceeds the value limit. Nearly every request is far smaller.
-    let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
+    let payload = op.value_bytes();
     match op.facts().kind() {
         // Do not check the size of a queue send. Its value includes metadata, so a valid message of the maximum size
         // would exceed `VALUE_BYTES_MAX`. `Topic` validates its messages itself.

@@ -147,3 +147,21 @@ fn a_token_that_does_not_fit_in_a_hello_is_refused_before_connecting() {
     assert!(transport(8_000).is_ok());
     assert!(transport(8_001).unwrap_err().to_string().contains("at most 8000 bytes"));
 }
+
+#[test]
+fn the_number_of_io_threads_is_a_parameter_with_and_without_tls() {
+    for text in ["a:1,b:2?io-threads=4".into(), secure("&io-threads=4")] {
+        let parsed = ConnectionString::parse(&text).unwrap();
+        assert_eq!(Config::from(&parsed).io_threads, 4);
+        assert_eq!(parsed.reveal().parse(), Ok(parsed));
+    }
+    for wrong in ["", "0", "17", "two", "2&io-threads=2"] {
+        for text in [format!("a?io-threads={wrong}"), secure(&format!("&io-threads={wrong}"))] {
+            assert!(
+                ConnectionString::parse(&text).unwrap_err().to_string().contains("io-threads=")
+            );
+        }
+    }
+    assert!(Config::new(["127.0.0.1:1"]).io_threads(0).check().is_err());
+    assert!(Config::new(["127.0.0.1:1?io-threads=2"]).start_driven().is_err());
+}

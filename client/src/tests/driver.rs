@@ -104,3 +104,41 @@ fn dropping_the_driver_fails_open_calls() {
     drop(events);
     assert!(matches!(get.wait(), Err(Error::Closed { .. })));
 }
+
+#[test]
+fn queued_calls_keep_their_order_among_those_that_bypass_the_queue() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake).deadline(ms(60_000)));
+    let cache = client.cache();
+    events.run(cache.put("k", "opens the session")).unwrap();
+    // A call bypasses the submission queue if it is large, or if the queue is full.
+    let value = |n| vec![0; if n == 7 { 100_000 } else { 1 }];
+    let puts: Vec<_> = (0..1_500).map(|n| cache.put("k", value(n)).send()).collect();
+    assert!(puts.into_iter().map(|put| events.run(put).unwrap()).is_sorted());
+}
+
+#[test]
+fn a_queued_pop_that_is_dropped_gives_its_message_back() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake));
+    let (cache, queue) = (client.cache(), client.queue("q"));
+    let id = events.run(queue.push("m")).unwrap();
+    let _opens_the_queue = cache.get("k");
+    drop(queue.pop(ms(1_000), ms(0)));
+    for _ in 0..2 {
+        assert_eq!(events.run(cache.get("k")), Ok(None), "it reuses the slot of the pop");
+    }
+    assert_eq!(fake.memory.lock().unwrap().nacked, [id]);
+}
+
+#[test]
+fn queued_calls_fail_when_the_client_stops() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake));
+    events.run(client.cache().get("k")).unwrap();
+    let gets = [(); 9].map(|()| client.cache().get("k"));
+    drop(events);
+    for get in gets.into_iter().chain([client.cache().get("later")]) {
+        assert!(matches!(get.wait(), Err(Error::Closed { .. })));
+    }
+}

@@ -368,8 +368,8 @@ impl Memory {
                 return (Value::KIND, out);
             }
             // The fake supports only plain queues, so it answers like a cluster whose feature level is too low for
-            // topics.
-            wire::message::QueueShow::KIND => return refusal(Code::LevelTooLow, 0, 0),
+            // topics. The same goes for multi-key reads.
+            QueueShow::KIND | CacheFetch::KIND => return refusal(Code::LevelTooLow, 0, 0),
             _ => {}
         }
         let (session, sequence, _) = call_of(kind, body);

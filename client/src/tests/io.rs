@@ -3,6 +3,7 @@
 use super::fake::{Act, Fake};
 use super::{config, connect, eventually, ms};
 use crate::{Config, Error, Pending};
+use std::collections::HashSet;
 use std::future::Future;
 use std::net::TcpListener;
 use std::pin::Pin;
@@ -94,8 +95,14 @@ fn a_call_is_sent_although_nobody_waits_for_it() {
 
 #[test]
 fn threads_that_block_and_pipeline_each_get_their_own_replies() {
+    block_and_pipeline(1);
+    block_and_pipeline(3);
+}
+
+fn block_and_pipeline(io_threads: u32) {
     let fake = Fake::new(3, 12);
-    let cache = connect(&fake).cache();
+    fake.memory.lock().unwrap().leaders = (1..=3).cycle().take(12).collect();
+    let cache = config(&fake).io_threads(io_threads).connect().unwrap().cache();
     std::thread::scope(|scope| {
         for thread in 0..16 {
             let cache = &cache;
@@ -152,4 +159,15 @@ fn a_port_that_accepts_and_says_nothing_is_named_in_the_error() {
     let address = silent.local_addr().unwrap().to_string();
     let error = Config::new([&address]).deadline(ms(1_900)).connect().err().unwrap().to_string();
     assert!(error.contains(&address), "{error}");
+}
+
+#[test]
+fn each_io_thread_reads_a_share_of_the_connections() {
+    let fake = Fake::new(1, 6);
+    let cache = config(&fake).connections_per_engine(6).io_threads(3).connect().unwrap().cache();
+    delay(&fake, ms(300), ms(0));
+    let gets = (0..60).map(|n| cache.get([n])).map(|mut get| (poll_once(&mut get), get));
+    let gets: Vec<_> = gets.collect();
+    let readers: HashSet<_> = gets.into_iter().map(|(woken_by, _get)| woken_by().id()).collect();
+    assert_eq!(readers.len(), 3);
 }

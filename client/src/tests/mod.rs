@@ -3,6 +3,7 @@
 mod admin;
 mod auth;
 mod backup;
+mod bulk;
 mod calls;
 mod connection_string;
 mod driver;

@@ -93,7 +93,7 @@ impl Machine {
         let start = out.len();
         self.put_head(&[], out);
         SORTED.iter().for_each(|put_sorted| put_sorted(self, out));
-        let sum = crc32c::crc32c(&out[start..]);
+        let sum = wire::crc::sum(&out[start..]);
         out.put_u32(sum);
     }
 

@@ -390,7 +390,7 @@ impl Meta {
         if version >= VERSION_GROWTH {
             self.write_growth(out);
         }
-        let sum = crc32c::crc32c(&out[start..]);
+        let sum = wire::crc::sum(&out[start..]);
         out.put_u32(sum);
     }
 
@@ -417,7 +417,7 @@ impl Meta {
         if !(VERSION_OLDEST..=VERSION).contains(&got) {
             return Err(Corrupt::Version { got });
         }
-        if crc32c::crc32c(content) != u32_at(sum, 0) {
+        if wire::crc::sum(content) != u32_at(sum, 0) {
             return Err(Corrupt::Checksum);
         }
         let meta = Meta::read(got, &mut from)?;

@@ -74,6 +74,7 @@ mod pagination;
 #[cfg(test)]
 mod tests;
 
+pub use apply::calls::{Completion, LoggedCall};
 #[cfg(any(test, feature = "simulator"))]
 pub use apply::cross_shard::AcceptedMessage;
 pub use apply::deadlocks::{Deadlock, HolderCursor, LocalWait, TransactionId, WaitId};
@@ -177,7 +178,7 @@ pub enum Applied {
     Done(Outcome),
     /// The call waits. Its outcome is delivered as a [`Wake`], by this entry or a later one.
     Waiting,
-    /// The entry was not a request, so it has no outcome.
+    /// The entry was not a single request, so it has no outcome.
     Nothing,
 }
 
@@ -504,11 +505,6 @@ impl Machine {
     /// `prefetched` for the reads that follow.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetched: &mut Prefetched) {
         self.cache.prefetch(keys, prefetched);
-    }
-
-    /// Warms the CPU cache for messages that are about to be acked or nacked. Panics with more than `PREFETCH_MAX` ids.
-    pub fn prefetch_deliveries(&self, ids: &[u64]) {
-        self.queues.warm(ids);
     }
 
     /// A session's time to live, if there is such a session.

@@ -153,6 +153,7 @@ impl Raft {
 
     /// Emits the new entries to the WAL, with one record for each contiguous run.
     pub(super) fn emit_entries(&mut self, out: &mut Output) {
+        self.log.seal();
         let last = self.log.last_index();
         while self.durability.emitted() < last {
             let first = self.durability.emitted().next();

@@ -8,6 +8,7 @@ use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
 use crate::ids::{Incarnation, Index, NodeId, Term};
 use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
+use alloc::vec::Vec;
 use wire::{Kind, peer};
 
 /// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
@@ -15,7 +16,8 @@ const LOG_SLACK_DIVISOR: usize = 16;
 
 /// The time for which a long log is kept for a follower that does not answer.
 const LONG_LOG_SILENCE_MAX: core::time::Duration = core::time::Duration::from_secs(30);
-/// The most entries in the tail of a long log. A log of small entries thus stays within the CPU's cache.
+/// The most entries in the tail of a long log. It is kept only if it has a large request, so that a log of small ones stays
+/// within the CPU's cache.
 const TAIL_ENTRIES_MAX: u64 = 2_048;
 /// The silence after which a connected follower no longer slows writes. An overloaded node can pause for seconds.
 const PAUSE_MAX: core::time::Duration = core::time::Duration::from_secs(5);
@@ -38,6 +40,37 @@ impl Raft {
     ) -> Result<Index, Refused> {
         self.check_room(ENTRY_HEADER_BYTES + payload.len(), self.limits.uncommitted)?;
         Ok(self.append(kind, principal, time, payload))
+    }
+
+    /// Proposes an empty entry that is open until the next proposal or flush. Returns the bytes that [`Raft::grow`] may add to
+    /// it: at least `bytes`, and more only while the entry stays within `bytes_max`.
+    ///
+    /// # Errors
+    /// As [`Raft::propose`].
+    pub fn propose_open(
+        &mut self,
+        kind: Kind,
+        time: Elapsed,
+        bytes: usize,
+        bytes_max: usize,
+    ) -> Result<usize, Refused> {
+        self.check_room(ENTRY_HEADER_BYTES + bytes, self.limits.uncommitted)?;
+        self.log.append_open(&self.next_header(kind, 0, time), &[], bytes);
+        let free =
+            self.limits.uncommitted.saturating_sub(self.log.bytes_after(self.commit) as usize);
+        Ok(self.log.open_room(bytes_max.min(self.limits.append)).min(free).max(bytes))
+    }
+
+    /// True if the last entry is open, and proposals are still accepted.
+    #[inline]
+    pub fn may_grow(&self) -> bool {
+        self.log.is_open() && !self.is_transferring()
+    }
+
+    /// Lets `write` append to the payload of the open entry. Returns the number of bytes that it added.
+    #[inline]
+    pub fn grow(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> usize {
+        self.log.grow(write)
     }
 
     /// Proposes an internal entry at the current replicated time. Internal entries have reserved space, so they are accepted when client
@@ -78,17 +111,22 @@ impl Raft {
 
     #[inline]
     fn append(&mut self, kind: Kind, principal: u32, time: Elapsed, payload: &[u8]) -> Index {
-        let header = EntryHeader {
+        let header = self.next_header(kind, principal, time);
+        self.log.append(&header, payload);
+        header.index
+    }
+
+    #[inline]
+    fn next_header(&self, kind: Kind, principal: u32, time: Elapsed) -> EntryHeader {
+        assert!(self.is_leader(), "only a leader makes entries");
+        EntryHeader {
             group: self.group,
             kind,
             term: self.term,
             index: self.log.last_index().next(),
             time: time.max(self.log.last_time()),
             principal,
-        };
-        assert!(self.is_leader(), "only a leader makes entries");
-        self.log.append(&header, payload);
-        header.index
+        }
     }
 
     /// Appends an entry that Raft itself generates, at the current replicated time.
@@ -262,9 +300,9 @@ impl Raft {
         }
         let emitted = self.durability.emitted();
         let mut upto = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
-        if let Some(tail) = self.limits.log_tail {
-            upto = upto
-                .min(self.log.kept_from(tail).max(Index(index.0.saturating_sub(TAIL_ENTRIES_MAX))));
+        let before_tail = Index(index.0.saturating_sub(TAIL_ENTRIES_MAX));
+        if let Some(tail) = self.limits.log_tail.filter(|_| self.log.has_large_after(before_tail)) {
+            upto = upto.min(self.log.kept_from(tail).max(before_tail));
         }
         if held <= self.limits.log_pinned as u64 {
             upto = upto.min(self.pinned_from());

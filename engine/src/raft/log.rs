@@ -7,19 +7,21 @@
 //!  [ gone           ][ chunk 7      ][ chunk 8      ][ chunk 9 ..... free ]
 //! ```
 //!
-//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A *run* is a range of entries within one chunk.
-//! It is a single slice, which is copied unchanged into messages and WAL records. Applied entries are dropped from the front and their
+//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A range of entries within one chunk
+//! is a single slice, which is copied unchanged into messages and WAL records. Applied entries are dropped from the front and their
 //! chunks are reused, so the steady state allocates nothing.
 //!
 //! # Invariants
 //!
 //! - Indexes are consecutive, and terms never decrease. The *base* is the entry just before the first one in memory.
 //! - An entry never straddles two chunks. One larger than a chunk gets a chunk of its own.
+//! - Only the last entry can be *open*: it may still grow, and has no checksum. It is sealed before it is sent or stored.
 //! - The configurations are those of the entries in memory, and the one in effect at the base.
 
 use super::configuration::{Configuration, Configurations};
 use crate::entry::{self, ENTRY_HEADER_BYTES, Entry, EntryHeader, kind};
 use crate::ids::{Index, Term};
+use crate::limits::RUN_BODY_BYTES_MAX;
 use crate::time::Elapsed;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -43,6 +45,10 @@ pub struct Log {
     /// up to the last entry, so their difference is the size of the entries in memory.
     base_end: u64,
     last_end: u64,
+    /// The offset of the open entry in the last chunk.
+    open_at: Option<usize>,
+    /// The index of the last request that was too large for a run.
+    last_large: Index,
     spare: Vec<Vec<u8>>,
     configurations: Configurations,
 }
@@ -93,6 +99,8 @@ impl Log {
             last: Mark::default(),
             base_end: 0,
             last_end: 0,
+            open_at: None,
+            last_large: Index::ZERO,
             spare: Vec::new(),
             configurations: Configurations::new(),
         }
@@ -172,9 +180,10 @@ impl Log {
         let (Some(a), Some(b)) = (self.place(first), self.place(last)) else {
             panic!("entries {first} to {last} are not in memory");
         };
-        assert!(first <= last, "a run has an entry");
-        assert_eq!(a.chunk, b.chunk, "a run lies in one chunk");
-        let length = usize::try_from(self.end(last) - a.begin).expect("a run fits a chunk");
+        assert!(first <= last, "a range has an entry");
+        assert!(last < self.last.index || self.open_at.is_none(), "the entries are sealed");
+        assert_eq!(a.chunk, b.chunk, "a range lies in one chunk");
+        let length = usize::try_from(self.end(last) - a.begin).expect("a range fits a chunk");
         let start = a.offset as usize;
         &self.chunk(a.chunk).bytes[start..start + length]
     }
@@ -183,8 +192,8 @@ impl Log {
     /// lies in one buffer (chunk). The range is also limited by `last` and `bytes_max`, but always has at least one
     /// entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
-        let start = self.place(first).expect("a run begins in memory");
-        assert!(first <= last && last <= self.last.index, "a run ends in memory");
+        let start = self.place(first).expect("a range begins in memory");
+        assert!(first <= last && last <= self.last.index, "a range ends in memory");
         let fits = |index: Index| {
             self.place(index).is_some_and(|p| p.chunk == start.chunk)
                 && self.end(index) - start.begin <= bytes_max as u64
@@ -224,6 +233,11 @@ impl Log {
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
     }
 
+    /// True if a large request was appended after `index`.
+    pub(super) fn has_large_after(&self, index: Index) -> bool {
+        self.last_large > index
+    }
+
     /// Exposes `append` to `cargo bench`.
     #[cfg(feature = "simulator")]
     pub fn append_one(&mut self, header: &EntryHeader, payload: &[u8]) {
@@ -255,22 +269,66 @@ impl Log {
 
     #[inline(always)]
     pub(super) fn append(&mut self, header: &EntryHeader, payload: &[u8]) {
+        self.append_open(header, payload, 0);
+        self.seal();
+    }
+
+    /// Appends an open entry, which has room to grow by at least `spare` bytes.
+    #[inline(always)]
+    pub(super) fn append_open(&mut self, header: &EntryHeader, payload: &[u8], spare: usize) {
+        self.seal();
         assert_eq!(header.index, self.last.index.next(), "the log has no gap");
         assert!(header.term >= self.last.term, "terms never fall");
         let length = ENTRY_HEADER_BYTES + payload.len();
-        self.make_room(length);
+        self.make_room(length + spare);
         let number = self.chunk_last();
         let chunk = self.chunks.back_mut().expect("room was made");
         let offset = chunk.bytes.len();
-        entry::write(header, payload, &mut chunk.bytes);
+        entry::write_unsealed(header, payload, &mut chunk.bytes);
         assert_eq!(chunk.bytes.len(), offset + length, "an entry is its header and payload");
         self.index_entry(number, offset, header, payload, length);
+        self.open_at = Some(offset);
+    }
+
+    /// True if the last entry is open.
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.open_at.is_some()
+    }
+
+    /// The bytes by which the open entry can grow without exceeding `bytes_max`; 0 if no entry is open.
+    #[inline]
+    pub(super) fn open_room(&self, bytes_max: usize) -> usize {
+        let (Some(at), Some(chunk)) = (self.open_at, self.chunks.back()) else { return 0 };
+        chunk.limit.min(at + bytes_max).saturating_sub(chunk.bytes.len())
+    }
+
+    /// Lets `write` append to the open entry's payload.
+    #[inline(always)]
+    pub(super) fn grow(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> usize {
+        let (at, chunk) = self.open_at.zip(self.chunks.back_mut()).expect("an entry is open");
+        let before = chunk.bytes.len();
+        write(&mut chunk.bytes);
+        assert!(chunk.bytes.len() <= chunk.limit, "the caller has checked for room");
+        entry::set_length(&mut chunk.bytes[at..]);
+        let added = chunk.bytes.len() - before;
+        self.last_end += added as u64;
+        added
+    }
+
+    /// Seals the open entry, if there is one.
+    #[inline]
+    pub(super) fn seal(&mut self) {
+        if let Some(at) = self.open_at.take() {
+            entry::seal(&mut self.chunks.back_mut().expect("an entry is open").bytes[at..]);
+        }
     }
 
     /// Appends encoded entries. They must already be verified, and must directly follow the log's last entry.
-    pub(super) fn extend(&mut self, mut run: &[u8]) {
-        while !run.is_empty() {
-            let mut next = entry::read_unchecked(run).expect("the run was verified");
+    pub(super) fn extend(&mut self, mut entries: &[u8]) {
+        assert!(self.open_at.is_none(), "only a leader has an open entry");
+        while !entries.is_empty() {
+            let mut next = entry::read_unchecked(entries).expect("the entries were verified");
             self.make_room(next.bytes.len());
             let number = self.chunk_last();
             let chunk = self.chunks.back().expect("room was made");
@@ -282,17 +340,17 @@ impl Log {
                 let (header, length) = (next.header, next.bytes.len());
                 self.index_entry(number, start + taken, &header, next.payload, length);
                 taken += next.bytes.len();
-                if taken == run.len() {
+                if taken == entries.len() {
                     break;
                 }
-                next = entry::read_unchecked(&run[taken..]).expect("the run was verified");
+                next = entry::read_unchecked(&entries[taken..]).expect("the entries were verified");
                 if taken + next.bytes.len() > room {
                     break;
                 }
             }
             let chunk = self.chunks.back_mut().expect("room was made");
-            chunk.bytes.extend_from_slice(&run[..taken]);
-            run = &run[taken..];
+            chunk.bytes.extend_from_slice(&entries[..taken]);
+            entries = &entries[taken..];
         }
     }
 
@@ -301,7 +359,7 @@ impl Log {
         assert!(from > self.base.index, "only entries in memory are truncated");
         let Some(place) = self.place(from) else { return };
         self.last = self.mark(from.prev());
-        self.last_end = place.begin;
+        (self.last_end, self.open_at) = (place.begin, None);
         self.configurations.truncate(from);
         self.places.truncate(self.slot(from));
         while self.chunk_last() != place.chunk {
@@ -367,6 +425,12 @@ impl Log {
         if header.kind == kind::MEMBERS {
             let configuration = Configuration::decode(payload).expect("the entry was verified");
             self.configurations.push(header.index, configuration);
+        }
+        if payload.len() > RUN_BODY_BYTES_MAX
+            && header.kind != kind::RUN
+            && !entry::is_internal(header.kind)
+        {
+            self.last_large = header.index;
         }
         let offset = u32::try_from(offset).expect("a chunk is far below 4 GiB");
         self.places.push_back(Location { begin: self.last_end, chunk, offset });

@@ -39,7 +39,7 @@ pub use step::{Shared, Step};
 use crate::effects::Note;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;
-use crate::machine::{self, PREFETCH_MAX, Phase};
+use crate::machine::{self, Phase};
 use crate::raft::{Message, Quiet, Raft};
 use crate::status::GroupStatus;
 use crate::time::{Elapsed, Time};
@@ -454,17 +454,13 @@ impl Shard {
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
         assert!(step.shared.wakes.is_empty(), "the callers that an entry woke were answered");
         let (replica, mut leader) = (&mut self.replica, self.leader.as_deref_mut());
-        let (expired, mut warm) = (replica.state.sessions_expired(), replica.applied);
+        let expired = replica.state.sessions_expired();
         while replica.applied < commit {
-            if warm <= replica.applied {
-                warm = commit.min(Index(replica.applied.0 + PREFETCH_MAX as u64));
-                replica.warm_entries(replica.applied.next(), warm);
-            }
-            let applied = replica.apply_next(step);
             match &mut leader {
-                Some(leader) => leader.on_applied(replica, step, applied),
-                None => step.shared.wakes.clear(),
+                Some(leader) => leader.apply_next(replica, step, commit),
+                None => replica.apply_next(step, commit, |_, _| {}),
             }
+            step.shared.wakes.clear();
         }
         assert_eq!(replica.applied, commit, "all of it is applied");
         replica.take_page_updates();

@@ -122,7 +122,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
         records: wal.records,
     };
     assert!(wal.synced == wal.sealed, "one batch is in flight at a time");
-    batch::seal(&mut wal.pending, &header);
+    batch::seal_verified(&mut wal.pending, &header);
     wal.segments.end = offset + padded as u64;
     let position = wal.next;
     assert!(position > wal.synced, "positions only grow");

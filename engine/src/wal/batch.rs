@@ -128,6 +128,29 @@ pub const fn pages(bytes: usize) -> usize {
 
 /// Writes the header and the checksum into `batch`, which must already be padded to whole pages.
 pub fn seal(batch: &mut [u8], header: &BatchHeader) {
+    put_header(batch, header);
+    let sum = wire::crc::sum(&batch[AT_MAGIC..]);
+    put_u32_at(batch, AT_CHECKSUM, sum);
+}
+
+/// Like [`seal`], for valid records whose entries have been verified. It reads neither their payloads nor the padding.
+pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
+    put_header(batch, header);
+    let (mut summed, mut at, mut sum) = (AT_MAGIC, BATCH_HEADER_BYTES, 0);
+    let (content, padding) = batch.split_at(header.length as usize);
+    while let Some((record, body, _)) = record::split(&content[at..]) {
+        let body_at = at + record::RECORD_HEADER_BYTES;
+        at = body_at + body.len();
+        if record.kind == record::RecordKind::Entries {
+            sum = crate::entry::append_sum(wire::crc::append(sum, &content[summed..body_at]), body);
+            summed = at;
+        }
+    }
+    let sum = wire::crc::append_zeros(wire::crc::append(sum, &content[summed..]), padding);
+    put_u32_at(batch, AT_CHECKSUM, sum);
+}
+
+fn put_header(batch: &mut [u8], header: &BatchHeader) {
     assert!(batch.len() == pages(header.length as usize) * PAGE_BYTES, "a batch is whole pages");
     assert!(header.length as usize >= BATCH_HEADER_BYTES, "a batch has a header");
     assert!(header.durable_below <= header.number, "what is being written is not synced");
@@ -142,8 +165,6 @@ pub fn seal(batch: &mut [u8], header: &BatchHeader) {
     put_u64_at(batch, AT_DURABLE_BELOW, header.durable_below.0);
     put_u32_at(batch, AT_PAGE, header.page);
     put_u32_at(batch, AT_RECORDS, header.records);
-    let sum = crc32c::crc32c(&batch[AT_MAGIC..]);
-    put_u32_at(batch, AT_CHECKSUM, sum);
 }
 
 /// Parses the batch header at `offset`, verifying only its magic number.
@@ -175,7 +196,7 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     }
     let end = offset + pages(length) * PAGE_BYTES;
     let bytes = segment.get(offset..end).ok_or(BatchError::Torn)?;
-    if crc32c::crc32c(&bytes[AT_MAGIC..]) != u32_at(bytes, AT_CHECKSUM) {
+    if wire::crc::sum(&bytes[AT_MAGIC..]) != u32_at(bytes, AT_CHECKSUM) {
         return Err(BatchError::Torn);
     }
     let version = u32_at(bytes, AT_VERSION);

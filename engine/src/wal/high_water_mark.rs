@@ -52,7 +52,7 @@ impl HighWaterMark {
         put_u32_at(&mut bytes, AT_VERSION, VERSION);
         put_u64_at(&mut bytes, AT_WAL, self.wal);
         put_u64_at(&mut bytes, AT_POSITION, self.position.0);
-        let sum = crc32c::crc32c(&bytes[AT_MAGIC..]);
+        let sum = wire::crc::sum(&bytes[AT_MAGIC..]);
         put_u32_at(&mut bytes, AT_CHECKSUM, sum);
         bytes
     }
@@ -61,7 +61,7 @@ impl HighWaterMark {
     fn from_bytes(bytes: &[u8]) -> Result<Option<HighWaterMark>, WalError> {
         let whole = bytes.len() == HIGH_WATER_MARK_BYTES
             && u32_at(bytes, AT_MAGIC) == MAGIC
-            && crc32c::crc32c(&bytes[AT_MAGIC..]) == u32_at(bytes, AT_CHECKSUM);
+            && wire::crc::sum(&bytes[AT_MAGIC..]) == u32_at(bytes, AT_CHECKSUM);
         if !whole {
             return Ok(None);
         }

@@ -58,7 +58,8 @@ const _: () = assert!(
 /// The size limits of the pending batch, by the type of record being appended. They are in bytes, and include the header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
-    /// The batch size up to which client entries may be appended.
+    /// The batch size up to which client entries may be appended. It does not depend on the number of groups, so an entry
+    /// that fits at the leader also fits at a follower with more groups.
     pub entries: usize,
     /// The batch size up to which entries rewritten from the oldest segment may be appended.
     pub carry: usize,
@@ -82,13 +83,23 @@ impl Room {
         // Sealing a batch may add a checkpoint at its start, and a record that frees segments at its end.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
         assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
-        let all = WAL_BATCH_BYTES_MAX.min(segment) - overhead;
+        let batch = WAL_BATCH_BYTES_MAX.min(segment);
+        let all = batch - overhead;
         let urgent = URGENT_BYTES_MAX.min(all / 8);
         let own = all - urgent;
         let carry = own - INTERNAL_BYTES_MAX.min(all / 16);
-        let room = Room { entries: all / 2, carry, own, all };
+        let room = Room { entries: batch / 2, carry, own, all };
         assert!(BATCH_HEADER_BYTES < room.entries, "a batch holds more than its header");
         assert!(room.entries < room.carry, "what frees a segment goes before what fills it");
         room
+    }
+}
+
+#[test]
+fn an_entry_that_fits_beside_one_group_fits_beside_many() {
+    for bytes in [SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX] {
+        let counts = 1..=wire::layout::SHARDS_MAX as usize + 1;
+        let most = counts.rev().find(|groups| Room::fits(bytes, *groups)).unwrap();
+        assert_eq!(Room::new(bytes, most).entries, Room::new(bytes, 1).entries);
     }
 }

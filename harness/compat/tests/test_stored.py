@@ -110,6 +110,10 @@ class Opened:
                 self.assertEqual(retry.token("CachePut", key, value=b"once"), facts["remembered"])
             self.assertEqual(self.visitor.ask("CacheGet", key), {"version": facts["remembered"], "value": b"once"})
 
+    def test_every_call_of_a_run_is_applied(self):
+        for copy, facts in self.each("runs"):
+            self.assertEqual(self.visitor.ask("CacheGet", f"{copy}/run"), facts | {"value": b"abcde"})
+
     def test_locks_keep_their_holders_and_waiters_unless_restored_and_fences_rise(self):
         for copy, fences in self.each("locks"):
             name = f"{copy}/exclusive"

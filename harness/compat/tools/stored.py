@@ -307,6 +307,18 @@ def lending(build: Build, copy: str) -> Facts:
     return {"version": build.tool(f"cache put {copy}-free/key kept")["version"]}
 
 
+def runs(build: Build, copy: str) -> Facts:
+    """Sends calls of two sessions in one packet, so that they share a log entry."""
+    one, other = Session(build, f"{copy} run").open(), Session(build, f"{copy} run 2").open()
+    key, frames = f"{copy}/run", b""
+    for writer, confirmed, value in [(one, 1, b"a"), (one, 1, b"b"), (one, 3, b"c"), (other, 1, b"d")]:
+        fields = writer.numbered("CacheAppend", key, {"value": value}) | {"answered_below": confirmed}
+        body = raw.encode("CacheAppend", **fields)
+        frames += raw.frame(raw.MESSAGES["CacheAppend"][0], 1 << 40, body, one.shard(key.encode()), 60_000)
+    one.connection.socket.sendall(frames)
+    return {"version": one.token("CacheAppend", key, value=b"e")}
+
+
 KINDS = {
     growth: 17,
     sessions: 1,
@@ -323,6 +335,7 @@ KINDS = {
     claims: 19,
     setters: 19,
     lending: 20,
+    runs: 21,
 }
 """Each kind of state, and the level from which it exists."""
 

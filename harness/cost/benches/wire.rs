@@ -48,7 +48,7 @@ fn checksum(c: &mut Criterion) {
         let data = vec![7; bytes];
         group.throughput(Throughput::Bytes(bytes as u64));
         group.bench_function(format!("{bytes} bytes"), |b| {
-            b.iter(|| crc32c::crc32c(black_box(&data)))
+            b.iter(|| wire::crc::sum(black_box(&data)))
         });
     }
 }

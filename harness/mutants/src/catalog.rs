@@ -48,9 +48,9 @@ pub enum Detector {
     Raft,
     /// The model checker for the near-cache protocol.
     Cache,
-    /// The engine's scripted tests of splits, for cases that random seeds rarely reach.
+    /// The engine's scripted tests of splits and time, for cases that random seeds rarely reach.
     Engine,
-    /// The client core's scripted tests of splits.
+    /// The client core's scripted tests of splits and gateways.
     Client,
 }
 

@@ -53,8 +53,12 @@ impl Detector {
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),
             Detector::Cache => (Program::EngineTests, &["--ignored", "near::tests::model::"]),
-            Detector::Engine => (Program::EngineTests, &["engine::tests::splits::"]),
-            Detector::Client => (Program::ClientTests, &["core::tests::splits::"]),
+            Detector::Engine => {
+                (Program::EngineTests, &["engine::tests::splits::", "engine::tests::time::"])
+            }
+            Detector::Client => {
+                (Program::ClientTests, &["core::tests::splits::", "core::tests::proxied::"])
+            }
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct Report {
     pub cut_off: u64,
     /// The number of requests that waited in a leader before being proposed, for example during a leadership transfer.
     pub staged: u64,
+    /// The number of committed calls that joined another call's log entry.
+    pub calls_joined: u64,
     /// The number of cross-shard messages sent.
     pub shard_messages: u64,
     /// The number of deadlock detection probes delivered between shard leaders.

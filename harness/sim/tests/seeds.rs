@@ -81,9 +81,19 @@ fn seeds_with_splits_run_clean_and_split_busy_shards() {
 }
 
 #[test]
+fn bursts_of_requests_share_log_entries() {
+    for options in [Options::small, Options::gateways, Options::splits] {
+        let joined = [3, 17, 24].map(|seed| sim::run(options(seed)).unwrap().calls_joined);
+        assert!(joined.iter().sum::<u64>() >= 100, "{joined:?} with {:?}", options(3));
+    }
+}
+
+#[test]
 fn seeds_that_failed_once_run_clean() {
     let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
-    for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027, 3_366_279_008]) {
+    let large =
+        [428_925_226, 428_925_872, 428_926_027, 3_069_281_449, 3_363_811_055, 3_366_279_008];
+    for seed in small.into_iter().chain(large) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
     let auth = [1_618_059_905, 2_618_100_496, 2_618_100_538, 3_366_279_374, 3_544_875_078]

@@ -362,13 +362,15 @@ impl State {
         self.groups.iter().map(GroupCheck::outstanding).sum()
     }
 
-    /// Tolerates timeouts and lost sessions, which faults explain. Any other error fails the run, and the first one is
-    /// kept.
+    /// Tolerates timeouts, lost sessions and a node's full disk, which faults explain. Any other error fails the run,
+    /// including an exhausted queue budget, and the first one is kept.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Option<T> {
         match &result {
             Err(
                 Error::Deadline { .. } | Error::OutcomeUnknown { .. } | Error::SessionLost { .. },
             ) => {}
+            Err(Error::Refused { code: Code::QueueDisk, text, .. })
+                if text.contains("reserve of disk space") => {}
             Err(error) if self.report.failures.is_empty() => {
                 self.report.failures.push(error.to_string())
             }

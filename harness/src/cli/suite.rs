@@ -180,17 +180,16 @@ fn measure_rounds(bench: &mut Bench, pace: &Pace) -> Result<Sweep, Failure> {
         for ((scenario, via, shape), measured) in rows.iter().copied().zip(&mut measured) {
             measured.push(bench.measure(via, load_config(pace, scenario, shape, pace.row))?);
         }
-        let puts = |shape| {
-            let at = rows.iter().position(|row| *row == (Scenario::CachePut, Via::Wire, shape));
-            &measured[at.expect("the table has these puts")][round - 1]
-        };
-        let (lone_p50_us, saturation_per_s) =
-            (puts(LONE).latency_us.p50, puts(PIPELINED).ops_per_s);
+        let lone = rows.iter().position(|row| *row == (Scenario::CachePut, Via::Wire, LONE));
+        let lone_p50_us =
+            measured[lone.expect("the table has lone puts")][round - 1].latency_us.p50;
+        let config = || load_config(pace, Scenario::CachePut, PIPELINED, pace.sweep);
+        let saturation_per_s =
+            bench.measure_latency(&LoadConfig { depth: 1, ..config() })?.ops_per_s;
         let mut points = Vec::new();
         for share in SHARES {
-            let config = load_config(pace, Scenario::CachePut, PIPELINED, pace.sweep);
             let rate = Some((share * saturation_per_s).max(1.0));
-            points.push(bench.measure_latency(&LoadConfig { rate, ..config })?);
+            points.push(bench.measure_latency(&LoadConfig { rate, ..config() })?);
         }
         sweeps.push(SweepRound { lone_p50_us, saturation_per_s, points });
     }

@@ -137,7 +137,15 @@ fn offered_load(sweep: &sweep::Sweep) -> Grid {
         row
     };
     Grid {
-        head: vec!["of saturation", "offered/s", "served/s", "p50", "p95", "p99", "errors"],
+        head: vec![
+            "of the unpipelined rate",
+            "offered/s",
+            "served/s",
+            "p50",
+            "p95",
+            "p99",
+            "errors",
+        ],
         numbers: 0..7,
         rows: sweep::SHARES.iter().zip(&sweep.points).map(row).collect(),
     }

@@ -52,7 +52,7 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
         .map_err(failed)?;
     chart
         .configure_mesh()
-        .x_desc("offered puts a second; the axis ends at saturation")
+        .x_desc("offered puts a second; the axis ends at the unpipelined rate")
         .y_desc("latency")
         .label_style(("sans-serif", 15))
         .x_label_formatter(&|rate| super::short(*rate))

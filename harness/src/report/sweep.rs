@@ -1,7 +1,8 @@
 //! The latency of puts against offered load.
 //!
-//! Each round first measures the saturation rate, which is the throughput of a closed loop. It then sends puts in an
-//! open loop, at fixed fractions of that rate. Latency counts from the time at which a request was due, so a stall is
+//! Each round first measures the saturation rate, which is the throughput of a closed loop without pipelining. It then
+//! sends puts one by one in an open loop, at fixed fractions of that rate.
+//! Latency counts from the time at which a request was due, so a stall is
 //! charged to every request that it delayed.
 
 use super::{ScenarioReport, time};
@@ -34,7 +35,7 @@ pub struct Sweep {
     /// The saturation rate: the puts per second that a closed loop achieves.
     pub saturation_per_s: Spread,
     /// The p99 latency at half the saturation rate, divided by the same round's median put latency with one request in
-    /// flight.
+    /// flight. Like `met`, it is only in the JSON.
     pub half_p99_of_lone_p50: Spread,
     /// True if `half_p99_of_lone_p50` is at most 5. No report shows this field; it is kept for compatibility with the
     /// released JSON format.
@@ -64,13 +65,14 @@ impl Sweep {
 
 impl fmt::Display for Sweep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Spread { median, low, high } = self.half_p99_of_lone_p50;
-        let range =
-            if low < high { format!(" (range {low:.1} to {high:.1})") } else { String::new() };
+        let load = |at: usize| {
+            format!("{} at {:.0} %", time(self.points[at].latency_us.p99), 100.0 * SHARES[at])
+        };
         write!(
             f,
-            "Puts at half of saturation, open loop: p99 {}, {median:.1} x the p50 of a lone put{range}",
-            time(self.points[HALF].latency_us.p99),
+            "Puts in an open loop: p99 {} of the unpipelined rate, {}",
+            load(0),
+            load(SHARES.len() - 1)
         )
     }
 }

@@ -159,7 +159,7 @@ fn the_sweep_compares_each_round_with_its_own_lone_put() {
     let sweep = sweep::Sweep::of(&rounds);
     assert!(sweep.half_p99_of_lone_p50.median < 5.0, "the ratio of the medians would be 9");
     let [text, page] = texts(&Report { sweep: Some(sweep), ..passing() });
-    assert!(text.contains("4.5 x the p50 of a lone put (range 4.0 to 9.0)"), "{text}");
+    assert!(text.contains(" at 10 % of the unpipelined rate, "), "{text}");
     assert_eq!(page.matches("<svg").count(), 2);
 }
 

@@ -231,7 +231,8 @@ impl Run<'_> {
         );
     }
 
-    /// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the limit.
+    /// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the limit. The means leave
+    /// out the time in which a node was down.
     fn figures(&self, plan: &Plan) -> Vec<Figure> {
         let mut figures = Vec::new();
         for (what, name, limit) in
@@ -240,7 +241,11 @@ impl Run<'_> {
             for node in 0..NODES as usize {
                 let mean = |quarter: u32| {
                     let period = plan.length * (quarter - 1) / 4..plan.length * quarter / 4;
-                    let within = || self.samples.iter().filter(|it| period.contains(&it.0));
+                    let within = || {
+                        self.samples
+                            .iter()
+                            .filter(|it| period.contains(&it.0) && it.1[node][0] > 0.0)
+                    };
                     within().map(|it| it.1[node][what]).sum::<f64>() / within().count() as f64
                 };
                 let peak = self.samples.iter().map(|it| it.1[node][what]).fold(0.0, f64::max);

@@ -22,8 +22,8 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
 /// would cost a function call per field.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
-/// The paths that may use `unsafe`: the `node` crate, and the one test that forks.
-const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
+/// The paths that may use `unsafe`: the `node` crate, the checksum, and the one test that forks.
+const UNSAFE_MAY: &[&str] = &["node/src/", "wire/src/crc.rs", "harness/tests/common/fork.rs"];
 
 /// The only files that may use glommio. Keeping the list short makes the runtime easy to replace.
 const GLOMMIO_MAY: &[&str] = &[

@@ -212,7 +212,7 @@ fn read_through(
     if head[..8] != *MAGIC {
         return Ok(Err("it does not begin with \"TCTSNAP1\""));
     }
-    if u32_at(&head, 8) != crc32c::crc32c(&head[CHECKED_FROM..]) {
+    if u32_at(&head, 8) != wire::crc::sum(&head[CHECKED_FROM..]) {
         return Ok(Err("the header's checksum does not match"));
     }
     if u32_at(&head, 12) != VERSION {
@@ -230,7 +230,7 @@ fn read_through(
         if read == 0 {
             break;
         }
-        sum = crc32c::crc32c_append(sum, &piece[..read]);
+        sum = wire::crc::append(sum, &piece[..read]);
         length += read as u64;
         each(&piece[..read]);
     }
@@ -304,7 +304,7 @@ impl Writing {
     /// # Errors
     /// Any error from the operating system.
     pub fn add(&mut self, part: &[u8]) -> io::Result<()> {
-        self.sum = crc32c::crc32c_append(self.sum, part);
+        self.sum = wire::crc::append(self.sum, part);
         self.length += part.len() as u64;
         let (first, mut part) = part.split_at(part.len().min(PAGE_BYTES - self.first.len()));
         self.first.extend_from_slice(first);
@@ -355,7 +355,7 @@ impl Writing {
         put_u64_at(&mut head, 24, self.index.0);
         put_u64_at(&mut head, 32, self.term.0);
         put_u64_at(&mut head, 40, self.length);
-        let sum = crc32c::crc32c(&head[CHECKED_FROM..]);
+        let sum = wire::crc::sum(&head[CHECKED_FROM..]);
         put_u32_at(&mut head, 8, sum);
         head
     }

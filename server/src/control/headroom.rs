@@ -17,11 +17,14 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A change by `1 / CHANGE_PART` of what is free causes a measurement at once.
 const CHANGE_PART: u64 = 32;
+/// The maximum number of attempts to measure the disk while none of the node's files changes.
+const DISK_ATTEMPTS_MAX: usize = 3;
 
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
 pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
     let (memory, unknown) = (environment::memory_max().min(memory.0), Measurement::UNLIMITED);
     let disk_free = || environment::disk_free_bytes(&data_dir).unwrap_or(unknown.disk_free);
+    let disk_own = || segments::allocated_bytes(&data_dir, &["wal", "snapshots"]);
     let (mut last, mut due) = (unknown, Instant::now());
     while let Some(threads) = cores.0.upgrade().map(|plane| plane.threads() as u32) {
         let resident = environment::resident_bytes();
@@ -29,19 +32,36 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
             || disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
         if has_moved || Instant::now() >= due {
             allocator::conserve(resident, memory);
+            let (disk_own, disk_free) = measure_disk(disk_own, disk_free);
             last = Measurement {
                 memory,
                 resident,
                 memory_free: environment::memory_free_bytes(memory),
                 disk: environment::disk_bytes(&data_dir).min(unknown.disk),
-                disk_own: segments::allocated_bytes(&data_dir, &["wal", "snapshots"]),
-                disk_free: disk_free(),
+                disk_own,
+                disk_free,
             };
             due = Instant::now() + MEASURE_EVERY;
             // If a mailbox is full, drop this measurement: another follows soon.
             (0..threads).for_each(|engine| _ = cores.try_send(engine, ToCore::Measured(last)));
         }
         executor::sleep(POLL_EVERY).await;
+    }
+}
+
+/// Returns the space that the node's files take, and the free space at the same moment.
+///
+/// A scan of the files misses one that is renamed during the scan, or written after it. That space would count as another
+/// program's, and could cause a false shortage. So the free space is read between two scans, which must agree. If the files keep
+/// changing, the larger scan counts.
+fn measure_disk(mut own: impl FnMut() -> u64, mut free: impl FnMut() -> u64) -> (u64, u64) {
+    let (mut before, mut attempts) = (own(), 1);
+    loop {
+        let (free, after) = (free(), own());
+        if before == after || attempts == DISK_ATTEMPTS_MAX {
+            return (before.max(after), free);
+        }
+        (before, attempts) = (after, attempts + 1);
     }
 }
 
@@ -55,4 +75,18 @@ pub(super) fn log_shortage(shortage: Shortage, disk_lacking: u64) {
 pub(super) fn log_split_waits(group: engine::ids::GroupId, lacking: u64) {
     let mib = lacking.div_ceil(1 << 20);
     tracing::warn!(%group, shard = %group.label(), "the split waits for {mib} MiB more of free memory. If this persists, delete data or raise --memory");
+}
+
+#[test]
+fn a_file_that_changes_during_a_measurement_is_counted_once() {
+    for (case, own, free, expected) in [
+        ("written", [30, 47, 47, 47], [53, 53, 53], (47, 53)),
+        ("renamed in the second scan", [47, 30, 47, 47], [53, 53, 53], (47, 53)),
+        ("removed", [47, 30, 30, 30], [70, 70, 70], (30, 70)),
+        ("growing", [30, 31, 32, 33], [69, 68, 67], (33, 67)),
+    ] {
+        let (mut own, mut free) = (own.into_iter(), free.into_iter());
+        let measured = measure_disk(|| own.next().unwrap(), || free.next().unwrap());
+        assert_eq!(measured, expected, "{case}");
+    }
 }

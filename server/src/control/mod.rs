@@ -4,8 +4,8 @@
 //!
 //! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the mailbox that the engines
 //! fill, and then waits on the mailbox's wake-up descriptor. Other tasks answer probes and
-//! the console from the start of the process. Blocking work has its own threads: some write snapshots, one creates WAL
-//! segments (64 MiB of zeros each), one writes the manifest, two handle pages of messages, and one exports spans. A
+//! the console from the start of the process. Blocking work has its own threads: [`workers`] handle snapshots, WAL
+//! segments and pages of messages, one thread writes the manifest, and one exports spans. A
 //! graceful shutdown first transfers the leadership of every shard.
 //!
 //! # Invariants
@@ -21,6 +21,7 @@ mod queries;
 mod snapshots;
 mod systemd;
 mod timings;
+mod workers;
 mod writers;
 
 use crate::http::{self, Port, Serving, Site};
@@ -206,15 +207,15 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
-    let (segments, maker) = writers
-        .start_segments(cores.clone(), Arc::clone(&state.segments_made))
-        .map_err(|e| Fatal::WalWrite(format!("cannot start the segment thread: {e}")))?;
+    let segments = writers
+        .start_segments(&cores, Arc::clone(&state.segments_made))
+        .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
     let (manifests, manifest_writer) =
         writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
-    let pagers = Pagers::start(&writers.data_dir, &cores)
+    let pagers = Pagers::start(dir.path(), &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let snapshots = SnapshotWriters::start(dir.path(), &cores, state.facts.threads)
+    let snapshots = SnapshotWriters::start(dir.path(), &cores)
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
@@ -230,12 +231,8 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         }
         while let Some(message) = inbox.take() {
             match message {
-                ToControl::MakeSegment { engine, slot } => {
-                    deliver(&segments, (Make, engine, slot)).await
-                }
-                ToControl::RemoveSegment { engine, slot } => {
-                    deliver(&segments, (Remove, engine, slot)).await
-                }
+                ToControl::MakeSegment { engine, slot } => segments.send(engine, (Make, slot)),
+                ToControl::RemoveSegment { engine, slot } => segments.send(engine, (Remove, slot)),
                 ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
                 ToControl::DropSnapshot { engine, group, index } => {
                     snapshots.send(engine, Job::Drop(group, index));
@@ -270,9 +267,9 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     cores.stop();
     observer.await;
     snapshots.join();
-    drop((segments, manifests));
-    // Each writer exits after its current file. Ignore join errors: the panic hook has already reported any panic.
-    let _ = maker.join();
+    drop(manifests);
+    segments.join();
+    // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
     pagers.join();
     state.fatal.take().map_or(Ok(()), Err)
@@ -430,9 +427,14 @@ impl Cores {
 
     /// Counts bytes that were written to an engine's snapshots.
     fn wrote(&self, engine: u32, bytes: u64) {
-        if let Some(plane) = self.0.upgrade() {
-            plane.counters()[plane.thread_of(engine)].snapshot_bytes_written.add(bytes);
+        if let Some(counters) = self.counters_of(engine) {
+            counters.snapshot_bytes_written.add(bytes);
         }
+    }
+
+    /// The metrics of an engine's data thread.
+    fn counters_of(&self, engine: u32) -> Option<Arc<Counters>> {
+        self.0.upgrade().map(|plane| Arc::clone(&plane.counters()[plane.thread_of(engine)]))
     }
 
     fn broken(&self) -> Option<(u32, Fatal)> {
@@ -455,7 +457,7 @@ struct State {
     facts: Arc<Facts>,
     cores: Cores,
     notes: Cell<NoteCounts>,
-    /// The number of WAL segments that the segment thread has created.
+    /// The number of WAL segments that the segment threads have created.
     segments_made: Arc<AtomicU64>,
     spans: Arc<Tally>,
     fatal: RefCell<Option<Fatal>>,

@@ -1,8 +1,8 @@
-//! The two threads that do the I/O for pages, the files that store queue messages. One writes and removes pages in
-//! order. The other reads them, so that a read never waits for a sync.
+//! The threads that do the I/O for pages, the files that store queue messages. One writes and removes pages in
+//! order. Another reads them, so that a read never waits for a sync.
 
+use super::workers::{Jobs, Workers};
 use super::{Cores, FULL_RETRY};
-use crossbeam::channel::{Receiver, Sender};
 use engine::effects::PageJob;
 use engine::ids::GroupId;
 use engine::limits::PAGES_AT_ONCE_MAX;
@@ -13,52 +13,42 @@ use node::storage::wal::segments::engine_dir;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::thread::JoinHandle;
 
-/// The page writer and page reader threads. Their queues need no limit: engines have few reads and writes in flight,
-/// and at most one removal per file.
+/// The page writer and page reader threads.
 pub struct Pagers {
-    /// The job queues of the page writer thread and the page reader thread, in that order.
-    jobs: Vec<Sender<(u32, PageJob)>>,
-    threads: Vec<JoinHandle<()>>,
+    writers: Workers<PageJob>,
+    readers: Workers<PageJob>,
 }
 
 impl Pagers {
     pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<Pagers> {
-        let mut pagers = Pagers { jobs: Vec::new(), threads: Vec::new() };
-        for name in ["tercet-page-out", "tercet-page-in"] {
-            let ((sender, jobs), dir, cores) =
-                (crossbeam::channel::unbounded(), data_dir.to_owned(), cores.clone());
-            let run = move || {
-                work(&dir, &jobs, &cores)
+        let start = |name| {
+            let dir = data_dir.to_owned();
+            Workers::start(name, cores, move |jobs, cores| {
+                work(&dir, jobs, cores)
                     .unwrap_or_else(|(engine, why)| cores.fail(engine, fatal(&dir, &why)))
-            };
-            pagers.threads.push(std::thread::Builder::new().name(name.into()).spawn(run)?);
-            pagers.jobs.push(sender);
-        }
-        Ok(pagers)
+            })
+        };
+        Ok(Pagers { writers: start("tercet-page-out")?, readers: start("tercet-page-in")? })
     }
 
     pub fn send(&self, engine: u32, job: PageJob) {
-        // Ignore a failed send: the thread exits early only after it has reported a fatal error.
-        let _ = self.jobs[usize::from(matches!(job, PageJob::Load { .. }))].send((engine, job));
+        match job {
+            PageJob::Load { .. } => self.readers.send(engine, job),
+            _ => self.writers.send(engine, job),
+        }
     }
 
     /// Waits until the threads have finished all queued jobs.
     pub fn join(self) {
-        drop(self.jobs);
-        // The panic hook has already reported any panic.
-        self.threads.into_iter().for_each(|thread| _ = thread.join());
+        self.writers.join();
+        self.readers.join();
     }
 }
 
 /// Runs page jobs until the channel closes. Jobs are taken in small batches, so that the pages that an engine saves in
 /// one batch share a directory sync. An error includes the index of the affected engine.
-fn work(
-    data_dir: &Path,
-    jobs: &Receiver<(u32, PageJob)>,
-    cores: &Cores,
-) -> Result<(), (u32, io::Error)> {
+fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32, io::Error)> {
     let tell = |engine, mut message| {
         while let Err(back) = cores.try_send(engine, message) {
             message = back;

@@ -1,7 +1,7 @@
-//! The threads that write, read and remove snapshot files. Each data thread has its own, so none waits for another's files.
+//! The threads that write, read and remove snapshot files.
 
+use super::workers::Workers;
 use super::{Cores, FULL_RETRY};
-use crossbeam::channel::Sender;
 use engine::effects::{SnapshotPart, SnapshotRead};
 use engine::ids::{GroupId, Index};
 use node::fatal::Fatal;
@@ -14,7 +14,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread::JoinHandle;
 
 /// A snapshot to write, read or remove.
 pub enum Job {
@@ -28,46 +27,29 @@ pub enum Job {
 
 /// The handle of the writer threads.
 pub struct SnapshotWriters {
-    cores: Cores,
-    /// Each thread's jobs, with their engines. The queues need no limit, because a data thread stops making snapshots
-    /// while too many of its bytes are unwritten.
-    queues: Vec<Sender<(u32, Job)>>,
-    threads: Vec<JoinHandle<()>>,
+    workers: Workers<Job>,
     is_stopping: Arc<AtomicBool>,
 }
 
 impl SnapshotWriters {
-    pub fn start(data_dir: &Path, cores: &Cores, count: u32) -> io::Result<SnapshotWriters> {
-        let (mut queues, mut threads, is_stopping) = (Vec::new(), Vec::new(), Arc::default());
-        for _ in 0..count {
-            let (queue, jobs) = crossbeam::channel::unbounded();
-            let writer = Writer {
-                data_dir: data_dir.to_owned(),
-                cores: cores.clone(),
-                is_stopping: Arc::clone(&is_stopping),
-                unfinished: BTreeMap::new(),
-            };
-            let thread = std::thread::Builder::new().name("tercet-snapshot".into());
-            threads.push(thread.spawn(move || writer.run(jobs))?);
-            queues.push(queue);
-        }
-        Ok(SnapshotWriters { cores: cores.clone(), queues, threads, is_stopping })
+    pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<SnapshotWriters> {
+        let (data_dir, flag) = (data_dir.to_owned(), Arc::default());
+        let is_stopping = Arc::clone(&flag);
+        let workers = Workers::start("tercet-snapshot", cores, move |jobs, cores| {
+            Writer { data_dir, cores: cores.clone(), is_stopping, unfinished: BTreeMap::new() }
+                .run(jobs)
+        })?;
+        Ok(SnapshotWriters { workers, is_stopping: flag })
     }
 
-    /// Queues a job. An engine's jobs run in order.
     pub fn send(&self, engine: u32, job: Job) {
-        if let Some(plane) = self.cores.0.upgrade() {
-            // A writer ends early only after a fatal error, which it has reported.
-            let _ = self.queues[plane.thread_of(engine)].send((engine, job));
-        }
+        self.workers.send(engine, job);
     }
 
     /// Waits for the jobs in progress, and drops the others. The next start removes the files that this leaves.
     pub fn join(self) {
         self.is_stopping.store(true, Relaxed);
-        drop(self.queues);
-        // The panic hook has already reported any panic.
-        self.threads.into_iter().for_each(|thread| _ = thread.join());
+        self.workers.join();
     }
 }
 

@@ -1,7 +1,8 @@
 //! The background writers of WAL segments and the manifest.
 
+use super::workers::{Jobs, Workers};
 use super::{Cores, FULL_RETRY};
-use crossbeam::channel::{Receiver, Select, Sender};
+use crossbeam::channel::{Select, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
 use node::storage::data_dir::{DataDir, Manifest};
@@ -14,8 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-/// The capacity of the queue of segments to create.
-const SEGMENTS_WAITING_MAX: usize = 256;
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
@@ -26,8 +25,8 @@ pub enum SegmentJob {
     Remove,
 }
 
-/// A job, the engine's index, and the segment's slot number in that engine's WAL.
-pub type Slot = (SegmentJob, u32, u32);
+/// A job, and the segment's slot number in its WAL.
+pub type Slot = (SegmentJob, u32);
 
 /// The cluster's membership, as a snapshot of the meta shard's state.
 pub type Nodes = Arc<[u8]>;
@@ -42,22 +41,15 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Starts the thread that creates WAL segment files, and counts the finished ones in `made`. The thread ends when
-    /// the returned sender is dropped.
-    pub fn start_segments(
-        &self,
-        cores: Cores,
-        made: Arc<AtomicU64>,
-    ) -> io::Result<(Sender<Slot>, JoinHandle<()>)> {
-        let (sender, receiver) = crossbeam::channel::bounded(SEGMENTS_WAITING_MAX);
-        let writers = self.clone();
-        let thread = std::thread::Builder::new().name("tercet-segments".into());
-        let thread = thread.spawn(move || writers.make_segments(&receiver, &cores, &made))?;
-        Ok((sender, thread))
+    /// Starts the threads that create WAL segment files, and count the finished ones in `made`.
+    pub fn start_segments(self, cores: &Cores, made: Arc<AtomicU64>) -> io::Result<Workers<Slot>> {
+        Workers::start("tercet-segments", cores, move |jobs, cores| {
+            self.make_segments(jobs, cores, &made)
+        })
     }
 
-    fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores, made: &AtomicU64) {
-        for (job, engine, slot) in wanted {
+    fn make_segments(&self, wanted: &Jobs<Slot>, cores: &Cores, made: &AtomicU64) {
+        for (engine, (job, slot)) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
             if job == SegmentJob::Remove {
                 // A file that stays is found again, as a free segment, at the next start.
@@ -66,7 +58,9 @@ impl Writers {
                 }
                 continue;
             }
-            let pace = Pace::Throttled { is_urgent: &|| self.is_urgent(slot, wanted) };
+            let Some(counters) = cores.counters_of(engine) else { return };
+            let written = &|| counters.write_bytes.sum.get();
+            let pace = Pace::Throttled { written, is_urgent: &|| self.is_urgent(slot, wanted) };
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
                 // Stop the node, because the engine would wait for this segment forever.
@@ -82,14 +76,14 @@ impl Writers {
         }
     }
 
-    /// True if the zero-filling of WAL segment file number `slot` must finish quickly, with large writes instead of
-    /// throttled ones. `wanted` is the queue of requests for more segments. There are three cases:
+    /// True if the zero-filling of WAL segment file number `slot` must finish soon.
+    /// `wanted` is the queue of requests for more segments. There are three cases:
     ///
     /// - Another request is queued. This means that the engine has opened the segment before `slot`, and needs `slot`
     ///   next.
     /// - `wanted` is closed, because the node is stopping.
     /// - `slot` is the last segment that the WAL may have, so no further request will come to signal the first case.
-    fn is_urgent(&self, slot: u32, wanted: &Receiver<Slot>) -> bool {
+    fn is_urgent(&self, slot: u32, wanted: &Jobs<Slot>) -> bool {
         let mut select = Select::new();
         select.recv(wanted);
         slot + 1 >= self.segments_max || select.try_ready().is_ok()
@@ -135,7 +129,7 @@ mod tests {
         let writers = Writers { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
         let (wants, wanted) = crossbeam::channel::bounded(1);
         assert_eq!([10, 11].map(|slot| writers.is_urgent(slot, &wanted)), [false, true]);
-        wants.send((SegmentJob::Make, 0, 3)).unwrap();
+        wants.send((0, (SegmentJob::Make, 3))).unwrap();
         assert!(writers.is_urgent(2, &wanted));
         wanted.recv().unwrap();
         assert!(!writers.is_urgent(3, &wanted));

@@ -6,6 +6,7 @@
 //! - A manifest with an unknown key is rejected as damaged.
 //! - While the cluster is at the oldest feature level, the manifest is written in `FORMAT_OLDEST`, so that an older
 //!   release can still read it after a rollback.
+//! - The format rises with that of the node list. An older release would otherwise report the manifest as damaged.
 
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
@@ -20,6 +21,8 @@ pub const CODEC: Codec = Codec { encode: print, decode: parse };
 
 /// The manifest format version that is written while the cluster is at the oldest feature level.
 const FORMAT_OLDEST: u32 = 2;
+/// The format that is written below [`Level::LENDING`], which changes the node list.
+const FORMAT_LEVELS: u32 = 3;
 const CHECKSUM: &str = "checksum = ";
 
 /// The manifest's TOML representation.
@@ -93,9 +96,12 @@ fn print(m: &Manifest) -> String {
         incarnation: f.incarnation.to_string(),
         address: f.address.clone(),
     };
-    let says_level = m.known_nodes().is_some_and(|nodes| nodes.level() >= Level::STORED_LEVEL);
     let form = Form {
-        format: if says_level { FORMAT } else { FORMAT_OLDEST },
+        format: match m.known_nodes().map(|nodes| nodes.level()) {
+            Some(level) if level >= Level::LENDING => FORMAT,
+            Some(level) if level >= Level::STORED_LEVEL => FORMAT_LEVELS,
+            _ => FORMAT_OLDEST,
+        },
         cluster: m.cluster.to_string(),
         node: m.node.0,
         incarnation: m.incarnation.to_string(),
@@ -111,14 +117,14 @@ fn print(m: &Manifest) -> String {
     };
     let body = toml::to_string(&form).expect("numbers and texts are all that it holds");
     let body = format!("# Who this node is. Written by tercetd; never edit or copy it.\n{body}\n");
-    format!("{body}{CHECKSUM}\"{:08x}\"\n", crc32c::crc32c(body.as_bytes()))
+    format!("{body}{CHECKSUM}\"{:08x}\"\n", wire::crc::sum(body.as_bytes()))
 }
 
 fn parse(text: &str) -> Result<Manifest, DecodeError> {
     let damaged = |why: &str| DecodeError::Damaged(why.to_owned());
     let at = text.rfind(CHECKSUM).ok_or_else(|| damaged("it has no checksum"))?;
     let (body, sum) = text.split_at(at);
-    if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", crc32c::crc32c(body.as_bytes())) {
+    if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", wire::crc::sum(body.as_bytes())) {
         return Err(damaged("its checksum does not match"));
     }
     let table: toml::Table = body.parse().map_err(|_| damaged("it is not valid TOML"))?;

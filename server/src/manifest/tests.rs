@@ -54,7 +54,7 @@ fn nodes() -> Vec<u8> {
 /// Writes a manifest's text with a checksum that matches.
 fn write_text(dir: &Path, body: &str) {
     let text =
-        format!("{body}\n{CHECKSUM}\"{:08x}\"\n", crc32c::crc32c(format!("{body}\n").as_bytes()));
+        format!("{body}\n{CHECKSUM}\"{:08x}\"\n", wire::crc::sum(format!("{body}\n").as_bytes()));
     std::fs::write(dir.join(NAME), text).unwrap();
 }
 
@@ -130,9 +130,9 @@ fn every_refusal_is_one_line_with_a_number() {
     let e = dir.read(NodeId(3)).unwrap_err().to_string();
     assert!(e.starts_with("E114 ") && e.contains("node 2") && e.contains("as 3"), "{e}");
 
-    write_text(dir.path(), "format = 4\nshape = \"unknown\"");
+    write_text(dir.path(), "format = 5\nshape = \"unknown\"");
     let e = dir.read(NodeId(2)).unwrap_err().to_string();
-    assert!(e.starts_with("E113 ") && e.contains("format 4") && !e.contains('\n'), "{e}");
+    assert!(e.starts_with("E113 ") && e.contains("format 5") && !e.contains('\n'), "{e}");
 
     write_text(dir.path(), "format = 1\nnode = 2");
     let e = dir.read(NodeId(2)).unwrap_err().to_string();
@@ -195,4 +195,11 @@ fn strangers_files_stay_and_engines_without_a_manifest_are_refused() {
     std::fs::create_dir(engine_dir(temp.path(), 0)).unwrap();
     let e = dir.read(NodeId(1)).unwrap_err().to_string();
     assert!(e.starts_with("E117 "), "{e}");
+}
+
+#[test]
+fn a_manifest_of_level_21_is_read_and_written_in_format_4() {
+    let golden = include_str!("format-4.txt");
+    let Ok(manifest) = parse(golden) else { panic!("it is not read") };
+    assert_eq!(print(&manifest), golden);
 }

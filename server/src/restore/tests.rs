@@ -216,7 +216,7 @@ fn each_refusal_of_a_file_has_its_number() {
     assert_eq!(number(&file), "E125");
     let mut newer = whole;
     newer[12] = backup::VERSION as u8 + 1;
-    let sum = crc32c::crc32c(&newer[12..backup::HEAD_BYTES]);
+    let sum = wire::crc::sum(&newer[12..backup::HEAD_BYTES]);
     newer[8..12].copy_from_slice(&sum.to_le_bytes());
     fs::write(&file, &newer).unwrap();
     assert_eq!(number(&file), "E126");

@@ -58,6 +58,7 @@ impl ChangeKind {
     ];
 
     /// Returns the kind with this wire number, or `Other` if it is unknown.
+    #[inline]
     pub fn from_number(number: u8) -> ChangeKind {
         ChangeKind::ALL
             .into_iter()

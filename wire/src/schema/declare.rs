@@ -256,6 +256,40 @@ macro_rules! requests {
                 match self { $($(Request::$family($group::$name(it)) => it.encode(out),)*)* }
             }
 
+            /// Appends a call in the compact encoding of the log. `previous` is the identity of the call before it, and is updated.
+            ///
+            /// # Panics
+            /// If the request is not a call.
+            #[cfg(feature = "archive")]
+            pub fn pack(&self, previous: &mut $crate::request::Call, out: &mut Vec<u8>) {
+                use $crate::schema::packed::Packed;
+                match self {
+                    $($(Request::$family($group::$name(it)) if const { $name::FACTS.is_call } => {
+                        $name::KIND.0.pack(previous, out);
+                        $(it.$field.pack(previous, out);)*
+                    })*)*
+                    _ => panic!("only a call is packed"),
+                }
+            }
+
+            /// Reads a call that [`Request::pack`] wrote. Returns `None` if it is malformed or invalid.
+            #[cfg(feature = "archive")]
+            pub fn unpack(previous: &mut $crate::request::Call, from: &mut $crate::bytes::Reader<'a>) -> Option<Request<'a>> {
+                use $crate::schema::packed::Packed;
+                // A local copy stays in registers.
+                let mut rest = $crate::bytes::Reader::new(from.rest());
+                match Kind(u16::unpack(previous, &mut rest)?) {
+                    $($($name::KIND if const { $name::FACTS.is_call } => {
+                        let it = $name { $($field: Packed::unpack(previous, &mut rest)?,)* };
+                        it.validate().ok()?;
+                        previous.validate_number($name::FACTS).ok()?;
+                        *from = rest;
+                        Some(Request::$family($group::$name(it)))
+                    })*)*
+                    _ => None,
+                }
+            }
+
             /// Generates a request of this kind with field values from `from`, or returns `None` if the kind is not a request.
             pub fn draw(kind: Kind, from: &mut impl $crate::request::Draw<'a>) -> Option<Request<'a>> {
                 Some(match kind {
@@ -388,7 +422,7 @@ macro_rules! message {
                 ///
                 /// # Errors
                 /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
-                #[inline]
+                #[inline(always)]
                 pub fn view(body: & $($lt)? [u8]) -> Result<Self, WireError> {
                     let it = rkyv::access::<ArchivedOwned, rkyv::rancor::Failure>(body)
                         .map_err(|_| WireError::Malformed)?;
@@ -458,6 +492,17 @@ macro_rules! choice {
             }
         }
 
+        #[cfg(feature = "archive")]
+        impl $crate::schema::packed::Packed<'_> for $name {
+            #[inline]
+            fn pack(&self, _: &mut $crate::request::Call, out: &mut Vec<u8>) {
+                out.push(self.number());
+            }
+            #[inline]
+            fn unpack(_: &mut $crate::request::Call, from: &mut $crate::bytes::Reader<'_>) -> Option<Self> {
+                $name::from_number(from.u8().ok()?)
+            }
+        }
         #[cfg(feature = "archive")]
         impl $crate::schema::layout::archive::Own for $name {
             type Owned = u8;

@@ -7,7 +7,7 @@ import contextlib
 import functools
 import json
 import math
-from collections.abc import Generator, Callable, Iterable
+from collections.abc import Generator, Callable, Iterable, Mapping
 from typing import ParamSpec, TypeVar
 
 from .. import _native
@@ -19,6 +19,7 @@ from ._link import Link, log
 from ._locks import Guard, native_guard, run_waiting
 from ._runtime import run
 
+K = TypeVar("K", bound=Data)
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -73,6 +74,15 @@ class Cache:
         """Returns a key's value and version, or `None` if the key does not exist."""
         return (self.read([key]))[0]
 
+    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        """Returns what `get` would return for each of any number of keys, in order. The values are no snapshot.
+
+        If some reads fail, `BulkError` has the result of each.
+        """
+        if isinstance(keys, Data):
+            raise TypeError("get_many() needs a list of keys. For one key, use get()")
+        return run((self._link.open()).cache.get_many(list(keys)))
+
     def read(self, keys: Iterable[Data]) -> list[Entry | None]:
         """Reads up to 64 keys with the same `{tag}` as one snapshot."""
         if isinstance(keys, Data):
@@ -96,6 +106,16 @@ class Cache:
         """
         cache = (self._link.open()).cache
         return run(cache.put(key, value, (ttl, if_absent, if_version), native_guard(under)))
+
+    def put_many(
+        self, entries: Mapping[K, Data] | Iterable[tuple[Data, Data]], *, ttl: Duration | None = None
+    ) -> list[int]:
+        """Writes any number of keys, and returns their new versions in order. The writes are not atomic.
+
+        If some writes fail, `BulkError` has the result of each.
+        """
+        pairs: Iterable[tuple[Data, Data]] = entries.items() if isinstance(entries, Mapping) else entries
+        return run((self._link.open()).cache.put_many(list(pairs), ttl))
 
     def delete(self, key: Data, *, if_version: int | None = None, under: Guard | None = None) -> bool:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""

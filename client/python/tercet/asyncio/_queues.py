@@ -2,10 +2,10 @@
 
 import contextlib
 import math
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 
 from .. import _native
-from .._values import PRIORITY, Data, Duration, QueueStats
+from .._values import PRIORITY, Data, Duration, Outgoing, QueueStats
 from ..errors import Closed, TercetError
 from ._link import Link
 from ._locks import Guard, native_guard
@@ -13,6 +13,11 @@ from ._runtime import run
 
 # The time in seconds for which an ending worker loop waits for its prefetched messages to be given back.
 _DRAIN_WAIT = 1
+
+
+def _native_message(message: Data | Outgoing) -> _native.Outgoing:
+    body, priority, delay, ttl, group, dedup, headers = message if isinstance(message, Outgoing) else Outgoing(message)
+    return _native.Outgoing(body, priority, delay, ttl, group, dedup, list((headers or {}).items()))
 
 
 class Message:
@@ -153,3 +158,12 @@ class Topic(_Source):
         """
         message = _native.Outgoing(body, priority, delay, ttl, group, dedup, list((headers or {}).items()))
         return await run((await self._open()).send(message))
+
+    async def send_many(self, messages: Iterable[Data | Outgoing]) -> list[str]:
+        """Sends any number of messages, and returns their ids in order. A group's messages keep their order.
+
+        If a message is invalid, nothing is sent. If some fail later, `BulkError` has the result of each.
+        """
+        if isinstance(messages, Data | Outgoing):
+            raise TypeError("send_many() needs a list of messages. For one message, use send()")
+        return await run((await self._open()).send_many([_native_message(it) for it in messages]))

@@ -19,6 +19,9 @@ use wire::message::{CacheFollow, CacheNews};
 /// The initial delay after a poll that returned no lease. The delay doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The maximum delay after a leader has answered without a lease. It grants a new near cache's lease only at a later poll,
+/// once its log lists that near cache, and it forgets one that has not polled for 500 ms.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_millis(150);
 /// The maximum time that a closing near cache spends releasing its leases. Unreleased leases expire soon after.
 const RELEASE_MAX: Duration = Duration::from_millis(250);
 
@@ -114,6 +117,9 @@ async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
     while let Some((request, sent)) = near.upgrade().and_then(|near| near.next_poll(shard)) {
         let wait = Duration::from_millis(u64::from(request.wait_ms));
         let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.reply)).await;
+        if reply.is_ok() {
+            pause = pause.min(REFUSED_PAUSE_MAX);
+        }
         let is_leased = match (reply, near.upgrade()) {
             (Err(Error::Closed { .. }), _) | (_, None) => return,
             (Ok(given), Some(near)) => near.on_invalidations((shard, request.epoch, sent), &given),

@@ -112,7 +112,12 @@ impl NearCache {
         let near = &self.near;
         let (id, promise, request) = match plan {
             Plan::Cached(entry) => return Some(Ok(entry)),
-            Plan::Uncached => return Some(self.read_uncached(key, caller).await),
+            Plan::Uncached => {
+                return Some(self.read_uncached(key, caller).await.inspect(|entry| {
+                    let version = entry.as_ref().map_or(0, |entry| entry.version);
+                    near.table.with(|entries| entries.on_uncached_read(key, version));
+                }));
+            }
             Plan::Fetch(id, promise, request) => (id, promise, request),
         };
         if let Some((op, shard)) = request {
@@ -153,7 +158,7 @@ impl Near {
             if let Some((id, promise)) = joined {
                 return Plan::Fetch(*id, Arc::clone(promise), None);
             }
-            if !entries.admits(|| self.table.counters.sum(Counter::Shared)) {
+            if !entries.admits_key(key, || self.table.counters.sum(Counter::Shared)) {
                 return Plan::Uncached;
             }
             let shard = layout.shard(key);

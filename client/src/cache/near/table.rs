@@ -8,11 +8,14 @@
 //! list. A reader that sees an outdated list is safe, because an invalidated entry is itself marked as invalid
 //! ([`CachedEntry::read`]).
 //!
+//! Replacing a list takes time for each thread of the process. So a dropped entry stays in its list for a while: its key is
+//! usually read again soon, and one replacement then serves both changes.
+//!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`EntryTable::with`], the table has the same entries as [`CachedEntries`]. An
-//!   invalidated entry is freed when its last reader finishes.
+//! - After [`EntryTable::with`], the table has the same valid entries as [`CachedEntries`]. Its dropped entries take at
+//!   most `1 / DROPPED_PART` of the capacity in addition.
 //! - A forked process uses no cached entry, because it would not see the invalidations that its
 //!   parent acknowledges.
 //!
@@ -29,23 +32,34 @@ use crate::runtime::clock::Moment;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The number of bytes of cache capacity per hash slot, chosen to give about one slot per entry.
 const SLOT_BYTES: usize = 512;
 /// The maximum number of hash slots. Beyond this, a larger cache has more entries in each slot's list.
 const SLOTS_MAX: usize = 1 << 20;
+/// Dropped entries may take one part in this many of the capacity.
+const DROPPED_PART: usize = 32;
 
 /// A table of cached entries that all threads can read concurrently.
 pub struct EntryTable {
-    entries: Mutex<CachedEntries<Bytes>>,
+    entries: Mutex<(CachedEntries<Bytes>, Dropped)>,
     /// The hash slots. Their number is a power of two.
     slots: Box<[ArcSwapOption<ListNode>]>,
     hasher: RandomState,
     pub(crate) counters: Counters,
     /// Identifies the process that created the table, to detect a fork.
     process: forkguard::Guard,
+}
+
+/// The dropped entries that may still be in their lists.
+struct Dropped {
+    /// Each entry with its cost, oldest first.
+    queue: VecDeque<(Weak<CachedEntry<Bytes>>, usize)>,
+    bytes: usize,
+    bytes_max: usize,
 }
 
 /// A node in a slot's linked list of entries.
@@ -61,7 +75,9 @@ impl EntryTable {
     pub fn new(near_cache_id: SessionId, bytes_max: usize) -> EntryTable {
         let slots = (bytes_max / SLOT_BYTES).clamp(1, SLOTS_MAX).next_power_of_two();
         let slots = (0..slots).map(|_| ArcSwapOption::empty()).collect();
-        let entries = Mutex::new(CachedEntries::new(near_cache_id, bytes_max));
+        let dropped =
+            Dropped { queue: VecDeque::new(), bytes: 0, bytes_max: bytes_max / DROPPED_PART };
+        let entries = Mutex::new((CachedEntries::new(near_cache_id, bytes_max), dropped));
         EntryTable {
             entries,
             slots,
@@ -102,9 +118,14 @@ impl EntryTable {
     /// Runs `change` with exclusive access to the entries. When it returns, the changes are visible
     /// to all threads.
     pub fn with<R>(&self, change: impl FnOnce(&mut CachedEntries<Bytes>) -> R) -> R {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(&mut entries);
-        entries.drain_changes().for_each(|cached| self.on_change(cached));
+        let (entries, dropped) = &mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(entries);
+        for cached in entries.drain_changes() {
+            if cached.is_dropped() { dropped.push(&cached) } else { self.on_change(cached) }
+        }
+        while let Some(cached) = dropped.pop_excess() {
+            self.on_change(cached);
+        }
         result
     }
 
@@ -137,6 +158,25 @@ impl EntryTable {
             list = Some(ListNode::before(list, changed));
         }
         slot.store(list);
+    }
+}
+
+impl Dropped {
+    fn push(&mut self, cached: &Arc<CachedEntry<Bytes>>) {
+        self.bytes += cached.cost();
+        self.queue.push_back((Arc::downgrade(cached), cached.cost()));
+    }
+
+    /// Takes the oldest entry that has not been freed yet, while the entries exceed their limit.
+    fn pop_excess(&mut self) -> Option<Arc<CachedEntry<Bytes>>> {
+        while self.bytes > self.bytes_max {
+            let (cached, cost) = self.queue.pop_front()?;
+            self.bytes -= cost;
+            if let Some(cached) = cached.upgrade() {
+                return Some(cached);
+            }
+        }
+        None
     }
 }
 
@@ -203,6 +243,19 @@ mod tests {
         let versions = (1..=9_u8).map(|key| table.get(&[key]).map_or(0, |entry| entry.version));
         assert_eq!(versions.collect::<Vec<_>>(), [0, 2, 3, 4, 55, 6, 7, 8, 0]);
         assert_eq!(listed(&table), 7);
+    }
+
+    #[test]
+    fn dropped_entries_miss_and_stay_within_their_part_of_the_capacity() {
+        // The dropped part has room for 10 entries.
+        let table = EntryTable::new([1; 16], DROPPED_PART * 4_400);
+        on_invalidations(&table, 1, 1, LEASE_MS, b"");
+        (0..200).for_each(|key| fill(&table, &[key], 1));
+        (0..200).for_each(|key| on_invalidations(&table, 1, 1, LEASE_MS, &[1, 0, key]));
+        assert!((0..200).all(|key| table.get(&[key]).is_none()));
+        assert!((1..=10).contains(&listed(&table)), "{}", listed(&table));
+        fill(&table, &[199], 2);
+        assert_eq!(table.get(&[199]).map(|entry| entry.version), Some(2));
     }
 
     #[test]

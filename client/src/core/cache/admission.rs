@@ -1,13 +1,20 @@
-//! The policy that stops a near cache from caching while that costs more than it saves.
+//! The policy that stops a near cache from caching a key while that costs more than it saves.
 //!
 //! A hit saves one request. An invalidation costs about as much as two requests, because it delays a write and wakes
-//! the client, which must acknowledge it. The policy keeps a running balance of savings minus costs.
+//! the client, which must acknowledge it. A miss is therefore sent as an ordinary read, which is not cached and causes
+//! no invalidation, in two cases:
 //!
-//! While the balance is negative, most misses are sent as ordinary reads, which are not cached and cause no
-//! invalidations. A small sample of misses is still cached, so that hits on keys that rarely change can restore the
-//! balance.
+//! - The key's last entries were each invalidated before their first hit. One such entry is tolerated, because it also
+//!   happens by chance to keys that are worth caching.
+//! - The running balance of savings minus costs, over all keys, is negative.
+//!
+//! In both cases the key is cached again once several ordinary reads in a row have returned the same version. Those
+//! reads would have been hits, so the policy learns which keys are stable without causing an invalidation.
 //!
 //! The policy affects only speed. An ordinary read is always linearizable.
+
+use alloc::collections::BTreeMap;
+use siphasher::sip::SipHasher13;
 
 /// The value of one request, in points of the balance that decides whether misses are cached. Each cache hit saves a
 /// request, and adds this much. Each uncached read adds 1 point, so that a negative balance eventually recovers.
@@ -18,40 +25,81 @@ const INVALIDATION: i64 = 2 * REQUEST;
 const CREDIT_MAX: i64 = 256 * REQUEST;
 /// The maximum amount by which the balance can fall below zero.
 const DEBT_MAX: i64 = 256 * REQUEST;
-/// While the admission balance is negative, only one in this many misses is cached.
-const SAMPLE_EVERY: u32 = 256;
+/// The number of reads of an unchanged version after which any key is cached.
+const REPEATS_MAX: u8 = 8;
+/// The maximum number of keys with a history. A key replaces any other key that hashes to the same slot.
+const SLOTS: u64 = 4_096;
 
-/// The admission policy's state. Each cache hit raises its balance, and each invalidation lowers it.
-#[derive(Clone, Copy)]
+/// The admission policy's state.
+#[derive(Clone)]
 pub(super) struct Admission {
     balance: i64,
     /// The number of hits that have already been credited to `balance`.
     hits: u64,
-    /// The number of misses that were not cached since the last sample.
-    skipped: u32,
+    histories: BTreeMap<u64, History>,
+}
+
+/// The recent use of one key.
+#[derive(Clone, Copy, Default)]
+struct History {
+    hash: u64,
+    /// The number of consecutive entries that were invalidated without a hit.
+    wasted: u8,
+    /// The version that the last uncached read returned.
+    version: Option<u64>,
+    /// The number of consecutive uncached reads that returned the same version as the read before.
+    repeats: u8,
 }
 
 impl Admission {
-    pub const NEW: Admission = Admission { balance: CREDIT_MAX, hits: 0, skipped: 0 };
+    pub const NEW: Admission =
+        Admission { balance: CREDIT_MAX, hits: 0, histories: BTreeMap::new() };
 
-    /// Subtracts the cost of `keys` invalidations from the balance.
-    pub fn on_invalidated(&mut self, keys: usize) {
-        let cost = i64::try_from(keys).unwrap_or(i64::MAX).saturating_mul(INVALIDATION);
-        self.balance = self.balance.saturating_sub(cost).max(-DEBT_MAX);
+    /// Records the invalidation of a key, whose entry `had_hit` or not.
+    pub fn on_invalidated(&mut self, key: &[u8], had_hit: bool) {
+        self.balance = (self.balance - INVALIDATION).max(-DEBT_MAX);
+        let history = self.history(key);
+        history.wasted = if had_hit { 0 } else { REPEATS_MAX.min(history.wasted + 1) };
+        history.repeats = 0;
     }
 
-    /// Decides whether the result of a miss is cached. `hits` returns the near cache's total number of hits. It is
-    /// called only when `balance` is not positive, to credit the hits since it was last called.
-    pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
-        if self.balance > 0 {
-            return true;
+    /// Records the version that an uncached read has returned.
+    pub fn on_uncached_read(&mut self, key: &[u8], version: u64) {
+        let history = self.history(key);
+        let is_repeat = history.version.replace(version) == Some(version);
+        history.repeats = if is_repeat { history.repeats.saturating_add(1) } else { 0 };
+    }
+
+    /// Decides whether the result of a miss of `key` is cached. `hits` is as in [`Admission::is_in_credit`].
+    pub fn admits(&mut self, key: &[u8], hits: impl FnOnce() -> u64) -> bool {
+        let hash = SipHasher13::new().hash(key);
+        let history = self.histories.get(&(hash % SLOTS)).filter(|it| it.hash == hash);
+        let History { wasted, repeats, .. } = history.copied().unwrap_or_default();
+        match self.is_in_credit(hits) {
+            true => wasted <= 1 || repeats >= wasted,
+            false => repeats >= REPEATS_MAX,
         }
-        let hits = hits();
-        let new = hits.saturating_sub(core::mem::replace(&mut self.hits, hits));
-        let saved = i64::try_from(new).unwrap_or(i64::MAX).saturating_mul(REQUEST);
-        self.balance = (self.balance + 1).saturating_add(saved).min(CREDIT_MAX);
-        self.skipped = (self.skipped + 1) % SAMPLE_EVERY;
-        self.balance > 0 || self.skipped == 0
+    }
+
+    /// Counts a miss, and returns whether the balance is positive. `hits` returns the near cache's total number of
+    /// hits. It is called only when the balance is not positive, to credit the hits since it was last called.
+    pub fn is_in_credit(&mut self, hits: impl FnOnce() -> u64) -> bool {
+        if self.balance <= 0 {
+            let hits = hits();
+            let new = hits.saturating_sub(core::mem::replace(&mut self.hits, hits));
+            let saved = i64::try_from(new).unwrap_or(i64::MAX).saturating_mul(REQUEST);
+            self.balance = (self.balance + 1).saturating_add(saved).min(CREDIT_MAX);
+        }
+        self.balance > 0
+    }
+
+    fn history(&mut self, key: &[u8]) -> &mut History {
+        let hash = SipHasher13::new().hash(key);
+        let history = self.histories.entry(hash % SLOTS).or_default();
+        if history.hash != hash {
+            *history = History { hash, ..History::default() };
+        }
+        history
     }
 }
 
@@ -59,29 +107,57 @@ impl Admission {
 mod tests {
     use super::*;
 
-    /// Returns how many of `misses` are cached, if each entry has `reuse` hits and is then
-    /// invalidated.
-    fn cached(admission: &mut Admission, misses: u32, reuse: u64) -> u32 {
-        let (mut hits, mut cached) = (admission.hits, 0);
-        for _ in 0..misses {
-            if admission.admits(|| hits) {
-                (hits, cached) = (hits + reuse, cached + 1);
-                admission.on_invalidated(1);
-            }
+    /// A model of a near cache that asks the policy about each miss.
+    struct Model {
+        admission: Admission,
+        hits: u64,
+        version: u64,
+    }
+
+    impl Model {
+        fn new() -> Model {
+            Model { admission: Admission::NEW, hits: 0, version: 1 }
         }
-        cached
+
+        /// Reads a key `reads` times, and then writes it. Returns whether the key was cached.
+        fn cycle(&mut self, key: u32, reads: u64) -> bool {
+            let key = key.to_le_bytes();
+            self.version += 1;
+            for reads_left in (0..reads).rev() {
+                if self.admission.admits(&key, || self.hits) {
+                    self.hits += reads_left;
+                    self.admission.on_invalidated(&key, reads_left > 0);
+                    return true;
+                }
+                self.admission.on_uncached_read(&key, self.version);
+            }
+            false
+        }
     }
 
     #[test]
     fn entries_that_are_read_again_are_all_cached() {
-        assert_eq!(cached(&mut { Admission::NEW }, 100_000, 3), 100_000);
+        let mut model = Model::new();
+        assert!((0..20_000).all(|key| model.cycle(key, 4)));
+        assert!(model.admission.histories.len() as u64 <= SLOTS);
+    }
+
+    #[test]
+    fn a_key_that_changes_before_its_second_read_is_not_cached_until_it_is_stable() {
+        let (mut model, stable, changing) = (Model::new(), 1, 2);
+        for round in 0..1_000 {
+            assert!(model.cycle(stable, 100));
+            assert_eq!(model.cycle(changing, 1), round < 2);
+        }
+        assert!(model.cycle(changing, 5) && model.cycle(changing, 1));
     }
 
     #[test]
     fn few_entries_are_cached_while_none_is_read_again_and_all_once_they_are() {
-        let mut admission = Admission::NEW;
-        assert!(cached(&mut admission, 100_000, 0) < 1_500);
-        admission.on_invalidated(usize::MAX);
-        assert!(cached(&mut admission, 100_000, 10) > 60_000);
+        let mut model = Model::new();
+        assert!((0..20_000).filter(|key| model.cycle(*key, 1)).count() < 300);
+        model.admission.balance = -DEBT_MAX;
+        assert!((0..100).all(|key| model.cycle(key, 20)));
+        assert!((100..1_000).all(|key| model.cycle(key, 4)));
     }
 }

@@ -259,16 +259,7 @@ impl<V: Clone> Clone for CachedEntries<V> {
         let by_key = self.by_key.iter().map(clone_entry).collect();
         let (order, fills, key_fills) =
             (self.order.clone(), self.fills.clone(), self.key_fills.clone());
-        let CachedEntries {
-            near_cache_id,
-            hand,
-            number,
-            bytes,
-            bytes_max,
-            admission,
-            is_closed,
-            ..
-        } = *self;
+        let CachedEntries { near_cache_id, hand, number, bytes, bytes_max, is_closed, .. } = *self;
         let changes = Vec::new();
         CachedEntries {
             near_cache_id,
@@ -283,7 +274,7 @@ impl<V: Clone> Clone for CachedEntries<V> {
             number,
             bytes,
             bytes_max,
-            admission,
+            admission: self.admission.clone(),
             is_closed,
         }
     }
@@ -395,7 +386,18 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Decides whether the result of a cache miss should be cached. Returns false while caching costs more than it
     /// saves, and the caller then sends an ordinary read. `hits` returns the total number of hits so far.
     pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
-        !self.is_closed && self.admission.admits(hits)
+        !self.is_closed && self.admission.is_in_credit(hits)
+    }
+
+    /// Like [`CachedEntries::admits`], but also considers the history of `key`. If it returns false, pass the result of
+    /// the ordinary read to [`CachedEntries::on_uncached_read`].
+    pub fn admits_key(&mut self, key: &[u8], hits: impl FnOnce() -> u64) -> bool {
+        !self.is_closed && self.admission.admits(key, hits)
+    }
+
+    /// Records the version of a key that was read without being cached; 0 = the key is missing.
+    pub fn on_uncached_read(&mut self, key: &[u8], version: u64) {
+        self.admission.on_uncached_read(key, version);
     }
 
     /// Returns the near cache's id.
@@ -548,8 +550,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.shard(shard).tenure = invalidations.tenure;
             return Ok(());
         }
-        self.admission.on_invalidated(keys.len());
         for key in keys {
+            let had_hit = self.by_key.get(key).is_some_and(|it| it.is_read.load(Ordering::Relaxed));
+            self.admission.on_invalidated(key, had_hit);
             self.drop_entry(key);
             if let Some(in_flight) = self.key_fills.get_mut(key) {
                 // The key was invalidated while being read from the shard, so the result must not be cached.
@@ -616,6 +619,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
         self.shard(shard).discarded += 1;
         self.drop_entry(&key);
+    }
+}
+
+impl<V: AsRef<[u8]>> CachedEntry<V> {
+    /// The bytes that this entry counts towards its near cache's capacity.
+    pub fn cost(&self) -> usize {
+        cost_of(&self.key, &self.value)
     }
 }
 

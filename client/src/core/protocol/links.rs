@@ -388,7 +388,10 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
         let address = link.key.address;
-        self.engine_counts.remove(&address);
+        // An open connection gets no new welcome, so nothing else would correct the count in an outdated topology.
+        if !self.links.iter().any(|(_, it)| it.up && it.key.address == address) {
+            self.engine_counts.remove(&address);
+        }
         let earlier = self.backoffs.get(&address);
         let denial = Denial::after(earlier.and_then(|backoff| backoff.denial.as_ref()), now, &why);
         let why = link.last_error.filter(|_| denial.is_none()).unwrap_or(why);

@@ -101,7 +101,7 @@ fn a_lasting_refusal_fails_calls_and_the_session_outlives_it() {
 fn a_deadline_within_the_grace_reports_the_refusal() {
     let mut world = opened();
     world.revoke();
-    let ask = CallRequest::new(acquire(0), Recipient::Caller(Arc::<Slot>::default()));
+    let ask = CallRequest::new(acquire(0), Recipient::Caller(Slots::default().open()));
     let (shard, limit, caller) = (Some(0), ms(200), Caller::Waits);
     world
         .core

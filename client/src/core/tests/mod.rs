@@ -10,7 +10,7 @@ mod splits;
 
 use super::*;
 use crate::limits::SLOTS_RESERVED;
-use crate::runtime::call::{CallRequest, Op, Recipient, Slot};
+use crate::runtime::call::{CallRequest, Op, Recipient, Slots};
 use wire::limits::{FRAME_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::message::*;
 use wire::topology::{Node, Placement, write_node, write_placement};
@@ -182,7 +182,7 @@ impl World {
 
     fn ask(&mut self, session: SessionKey, shard: u32, op: Op) -> CallId {
         let (limit, caller) = (Duration::from_secs(5), Caller::Waits);
-        let ask = CallRequest::new(op, Recipient::Caller(Arc::<Slot>::default()));
+        let ask = CallRequest::new(op, Recipient::Caller(Slots::default().open()));
         let order = Submission { ask, session, shard: Some(shard), limit, bound: None, caller };
         self.core.submit(self.now, order)
     }
@@ -652,4 +652,28 @@ fn a_write_back_is_sent_although_the_calls_that_wait_for_it_take_all_room() {
     let written = CacheWriteBack { call, version: 1, back, key: b"k", value: b"v" };
     world.ask(SessionKey(1), 0, Op::new(written));
     assert_eq!(world.kinds().last(), Some(&CacheWriteBack::KIND));
+}
+
+#[test]
+fn an_outdated_topology_does_not_replace_the_engine_count_of_a_connected_node() {
+    let mut world = World::new(1);
+    let (now, first) = (world.now, world.core.leader_link(world.now, 0).ok().unwrap());
+    let welcome = Welcome {
+        cluster: [7; 16],
+        node: 1,
+        engine: 0,
+        engines: 2,
+        shards: SHARDS,
+        epoch: 1,
+        credit_frames: 512,
+        credit_bytes: 1 << 20,
+        version: 1,
+    };
+    world.core.on_engine_count(Arc::from("one:1"), &welcome);
+    let second = world.core.leader_link(now, 1).ok().unwrap();
+    for (closed, engine) in [(second, 1), (first, 0)] {
+        world.core.on_closed(now, closed, ConnectionError::io("reset"));
+        world.core.on_map(now, first, &TopologyReply::decode(&topology(1)).unwrap());
+        assert_eq!(world.core.route_at(1, 1).unwrap().engine, engine);
+    }
 }

@@ -57,6 +57,47 @@ fn a_lost_attempt_in_an_ended_session_is_unknown_only_with_repeated_numbering() 
 }
 
 #[test]
+fn a_keyless_grant_is_released_if_its_reply_was_lost_with_the_gateways_session() {
+    let (mut world, mut request, call, name) = (gateway(1, 0), Vec::new(), Call::NONE, b"job");
+    let acquire = LockAcquireFor {
+        call,
+        transaction: 13,
+        begun_ms: 0,
+        wait_ms: 0,
+        lease_ms: 0,
+        hold_min_ms: 0,
+        ahead_max: 0,
+        permits: 0,
+        weight: 0,
+        mode: LockMode::Exclusive,
+        name,
+        note: b"",
+    };
+    acquire.encode(&mut request);
+    let acquire = LockAcquireAs {
+        call,
+        owner: PROXIED_SESSION,
+        key: [0; 16],
+        is_callers_key: 0,
+        ttl_ms: 0,
+        keep_ms: 0,
+        wait_ms: 0,
+        name,
+        request: &request,
+    };
+    let shard = world.core.layout().shard(name);
+    world.open(ONE, shard);
+    world.ask(ONE, shard, Op::new(acquire));
+    world.only(LockAcquireAs::KIND);
+    world.core.renew_session(world.now, ONE);
+    for frame in world.sent() {
+        world.done(&frame, 7);
+    }
+    let release = world.only(LockReleaseAs::KIND);
+    assert_eq!(LockReleaseAs::decode(&release.body).unwrap().fence, 7);
+}
+
+#[test]
 fn a_repeated_call_has_the_same_number_at_every_gateway() {
     for mut world in [gateway(1, 0), gateway(2, 5_000)] {
         for _ in 0..2 {

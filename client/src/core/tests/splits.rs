@@ -140,7 +140,7 @@ fn an_opening_that_was_in_flight_is_sent_to_the_child_without_a_call() {
 fn a_nameless_call_for_a_moved_name_is_done_again_in_the_child() {
     let (mut world, link) = World::opened();
     let renew = Op::new(OwnerRenew { call: Call::NONE, owner: [9; 16] });
-    let ask = CallRequest::new(renew, Recipient::Caller(Arc::<Slot>::default()));
+    let ask = CallRequest::new(renew, Recipient::Caller(Slots::default().open()));
     let (limit, caller) = (ms(5_000), Caller::Waits);
     let order = Submission { ask, session: ONE, shard: None, limit, bound: None, caller };
     world.core.submit_for(world.now, order, &name_in(CHILD));

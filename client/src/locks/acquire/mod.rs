@@ -19,7 +19,7 @@ use super::revocations;
 use super::watch::{Contention, Held, LockEvent};
 use crate::core::{CallId, Mode, SessionId, minus_drift};
 use crate::limits::BACKOFF_MAX;
-use crate::runtime::call::{Answer, Guard, Op, OwnedReply};
+use crate::runtime::call::{Answer, Grant, Guard, Op, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -363,9 +363,10 @@ impl LockGuard {
         let OwnedReply::Token(fence) = answer.reply else {
             unreachable!("a grant is answered with a token")
         };
-        let (release_op, _) = answer.undo.expect("what was granted can be given back");
-        let session_lease = answer.session_lease.expect("a grant has a session lease");
-        let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + minus_drift(lease));
+        let Grant { session_lease, granted_at, undo, .. } =
+            *answer.grant.expect("a grant has a session lease");
+        let (release_op, _) = undo.expect("what was granted can be given back");
+        let until = lease.map_or(Moment::MAX, |lease| granted_at + minus_drift(lease));
         let held = Held::new(name, fence, session_lease, until);
         revocations::register(&handle, &held);
         LockGuard {
@@ -530,9 +531,9 @@ impl LockGuard {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
-            // `answer.undo` is set if the fencing token has changed, and has the request that releases the new grant.
+            // `grant.undo` is set if the fencing token has changed, and has the request that releases the new grant.
             // In that case, replace `held` and `release_op`. Otherwise they stay valid, as do the guard's watchers.
-            if let Some((release_op, _)) = answer.undo {
+            if let Some((release_op, _)) = answer.grant.and_then(|grant| grant.undo) {
                 let Held { name, session_lease, .. } = &*self.held;
                 let held =
                     Held::new(name.clone(), fence, Arc::clone(session_lease), self.held.until());
@@ -546,7 +547,9 @@ impl LockGuard {
             }
             Ok(self)
         });
-        if let (Some(converting), Some(call)) = (converting, pending.call()) {
+        if let Some(converting) = converting
+            && let Some(call) = pending.call()
+        {
             converting.get_or_init(|| call);
         }
         pending

@@ -25,6 +25,7 @@ mod receive;
 mod lanes;
 mod pop;
 mod pop_plan;
+mod bulk;
 mod change;
 mod reader;
 mod schedule;

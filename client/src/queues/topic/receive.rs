@@ -78,10 +78,8 @@ impl Topic {
         });
         self.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
-            let (came_at, session_lease) = (
-                answer.received_at,
-                answer.session_lease.clone().expect("a grant has a session lease"),
-            );
+            let grant = answer.grant.as_ref().expect("a grant has a session lease");
+            let (came_at, session_lease) = (grant.received_at, Arc::clone(&grant.session_lease));
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
             // Use the remaining visibility timeout that the reply reports, not the requested one. If the call was
             // retried, the timeout may have been running since an earlier attempt.

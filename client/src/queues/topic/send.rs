@@ -15,7 +15,7 @@ use wire::message::{QueueSend, QueueSendKeyed};
 use wire::queues::{Draft, Receipt, Row, partition};
 use wire::{Call, Code};
 
-const SEND: &str = "send to queue";
+pub(super) const SEND: &str = "send to queue";
 
 /// The result of a successful send. The message is on disk at a majority of replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

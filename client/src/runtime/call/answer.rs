@@ -64,7 +64,7 @@ pub(crate) enum OwnedReply {
 
 impl OwnedReply {
     /// Converts a borrowed reply. `keep` turns a slice of the frame into owned bytes.
-    pub fn of(reply: Reply<'_>, keep: impl Fn(&[u8]) -> Bytes) -> OwnedReply {
+    pub fn of(reply: Reply<'_>, keep: impl FnOnce(&[u8]) -> Bytes) -> OwnedReply {
         match reply {
             Reply::Done { token, .. } => OwnedReply::Token(token),
             Reply::Delivery { id, delivery, priority, payload } => {
@@ -88,7 +88,8 @@ impl OwnedReply {
                 OwnedReply::Rows { cursor, rows: keep(rows) }
             }
             Reply::Copy(CacheCopy { version, keep_ms, value }) => {
-                OwnedReply::Cacheable { version, keep_ms, value: keep(value) }
+                // A near cache counts only the value's own size, so the value must keep no other memory alive.
+                OwnedReply::Cacheable { version, keep_ms, value: Bytes::copy_from_slice(value) }
             }
             Reply::News(CacheNews { tenure, lease_ms, last, keys }) => {
                 OwnedReply::Invalidations { tenure, lease_ms, last, keys: keep(keys) }
@@ -102,25 +103,31 @@ impl OwnedReply {
     }
 }
 
-/// A call's reply. If it grants a lock or a message, the other fields say how long the grant is valid and how to
-/// release it.
+/// A call's reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub reply: OwnedReply,
-    /// The session's lease in the shard, if the call had a sequence number.
-    pub session_lease: Option<Arc<SharedLease>>,
-    /// The earliest time at which the server can have granted a lock or message in this reply.
+    /// Present if the call can grant a lock or messages. The box keeps the answers to all other calls small.
+    pub grant: Option<Box<Grant>>,
+}
+
+/// The terms of the lock or the messages in a reply: how long they are valid, and how to release them.
+#[derive(Clone, Debug)]
+pub(crate) struct Grant {
+    /// The session's lease in the shard.
+    pub session_lease: Arc<SharedLease>,
+    /// The earliest time at which the server can have made the grant.
     pub granted_at: Moment,
     /// The time at which the reply arrived.
     pub received_at: Moment,
     /// A request that releases the grant, paired with the lease of the holding session. The request is sent if no
-    /// caller collects this answer.
+    /// caller collects the answer.
     pub undo: Option<(Op, SessionLease)>,
 }
 
 impl Answer {
     /// Creates an answer that carries no lock or message grant, for a timer or a notification.
-    pub fn without_grant(now: Moment, reply: OwnedReply) -> Answer {
-        Answer { reply, session_lease: None, granted_at: now, received_at: now, undo: None }
+    pub fn without_grant(reply: OwnedReply) -> Answer {
+        Answer { reply, grant: None }
     }
 }

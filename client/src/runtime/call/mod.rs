@@ -4,6 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `buffer` | reusable memory for requests |
 //! | `op` | the encoded request |
 //! | `session` | the lifetime of the session that owns what a call has granted |
 //! | `answer` | the reply |
@@ -11,12 +12,14 @@
 //! | `request` | the request with its recipient, as the core stores it |
 
 mod answer;
+mod buffer;
 mod request;
 mod op;
 pub(crate) mod session;
 mod slot;
 
-pub(crate) use answer::{Answer, Outcome, OwnedReply};
+pub(crate) use answer::{Answer, Grant, Outcome, OwnedReply};
+pub(crate) use buffer::Buffer;
 pub(crate) use op::{Expect, Guard, Op};
 pub(crate) use request::{CallRequest, Recipient};
-pub(crate) use slot::Slot;
+pub(crate) use slot::{Completion, SlotId, Slots};

@@ -1,5 +1,6 @@
 //! An encoded request, and the conditions that a write can carry.
 
+use super::buffer::Buffer;
 use crate::core::gateway::Behalf;
 use std::fmt;
 use std::ops::Range;
@@ -7,14 +8,11 @@ use wire::message::{self, LockGuarded, LockRequest};
 use wire::request::Facts;
 use wire::{Call, Kind, Request, batch};
 
-/// The initial capacity of a request's body. Most requests fit, and so need one allocation.
-const BODY_BYTES: usize = 256;
-
 /// A request to a shard, encoded once. The session and sequence number are filled in for each attempt.
 #[derive(Clone)]
 pub(crate) struct Op {
     facts: &'static Facts,
-    pub(super) body: Vec<u8>,
+    pub(in crate::runtime) body: Buffer,
     /// The byte range of the request's name in the body. It is stored, like `wait_ms`, to avoid decoding the body.
     name: Option<Range<u32>>,
     pub(super) wait_ms: u32,
@@ -51,7 +49,7 @@ impl Op {
     /// Encodes a request. Its `call` field is ignored.
     pub fn new<'a>(request: impl Into<Request<'a>>) -> Op {
         let request = request.into();
-        let mut body = Vec::with_capacity(BODY_BYTES);
+        let mut body = Buffer::new();
         request.encode(&mut body);
         let name = request.name().map(|name| locate(name, &body, request.facts().kind()));
         Op { facts: request.facts(), body, name, wait_ms: request.wait_ms(), awaits_level: true }
@@ -117,16 +115,19 @@ impl Op {
     }
 
     /// Returns the name that determines the shard.
+    #[inline]
     pub fn name(&self) -> &[u8] {
         self.name.as_ref().map_or(&[], |at| &self.body[at.start as usize..at.end as usize])
     }
 
     /// Returns whether the request's name, if it has one, is within the limits.
+    #[inline]
     pub fn has_valid_name(&self) -> bool {
         self.name.is_none() || wire::name::is_valid(self.name())
     }
 
     /// Returns the size of the name and payload, in bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.body.len() - self.facts.message.fixed
     }

@@ -1,10 +1,9 @@
 //! A request together with the recipient of its outcome, as the core stores it.
 
 use super::op::Op;
-use super::slot::Slot;
+use super::slot::SlotId;
 use crate::core::{Reply, SessionId, ShardRequest, gateway};
 use crate::runtime::trace;
-use std::sync::Arc;
 use wire::message::{
     self, CacheRead, CallCancel, LockAcquireFor, LockConvert, LockRelease, LockRequest, LockResume,
     QueueNack, QueuePop, QueueReceive, QueueRequest, QueueRows, QueueSettle, SessionClose,
@@ -34,11 +33,11 @@ impl CallRequest {
 }
 
 /// The recipient of a call's outcome.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(crate) enum Recipient {
     /// The outcome is discarded.
     Nobody,
-    Caller(Arc<Slot>),
+    Caller(SlotId),
     /// The outcome goes to the background task at index `task`, which chose `token` to identify the call.
     Task {
         task: u32,
@@ -72,7 +71,7 @@ impl ShardRequest for CallRequest {
     }
 
     fn is_owed(&self) -> bool {
-        self.op.gives_back() && self.op.facts().is_call
+        self.op.facts().is_call && self.op.gives_back()
     }
 
     fn name(&self) -> &[u8] {

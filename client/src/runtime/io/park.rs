@@ -6,7 +6,7 @@
 
 use super::shared::Shared;
 use crate::limits::{SPIN_MAX, SPIN_PAUSE};
-use crate::runtime::call::{Outcome, Slot};
+use crate::runtime::call::{Outcome, SlotId};
 use crate::runtime::clock::Moment;
 use std::cell::Cell;
 use std::pin::Pin;
@@ -33,8 +33,17 @@ enum Awaited {
 
 /// Polls `slot`, which receives the outcome of a call on the client `shared`. If the call is still pending, this
 /// records the client, so that a thread that blocks on the call can read that client's sockets itself.
-pub(crate) fn poll_slot(slot: &Slot, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
-    slot.poll(context, || note_awaited(shared))
+#[inline]
+pub(crate) fn poll_slot(
+    slot: SlotId,
+    shared: &Arc<Shared>,
+    context: &Context<'_>,
+) -> Poll<Outcome> {
+    let polled = shared.slots.poll(slot, context);
+    if polled.is_pending() {
+        note_awaited(shared);
+    }
+    polled
 }
 
 /// Records that the future being polled waits for a call of this client.

@@ -1,8 +1,7 @@
-//! The state that all threads of a client share, and the I/O thread.
+//! The state that all threads of a client share, and the steps of its I/O.
 //!
-//! A client has one I/O thread. It runs the timers, writes batches of requests, and reads the
-//! sockets while no blocked caller does (see `park`). A second thread exists only while a host name
-//! is being looked up. A `driver` does the I/O thread's work on the application's event loop.
+//! The I/O threads (`threads`), a blocked caller (`park`) or a `driver` run these steps. A further
+//! thread exists only while a host name is being looked up.
 //!
 //! # Invariants
 //! - Outcomes are passed to callers, threads are started and sockets are read or written only after the mutex is
@@ -10,20 +9,22 @@
 //! - The I/O thread is awake while a connection waits for a flush.
 //! - A thread that does the client's I/O never waits for the client's shutdown.
 
-use super::state::{Completed, Inner, Todo};
-use crate::core::{CallId, Phase};
+use super::state::{Inner, Todo};
+use super::submissions::{NewCall, Submissions};
+use crate::core::Phase;
 use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
-use crate::runtime::call::Outcome;
+use crate::runtime::call::{Completion, Outcome, SlotId, Slots};
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::net::connections::Read;
 use crate::runtime::net::handshake::look_up;
-use crate::runtime::net::poller::{Poller, Reader, Sleeper};
+use crate::runtime::net::poller::{Poller, Reader};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 use std::time::Duration;
 use wire::layout::Layout;
 
@@ -35,7 +36,9 @@ thread_local! {
     /// Whether this thread is currently running I/O for any client.
     static DOES_IO: Cell<bool> = const { Cell::new(false) };
     /// Empty lists that `Shared::read` reuses, so that it does not allocate them for each read.
-    static SPARE: Cell<(Vec<Read>, Completed)> = const { Cell::new((Vec::new(), Vec::new())) };
+    static SPARE: Cell<(Vec<Read>, Vec<Completion>)> = const { Cell::new((Vec::new(), Vec::new())) };
+    /// An empty list that `Shared::complete` reuses.
+    static WAKERS: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
 }
 
 /// Returns whether this thread is doing I/O for any client. Such a thread must not block on a client.
@@ -63,6 +66,8 @@ pub(crate) struct Shared {
     pub config: Config,
     /// The host name and process id. They start the free-text note of each lock request, to identify the holder.
     pub whoami: String,
+    pub slots: Arc<Slots>,
+    submissions: Arc<Submissions>,
     pub(in crate::runtime) poller: Poller,
     /// The number of threads that are blocked on a call.
     pub(super) blocked: AtomicUsize,
@@ -110,9 +115,21 @@ impl Shared {
         poller: Poller,
         inner: Inner,
     ) -> Arc<Shared> {
+        let (slots, submissions) = (Arc::clone(&inner.slots), Arc::clone(&inner.submissions));
         let (inner, (blocked, progress, progressed)) = (Mutex::new(inner), Default::default());
         let layout = AtomicU64::new(1 << 32);
-        Arc::new(Shared { config, whoami, poller, blocked, layout, inner, progress, progressed })
+        Arc::new(Shared {
+            config,
+            whoami,
+            slots,
+            submissions,
+            poller,
+            blocked,
+            layout,
+            inner,
+            progress,
+            progressed,
+        })
     }
 
     /// Returns the shard layout. The result reflects every reply that a caller has already received.
@@ -136,9 +153,15 @@ impl Shared {
         result
     }
 
+    /// Submits a call, or queues it for the next batch.
+    #[inline]
+    pub fn submit(self: &Arc<Shared>, call: NewCall) {
+        self.submissions.push_or(call, |call| self.with(|inner, now| inner.submit(now, call)));
+    }
+
     fn change<R>(&self, f: impl FnOnce(&mut Inner, Moment) -> R) -> (R, Todo) {
         let mut inner = self.lock();
-        let now = Moment::now();
+        let now = inner.submit_queued();
         let result = f(&mut inner, now);
         (result, inner.take_todo(now))
     }
@@ -154,32 +177,53 @@ impl Shared {
         if todo.is_session_closed {
             self.advance(|progress| progress.is_session_closed = true);
         }
-        for (slot, outcome) in todo.done.drain(..) {
-            if let Some(Ok(answer)) = slot.complete(outcome) {
-                self.with(|inner, now| inner.undo(now, answer));
-            }
+        if !todo.done.is_empty() {
+            self.complete(&mut todo.done);
         }
         if todo.starts_resolver {
             self.start_resolver();
         }
     }
 
-    /// Abandons a call that its caller no longer waits for. `unseen` is an outcome that arrived but was never taken by
-    /// the caller. Any lock or message that it granted is released.
-    pub fn abandon(self: &Arc<Shared>, call: Option<CallId>, unseen: Option<Outcome>) {
-        self.with(|inner, now| {
-            if let Some(Ok(answer)) = unseen {
-                inner.undo(now, answer);
+    /// Passes outcomes to their callers. All are stored before any caller is woken, so a caller with many calls wakes
+    /// once.
+    fn complete(self: &Arc<Shared>, done: &mut Vec<Completion>) {
+        let mut wakers = WAKERS.try_with(Cell::take).unwrap_or_default();
+        for completion in done.drain(..) {
+            if let Some(waker) = self.slots.complete(completion, |outcome| self.undo(outcome))
+                && !wakers.last().is_some_and(|last| last.will_wake(&waker))
+            {
+                wakers.push(waker);
             }
-            if let Some(call) = call {
-                inner.core.abandon(now, call);
-            }
-        });
+        }
+        wakers.drain(..).for_each(Waker::wake);
+        let _exiting = WAKERS.try_with(|spare| spare.set(wakers));
     }
 
-    /// Writes once to each connection that has bytes waiting.
+    /// Frees the slot of a caller that no longer waits.
+    pub fn abandon(self: &Arc<Shared>, slot: SlotId) {
+        if let Some(outcome) = self.slots.abandon(slot) {
+            self.undo(outcome);
+        }
+    }
+
+    /// Releases any lock or message that an outcome grants, because no caller has taken the outcome.
+    fn undo(self: &Arc<Shared>, outcome: Outcome) {
+        if let Some(undo) = outcome.ok().and_then(|answer| answer.grant?.undo) {
+            self.with(|inner, now| inner.undo(now, undo));
+        }
+    }
+
+    /// Submits the queued calls, and writes once to each connection that has bytes waiting.
     pub(super) fn flush(self: &Arc<Shared>) {
-        let waiting = self.lock().connections.unsent();
+        let mut inner = self.lock();
+        if inner.is_batching {
+            drop(inner);
+            self.with(|_, _| ());
+            inner = self.lock();
+        }
+        let waiting = inner.connections.unsent();
+        drop(inner);
         for _ in 0..waiting {
             let next = {
                 let inner = &mut *self.lock();
@@ -201,7 +245,7 @@ impl Shared {
     ///
     /// `reader` is released before the callers are woken, because a woken caller may preempt this thread and want to
     /// read the sockets itself.
-    fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
+    pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
         let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
         let (mut inner, now) = (self.lock(), Moment::now());
         reads.extend(reader.events().iter().filter_map(|it| inner.connections.on_event(now, it)));
@@ -226,40 +270,31 @@ impl Shared {
         }
     }
 
-    /// Starts the I/O thread.
-    pub(in crate::runtime) fn start(self: &Arc<Shared>, sleeper: Sleeper) -> Result<(), String> {
-        self.spawn("tercet-io", |it| &mut it.io_threads, |shared| shared.run_io(sleeper))
-    }
-
-    fn run_io(self: &Arc<Shared>, mut sleeper: Sleeper) {
-        let mut has_more = false;
-        loop {
-            match self.step() {
-                Step::Exit => return,
-                Step::Continue => {}
-                Step::Sleep(sleep) => {
-                    if !has_more {
-                        sleeper.sleep(sleep);
-                    }
-                    self.on_awake();
-                }
-            }
-            has_more = self.read_ready();
-        }
+    /// Starts an I/O thread.
+    pub(super) fn spawn_io(
+        self: &Arc<Shared>,
+        run: impl FnOnce(&Arc<Shared>) + Send + 'static,
+    ) -> Result<(), String> {
+        self.spawn("tercet-io", |it| &mut it.io_threads, run)
     }
 
     /// Writes the waiting requests and runs the timers that are due.
     pub(in crate::runtime) fn step(self: &Arc<Shared>) -> Step {
         self.flush();
-        let (mut inner, now) = (self.lock(), Moment::now());
+        let mut inner = self.lock();
         if inner.core.phase() == Phase::Gone {
             return Step::Exit;
         }
+        if inner.connections.unsent() == 0 {
+            inner.stop_batching();
+        }
+        let now = Moment::now();
         if inner.wake_at() <= now {
             inner.tick(now);
         }
         let mut todo = inner.take_todo(now);
-        if todo.is_empty() && inner.connections.unsent() == 0 {
+        // The submission queue is still open if a timer has just closed the connection that had bytes waiting.
+        if todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching {
             let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
             inner.io_sleeps_until = Some(now + sleep);
             return Step::Sleep(sleep);

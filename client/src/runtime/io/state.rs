@@ -5,14 +5,18 @@
 //! other code, such as waking a caller, is collected in a `Todo` and done after the mutex is
 //! released.
 
+use super::submissions::{NewCall, Submissions, Target};
 use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
     Outcome as CoreOutcome, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
     Submission, SubscriptionId,
 };
+use crate::limits::DIRECT_WRITES_MAX;
 use crate::runtime::call::session::{SessionState, SharedLease};
-use crate::runtime::call::{Answer, CallRequest, Op, Outcome, OwnedReply, Recipient, Slot};
+use crate::runtime::call::{
+    Answer, CallRequest, Completion, Grant, Op, OwnedReply, Recipient, SlotId, Slots,
+};
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
@@ -25,7 +29,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 use wire::Header;
 
 /// The main session, which makes the application's calls and holds its locks and messages.
@@ -35,7 +39,7 @@ pub(crate) const SESSION: SessionKey = SessionKey(0);
 ///
 /// A session can have only a limited number of calls in flight. If write-backs used the main session, calls that wait
 /// for a write-back could use up that limit, and the write-back could not be sent.
-const BUFFER_SESSION: SessionKey = SessionKey(1);
+pub(crate) const BUFFER_SESSION: SessionKey = SessionKey(1);
 /// The number of sessions per client. Each is opened only in the shards where it is used.
 pub(crate) const SESSIONS: u32 = 2;
 
@@ -54,23 +58,10 @@ pub(crate) enum FeedEvent {
     Outage(Error),
 }
 
-/// The shard that a call goes to.
-#[derive(Clone, Copy)]
-pub(crate) enum Target {
-    /// The shard that the name in the request maps to.
-    Named,
-    Shard(u32),
-    /// The shard that currently owns the names with this hash, even after a split.
-    Hash(u64),
-}
-
-/// A list of finished calls' outcomes, each with the slot that passes it to its caller.
-pub(crate) type Completed = Vec<(Arc<Slot>, Outcome)>;
-
 /// Work deferred until the client's mutex is released.
 #[derive(Default)]
 pub(crate) struct Todo {
-    pub done: Completed,
+    pub done: Vec<Completion>,
     pub write: Option<Write>,
     pub wakes_io_thread: bool,
     pub starts_resolver: bool,
@@ -90,50 +81,65 @@ pub(crate) struct Inner {
     pub connections: Connections,
     /// The time at which the I/O thread's sleep ends, or `None` if the thread is awake or being woken.
     pub io_sleeps_until: Option<Moment>,
+    pub(super) slots: Arc<Slots>,
+    pub(super) submissions: Arc<Submissions>,
+    /// True while the submission queue is open.
+    pub(super) is_batching: bool,
+    /// An empty vector, which takes turns with that of the submission queue.
+    batch: Vec<NewCall>,
+    /// The latest call of each slot, by the slot's index.
+    calls: Vec<Option<(SlotId, CallId)>>,
     /// The client name that is sent in each `Hello`.
     name: String,
     session_state: Arc<SessionState>,
     /// The main session's lease in each shard.
     leases: BTreeMap<u32, Arc<SharedLease>>,
     /// The slot that is completed when the first topology arrives, which ends the wait to connect.
-    ready: Option<Arc<Slot>>,
+    ready: Option<SlotId>,
     /// The channel to each subscriber. The subscription's credit bounds the queued notifications.
     readers: Vec<(SubscriptionId, Sender<FeedEvent>)>,
     tasks: Tasks,
     /// The completion slots of pending sleeps, by wake-up time.
-    sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
+    sleepers: BTreeMap<Moment, Vec<SlotId>>,
     /// Deferred release requests, each with the id of the call that must finish before it is sent.
-    deferred: Vec<(CallId, (SessionKey, Op, SessionId))>,
+    deferred: Vec<(CallId, NewCall)>,
     todo: Todo,
 }
 
 impl Inner {
-    /// Returns the state of a new client. `ready` is completed once the topology is known.
+    /// Returns the state of a new client, and a slot that is completed once the topology is known.
     pub fn new(
         now: Moment,
         settings: Settings,
         config: &Config,
-        registry: Registry,
-        ready: &Arc<Slot>,
-    ) -> Inner {
+        registries: Vec<Registry>,
+    ) -> (Inner, SlotId) {
         let mut core = Core::new(now, settings);
         if let Some(zone) = &config.zone {
             core.set_zone(zone);
         }
-        Inner {
-            connections: Connections::new(registry, config.transport.clone()),
+        let slots = Arc::<Slots>::default();
+        let ready = slots.open();
+        let inner = Inner {
+            connections: Connections::new(registries, config.transport.clone()),
             io_sleeps_until: None,
+            slots,
+            submissions: Arc::default(),
+            is_batching: false,
+            batch: Vec::new(),
+            calls: Vec::new(),
             name: config.name.clone(),
             session_state: SessionState::new(core.session_id(SESSION)),
             leases: BTreeMap::new(),
-            ready: Some(Arc::clone(ready)),
+            ready: Some(ready),
             readers: Vec::new(),
             tasks: Tasks::new(),
             sleepers: BTreeMap::new(),
             deferred: Vec::new(),
             todo: Todo::default(),
             core,
-        }
+        };
+        (inner, ready)
     }
 
     /// Returns the current id of the main session.
@@ -142,44 +148,62 @@ impl Inner {
     }
 
     /// Submits a call to the core. Its outcome goes to the request's `Recipient`.
-    pub fn submit(
-        &mut self,
-        now: Moment,
-        session: SessionKey,
-        request: CallRequest,
-        target: Target,
-        limit: Duration,
-        bound: Option<SessionId>,
-    ) -> CallId {
-        let caller = match request.to {
+    #[inline]
+    pub fn submit(&mut self, now: Moment, call: NewCall) {
+        let NewCall { request, session, target, limit, bound } = call;
+        let to = request.to;
+        let caller = match to {
             Recipient::Caller(_) | Recipient::Task { .. } => Caller::Waits,
             Recipient::Nobody => Caller::Nobody,
         };
         let order = |shard| Submission { ask: request, session, shard, limit, bound, caller };
-        match target {
+        let call = match target {
             Target::Named => self.core.submit(now, order(None)),
             Target::Shard(shard) => self.core.submit(now, order(Some(shard))),
             Target::Hash(hash) => self.core.submit_for_hash(now, order(None), hash),
+        };
+        if let Recipient::Caller(slot) = to {
+            let index = slot.index() as usize;
+            if self.calls.len() <= index {
+                self.calls.resize(index + 1, None);
+            }
+            self.calls[index] = Some((slot, call));
         }
     }
 
-    /// Ends the wait of `call`, and defers the release request `op` until `call` has finished.
-    pub fn give_back_after(
-        &mut self,
-        now: Moment,
-        call: CallId,
-        session: SessionKey,
-        op: Op,
-        bound: SessionId,
-    ) {
-        self.core.end_wait(now, call);
-        self.deferred.push((call, (session, op, bound)));
+    /// Returns the call whose outcome goes to `slot`. The call may have finished.
+    pub fn call_of(&self, slot: SlotId) -> Option<CallId> {
+        let (latest, call) = (*self.calls.get(slot.index() as usize)?)?;
+        (latest == slot).then_some(call)
     }
 
-    /// Submits a call in `BUFFER_SESSION`.
-    pub fn submit_for_buffer(&mut self, now: Moment, ask: CallRequest, limit: Duration) {
-        let (session, caller) = (BUFFER_SESSION, Caller::Waits);
-        self.core.submit(now, Submission { ask, session, shard: None, limit, bound: None, caller });
+    /// Submits the calls in the submission queue, and returns the current time.
+    #[inline]
+    pub fn submit_queued(&mut self) -> Moment {
+        if self.is_batching { self.submit_batch() } else { Moment::now() }
+    }
+
+    /// Closes the submission queue, and submits its calls.
+    pub fn stop_batching(&mut self) {
+        if std::mem::take(&mut self.is_batching) {
+            self.submit_batch();
+        }
+    }
+
+    fn submit_batch(&mut self) -> Moment {
+        let mut batch = std::mem::take(&mut self.batch);
+        self.submissions.take(&mut batch, self.is_batching);
+        // The clock is read second, so that no call's deadline counts from before the call was made.
+        let now = Moment::now();
+        batch.drain(..).for_each(|call| self.submit(now, call));
+        self.batch = batch;
+        now
+    }
+
+    /// Ends the wait of `call`, and defers `release` until `call` has finished.
+    pub fn give_back_after(&mut self, now: Moment, call: CallId, release: NewCall) {
+        self.core.end_wait(now, call);
+        self.deferred.push((call, release));
     }
 
     /// Runs `f` on the background task of type `T`. The first use creates the task.
@@ -201,7 +225,10 @@ impl Inner {
     }
 
     fn tasks(&mut self, now: Moment) -> (&mut Tasks, Context<'_>) {
-        (&mut self.tasks, Context::new(now, &mut self.core, SESSION, &mut self.todo.done))
+        (
+            &mut self.tasks,
+            Context::new(now, &mut self.core, SESSION, &self.slots, &mut self.todo.done),
+        )
     }
 
     /// Runs all timers that are due.
@@ -213,7 +240,7 @@ impl Inner {
     }
 
     /// Completes `slot` at `until`, or earlier if the client stops.
-    pub fn sleep(&mut self, until: Moment, slot: Arc<Slot>) {
+    pub fn sleep(&mut self, until: Moment, slot: SlotId) {
         self.sleepers.entry(until).or_default().push(slot);
         if self.core.phase() == Phase::Gone {
             self.wake_until(Moment::MAX);
@@ -222,7 +249,7 @@ impl Inner {
 
     fn wake_until(&mut self, until: Moment) {
         while let Some(due) = self.sleepers.first_entry().filter(|it| *it.key() <= until) {
-            let woken = |slot| (slot, Ok(Answer::without_grant(until, OwnedReply::Ready)));
+            let woken = |slot| Completion::new(slot, Ok(Answer::without_grant(OwnedReply::Ready)));
             self.todo.done.extend(due.remove().into_iter().map(woken));
         }
     }
@@ -254,8 +281,7 @@ impl Inner {
     }
 
     /// Releases the lock or the messages that a reply granted, because no caller received that reply.
-    pub fn undo(&mut self, now: Moment, answer: Answer) {
-        let Some((op, standing)) = answer.undo else { return };
+    pub fn undo(&mut self, now: Moment, (op, standing): (Op, SessionLease)) {
         let session = match self.core.is_gateway() {
             true => self.core.attach_session(now, standing.session, Numbering::Runs),
             false => SESSION,
@@ -272,7 +298,7 @@ impl Inner {
 
     /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused for the outcomes of
     /// the calls that those frames complete.
-    pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Completed) {
+    pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Vec<Completion>) {
         debug_assert!(self.todo.done.is_empty() && spare.is_empty());
         self.todo.done = spare;
         for mut read in reads.drain(..) {
@@ -281,7 +307,7 @@ impl Inner {
                 if std::mem::take(&mut is_greeting) {
                     self.connections.on_greeted(now, link, header, body.bytes(), &mut self.core);
                 } else {
-                    self.on_frame(now, link, header, &body);
+                    self.on_frame(now, link, header, body);
                 }
             });
             match framed {
@@ -296,24 +322,25 @@ impl Inner {
         }
     }
 
-    fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
+    fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: Body<'_, '_>) {
         let finished = self.core.on_frame(now, link, header, body.bytes());
         // Handle the core's events before completing the call. The frame may have renewed or ended the session, and the
         // call's `Answer` must reflect that.
         self.drain(now);
         if let Some(finished) = finished {
-            self.complete(now, finished, |part| body.to_bytes(part));
+            self.complete(now, finished, |part| body.keep(part));
         }
     }
 
     /// Ends every call and connection.
     pub fn abort(&mut self, now: Moment) {
         self.core.abort(now);
+        self.stop_batching();
         self.each_task(now, |task, cx| task.on_shutdown(cx));
         self.wake_until(Moment::MAX);
         if let Some(ready) = self.ready.take() {
             let closed = Error::Closed { subject: String::from("connect") };
-            self.todo.done.push((ready, Err(closed)));
+            self.todo.done.push(Completion::new(ready, Err(closed)));
         }
         self.todo.is_session_closed = true;
     }
@@ -321,8 +348,8 @@ impl Inner {
     /// Takes the work that is to be done once the mutex is released.
     pub fn take_todo(&mut self, now: Moment) -> Todo {
         while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
-            let (_, (session, op, bound)) = self.deferred.swap_remove(at);
-            self.submit(now, session, op.into(), Target::Named, Duration::MAX, Some(bound));
+            let (_, release) = self.deferred.swap_remove(at);
+            self.submit(now, release);
         }
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
@@ -333,10 +360,30 @@ impl Inner {
                 (self.io_sleeps_until, self.todo.wakes_io_thread) = (None, true);
             }
         }
+        // More calls are likely to follow one that waits for a write, and a batch of replies.
+        let is_busy =
+            self.connections.unsent() > 0 || self.todo.done.len() > DIRECT_WRITES_MAX as usize;
+        if is_busy
+            && !self.is_batching
+            && self.io_sleeps_until.is_none()
+            && self.core.phase() != Phase::Gone
+        {
+            self.is_batching = true;
+            self.submissions.open();
+        }
         std::mem::take(&mut self.todo)
     }
 
+    /// Handles the core's events and finished calls, and the failed connections. Usually there are none.
+    #[inline]
     fn drain(&mut self, now: Moment) {
+        if self.core.has_output() || self.connections.has_failed() {
+            self.drain_all(now);
+        }
+    }
+
+    #[inline(never)]
+    fn drain_all(&mut self, now: Moment) {
         loop {
             while let Some(event) = self.core.next_event() {
                 self.on_event(now, event);
@@ -358,12 +405,16 @@ impl Inner {
             }
             Event::Close { link } => self.connections.close(link),
             Event::Ready => {
-                let answer = Answer::without_grant(now, OwnedReply::Ready);
-                self.todo.done.extend(self.ready.take().map(|slot| (slot, Ok(answer))));
+                let answer = Answer::without_grant(OwnedReply::Ready);
+                self.todo
+                    .done
+                    .extend(self.ready.take().map(|slot| Completion::new(slot, Ok(answer))));
             }
             Event::Unreached { tried } => {
                 let error = Error::unreached(&tried);
-                self.todo.done.extend(self.ready.take().map(|slot| (slot, Err(error))));
+                self.todo
+                    .done
+                    .extend(self.ready.take().map(|slot| Completion::new(slot, Err(error))));
             }
             Event::Subscribed { subscription, node, address } => {
                 self.notify(subscription, FeedEvent::Subscribed { node, address });
@@ -401,11 +452,11 @@ impl Inner {
         &mut self,
         now: Moment,
         finished: Finished<'_, CallRequest>,
-        keep: impl Fn(&[u8]) -> Bytes,
+        keep: impl FnOnce(&[u8]) -> Bytes,
     ) {
         let CallRequest { op, to, .. } = &finished.ask;
         let slot = match to {
-            Recipient::Caller(slot) => slot,
+            Recipient::Caller(slot) => *slot,
             Recipient::Nobody => return,
             Recipient::Task { task, token } => {
                 let (tasks, mut cx) = self.tasks(now);
@@ -416,22 +467,17 @@ impl Inner {
         };
         let outcome = match finished.outcome {
             CoreOutcome::Done { reply, standing, granted_at } => {
-                let buffers = self.core.session_id(BUFFER_SESSION);
-                let standing = standing.filter(|standing| standing.session != buffers);
-                let undo = standing.and_then(|it| Some((finished.ask.undo(&reply)?.op, it)));
-                let shared_lease = standing.map(|standing| self.shared_lease(&standing));
-                Ok(Answer {
-                    reply: OwnedReply::of(reply, keep),
-                    session_lease: shared_lease,
-                    granted_at,
-                    received_at: now,
-                    undo,
-                })
+                let grant = standing.filter(|_| op.facts().grants).map(|standing| {
+                    let undo = finished.ask.undo(&reply).map(|undo| (undo.op, standing));
+                    let session_lease = self.shared_lease(&standing);
+                    Box::new(Grant { session_lease, granted_at, received_at: now, undo })
+                });
+                Ok(Answer { reply: OwnedReply::of(reply, keep), grant })
             }
             CoreOutcome::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
             CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),
         };
-        self.todo.done.push((Arc::clone(slot), outcome));
+        self.todo.done.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
     }
 
     /// Returns a handle to the session's lease in a shard. All lock guards and received messages from that shard share

@@ -9,10 +9,9 @@
 //!   time is therefore always current, and an application's call can read it without running any task's code.
 
 use crate::core::{self, Caller, Core, SessionKey, Submission};
-use crate::runtime::call::{CallRequest, Op, Outcome, Recipient, Slot};
+use crate::runtime::call::{CallRequest, Completion, Op, Outcome, Recipient, SlotId, Slots};
 use crate::runtime::clock::Moment;
 use std::any::Any;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A background state machine of a service.
@@ -34,7 +33,8 @@ pub(crate) struct Context<'a> {
     pub now: Moment,
     core: &'a mut Core<CallRequest>,
     session: SessionKey,
-    done: &'a mut Vec<(Arc<Slot>, Outcome)>,
+    slots: &'a Slots,
+    done: &'a mut Vec<Completion>,
     /// The index of the running task.
     task: u32,
 }
@@ -44,9 +44,10 @@ impl<'a> Context<'a> {
         now: Moment,
         core: &'a mut Core<CallRequest>,
         session: SessionKey,
-        done: &'a mut Vec<(Arc<Slot>, Outcome)>,
+        slots: &'a Slots,
+        done: &'a mut Vec<Completion>,
     ) -> Context<'a> {
-        Context { now, core, session, done, task: 0 }
+        Context { now, core, session, slots, done, task: 0 }
     }
 
     /// Makes a call whose outcome goes to [`Task::on_outcome`] with `token`.
@@ -59,8 +60,13 @@ impl<'a> Context<'a> {
 
     /// Queues `outcome` for the caller that waits on `slot`. The outcome is delivered after the client's mutex is
     /// released.
-    pub fn complete(&mut self, slot: Arc<Slot>, outcome: Outcome) {
-        self.done.push((slot, outcome));
+    pub fn complete(&mut self, slot: SlotId, outcome: Outcome) {
+        self.done.push(Completion::new(slot, outcome));
+    }
+
+    /// Returns whether a caller still waits on `slot`.
+    pub fn is_awaited(&self, slot: SlotId) -> bool {
+        self.slots.is_awaited(slot)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::park::poll_slot;
 use super::shared::Shared;
 use crate::runtime::background::NonBlocking;
-use crate::runtime::call::Slot;
+use crate::runtime::call::SlotId;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use std::future::poll_fn;
@@ -13,12 +13,12 @@ use std::task::{Context, Poll, ready};
 
 /// A running timer. It does not keep the client alive.
 #[must_use = "a timer has no effect unless it is awaited"]
-pub(crate) struct Sleep(Option<(Arc<Shared>, Arc<Slot>)>);
+pub(crate) struct Sleep(Option<(Arc<Shared>, SlotId)>);
 
 /// Returns a future that completes at `until`, or earlier if the client stops.
 pub(crate) fn sleep(shared: &Arc<Shared>, until: Moment) -> Sleep {
-    let slot = Arc::<Slot>::default();
-    shared.with(|inner, _| inner.sleep(until, Arc::clone(&slot)));
+    let slot = shared.slots.open();
+    shared.with(|inner, _| inner.sleep(until, slot));
     Sleep(Some((Arc::clone(shared), slot)))
 }
 
@@ -38,7 +38,7 @@ impl Future for Sleep {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let _scope = NonBlocking::enter();
         let (shared, slot) = self.0.as_ref().expect("a future is not polled after it was ready");
-        let outcome = ready!(poll_slot(slot, shared, context));
+        let outcome = ready!(poll_slot(*slot, shared, context));
         self.0 = None;
         Poll::Ready(outcome.map(drop))
     }
@@ -48,7 +48,7 @@ impl Drop for Sleep {
     fn drop(&mut self) {
         let _scope = NonBlocking::enter();
         if let Some((shared, slot)) = self.0.take() {
-            shared.abandon(None, slot.abandon());
+            shared.abandon(slot);
         }
     }
 }

@@ -39,7 +39,8 @@ const UNWELCOMED_MAX: usize = 64;
 
 /// The connections of one client, by the index of their link.
 pub(crate) struct Connections {
-    registry: Registry,
+    /// The epoll instance of each I/O thread.
+    registries: Vec<Registry>,
     transport: Transport,
     table: Vec<Option<Connection>>,
     /// The connections with output to send, queued for [`Connections::next_write`].
@@ -70,13 +71,13 @@ struct Connection {
     /// The socket's remote address. It is set only while the connection attempt is in progress.
     target: Option<SocketAddr>,
     /// The receive buffer, or `None` while a thread has taken it for a `Read`.
-    inbox: Option<Inbox>,
+    inbox: Option<Box<Inbox>>,
     /// The receiving half of the TLS session. `None` without TLS, and while a thread has taken it for a `Read`.
     decryptor: Option<Box<Decryptor>>,
     /// True if the TLS session has protocol messages to send, as opposed to application data.
     has_tls_output: bool,
     /// The send buffer, or `None` while a thread has taken it for a `Write`.
-    outbox: Option<Outbox>,
+    outbox: Option<Box<Outbox>>,
     /// Whether the socket's send buffer is full.
     is_blocked: bool,
     /// True while the connection is listed in `Connections::unsent`.
@@ -104,14 +105,14 @@ struct Outbox {
 pub(crate) struct Write {
     link: LinkId,
     socket: Arc<TcpStream>,
-    outbox: Outbox,
+    outbox: Box<Outbox>,
     error: Option<io::Error>,
 }
 
 impl Write {
     /// Writes as many bytes as the socket accepts.
     pub fn run(&mut self) {
-        let Outbox { bytes, sent, encryptor, is_begun } = &mut self.outbox;
+        let Outbox { bytes, sent, encryptor, is_begun } = &mut *self.outbox;
         if let Some(encryptor) = encryptor
             && !*is_begun
         {
@@ -136,7 +137,7 @@ impl Write {
 /// A socket read to run without holding the client's mutex. Afterwards, pass it to [`Connections::on_read`].
 pub(crate) struct Read {
     pub link: LinkId,
-    pub inbox: Inbox,
+    pub inbox: Box<Inbox>,
     /// True if the first frame to be read is the server's handshake reply.
     pub is_greeting: bool,
     decryptor: Option<Box<Decryptor>>,
@@ -150,12 +151,13 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// Reads from the socket once, and decrypts the bytes if the connection uses TLS.
+    /// Reads from the socket once, decrypts the bytes if the connection uses TLS, and verifies the complete frames.
     pub fn run(&mut self) {
         let read = match &mut self.decryptor {
             None => self.inbox.read(&*self.socket),
             Some(decryptor) => decrypt_into(&mut self.inbox, decryptor, &self.socket),
         };
+        self.inbox.split();
         self.result = read.map(|is_full| is_full || self.is_closing);
     }
 }
@@ -176,9 +178,9 @@ fn decrypt_into(
 }
 
 impl Connections {
-    pub fn new(registry: Registry, transport: Transport) -> Connections {
+    pub fn new(registries: Vec<Registry>, transport: Transport) -> Connections {
         Connections {
-            registry,
+            registries,
             transport,
             table: Vec::new(),
             unsent: VecDeque::new(),
@@ -194,6 +196,10 @@ impl Connections {
 
     fn get(&mut self, link: LinkId) -> Option<&mut Connection> {
         self.table.get_mut(link.0.index())?.as_mut().filter(|it| it.link == link)
+    }
+
+    fn registry(&self, link: LinkId) -> &Registry {
+        &self.registries[link.0.index() % self.registries.len()]
     }
 
     fn links_that(&self, holds: impl Fn(&Connection) -> bool) -> Vec<LinkId> {
@@ -227,10 +233,10 @@ impl Connections {
             deadline: Moment::MAX,
             socket: None,
             target: None,
-            inbox: Some(Inbox::new()),
+            inbox: Some(Box::new(Inbox::new())),
             decryptor,
             has_tls_output: false,
-            outbox: Some(Outbox { bytes: hello, sent: 0, encryptor, is_begun: false }),
+            outbox: Some(Box::new(Outbox { bytes: hello, sent: 0, encryptor, is_begun: false })),
             is_blocked: false,
             is_listed: false,
         });
@@ -263,6 +269,11 @@ impl Connections {
     fn fail_with(&mut self, link: LinkId, why: ConnectionError) {
         self.close(link);
         self.failed.push((link, self.transport.explain(why)));
+    }
+
+    /// Returns whether [`Connections::next_failed`] would return a connection.
+    pub fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
     }
 
     /// Removes and returns the next failed connection's link id and error.
@@ -378,7 +389,7 @@ impl Connections {
     fn start_socket(&self, link: LinkId, target: SocketAddr) -> io::Result<TcpStream> {
         let mut socket = mio::net::TcpStream::connect(target)?;
         socket.set_nodelay(true)?;
-        self.registry.register(&mut socket, Token(link.0.index()), BOTH)?;
+        self.registry(link).register(&mut socket, Token(link.0.index()), BOTH)?;
         Ok(socket.into())
     }
 
@@ -469,7 +480,7 @@ impl Connections {
 
     fn repeat_event(&mut self, link: LinkId, socket: &TcpStream) {
         let (fd, token) = (socket.as_raw_fd(), Token(link.0.index()));
-        if let Err(error) = self.registry.reregister(&mut SourceFd(&fd), token, BOTH) {
+        if let Err(error) = self.registry(link).reregister(&mut SourceFd(&fd), token, BOTH) {
             self.fail(link, error.to_string());
         }
     }
@@ -559,7 +570,7 @@ mod tests {
     /// Returns a `Connections` that has started connecting to each address.
     fn opening(addresses: &[&str]) -> Connections {
         let registry = mio::Poll::new().unwrap().registry().try_clone().unwrap();
-        let mut connections = Connections::new(registry, Transport::plain());
+        let mut connections = Connections::new(vec![registry], Transport::plain());
         for (index, address) in (0..).zip(addresses) {
             connections.open(
                 Moment(0),

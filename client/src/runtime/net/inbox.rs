@@ -1,14 +1,15 @@
 //! A connection's receive buffer, and the code that splits it into frames.
 //!
 //! Frames are decoded in place. If the caller keeps a value from a large frame, the frame is split off the buffer
-//! without a copy, and lives as long as the value. A value from a small frame is copied, so that it does not keep a
-//! whole buffer alive.
+//! without a copy, and lives as long as the value. Values from small frames share small blocks (see `values`), so
+//! that none keeps a whole buffer alive.
 
 use super::handshake::CLOSED;
+use super::values::Values;
 use bytes::{Bytes, BytesMut};
 use std::io::{ErrorKind, Read};
 use wire::limits::FRAME_BYTES_MAX;
-use wire::{HEADER_BYTES, Header};
+use wire::{HEADER_BYTES, Header, WireError};
 
 /// The initial size of the read buffer, in bytes. The buffer grows as needed to hold the largest frame.
 const READ_BYTES: usize = 64 << 10;
@@ -22,36 +23,38 @@ pub(crate) struct Inbox {
     filled: usize,
     /// The size of the whole allocation behind `buffer`, in bytes. `buffer` may cover only part of it.
     whole: usize,
+    /// The header and size of each verified frame at the front of `buffer`.
+    frames: Vec<(Header, usize)>,
+    /// The error of the malformed frame that follows them, if any.
+    error: Option<WireError>,
 }
 
 /// The body of a received frame.
-pub(crate) enum Body<'a> {
+pub(crate) enum Body<'a, 'v> {
     /// Bytes that are valid only while the frame is handled.
-    Borrowed(&'a [u8]),
-    /// Reference-counted bytes that can outlive the frame.
-    Shared(&'a Bytes),
+    Borrowed(&'a [u8], &'v mut Values<'a>),
+    /// A part of reference-counted bytes that can outlive the frame.
+    Shared(&'a [u8], &'a Bytes),
 }
 
-impl<'a> Body<'a> {
+impl<'a> Body<'a, '_> {
     pub fn bytes(&self) -> &'a [u8] {
-        match self {
-            Body::Borrowed(bytes) => bytes,
-            Body::Shared(bytes) => bytes,
-        }
+        let (Body::Borrowed(bytes, _) | Body::Shared(bytes, _)) = self;
+        bytes
     }
 
-    /// Returns a part of the body as owned bytes, and copies only if necessary.
-    pub fn to_bytes(&self, part: &[u8]) -> Bytes {
+    /// Returns a part of the body as owned bytes.
+    pub fn keep(self, part: &[u8]) -> Bytes {
         match self {
-            Body::Borrowed(_) => Bytes::copy_from_slice(part),
-            Body::Shared(bytes) => bytes.slice_ref(part),
+            Body::Borrowed(_, values) => values.keep(part),
+            Body::Shared(_, all) => all.slice_ref(part),
         }
     }
 }
 
 impl Inbox {
     pub fn new() -> Inbox {
-        Inbox { buffer: BytesMut::new(), filled: 0, whole: 0 }
+        Inbox { buffer: BytesMut::new(), filled: 0, whole: 0, frames: Vec::new(), error: None }
     }
 
     /// Reads from `from` once, and returns whether that filled the buffer. An error means that the connection has
@@ -89,31 +92,49 @@ impl Inbox {
         }
     }
 
-    /// Passes every complete frame to `on_frame`.
+    /// Finds and verifies the complete frames. This needs no client state, so it runs outside the client's mutex.
+    pub fn split(&mut self) {
+        let mut rest = &self.buffer[..self.filled];
+        self.error = loop {
+            match wire::split(rest, FRAME_BYTES_MAX) {
+                Ok(Some(frame)) => {
+                    self.frames.push((frame.header, frame.used));
+                    rest = &rest[frame.used..];
+                }
+                end => break end.err(),
+            }
+        };
+    }
+
+    /// Passes the frames that [`Inbox::split`] found to `on_frame`, and removes them.
     ///
     /// # Errors
-    /// Fails if a frame is malformed.
+    /// Fails if a malformed frame follows them.
     pub fn frames(
         &mut self,
-        mut on_frame: impl FnMut(&Header, Body<'_>),
-    ) -> Result<(), wire::WireError> {
-        let mut used = 0;
-        while let Some(frame) = wire::split(&self.buffer[used..self.filled], FRAME_BYTES_MAX)? {
-            let (header, length) = (frame.header, frame.used);
-            if length * PARTS_MAX < self.whole {
-                on_frame(&header, Body::Borrowed(frame.body));
-                used += length;
-                continue;
-            }
-            let cut = self.buffer.split_to(used + length).freeze();
-            self.filled -= used + length;
-            let body = cut.slice(used + HEADER_BYTES..);
-            used = 0;
-            on_frame(&header, Body::Shared(&body));
+        mut on_frame: impl FnMut(&Header, Body<'_, '_>),
+    ) -> Result<(), WireError> {
+        let is_large = |size: usize| size * PARTS_MAX >= self.whole;
+        let mut sizes = self.frames.iter().map(|(_, size)| *size);
+        let used = sizes.clone().sum();
+        let shared = sizes.any(is_large).then(|| self.buffer.split_to(used).freeze());
+        let mut rest = shared.as_deref().unwrap_or_else(|| &self.buffer[..used]);
+        let mut values = Values::new(rest);
+        for (header, size) in &self.frames {
+            let bytes = &rest[HEADER_BYTES..*size];
+            let body = match &shared {
+                Some(all) if is_large(*size) => Body::Shared(bytes, all),
+                _ => Body::Borrowed(bytes, &mut values),
+            };
+            on_frame(header, body);
+            rest = &rest[*size..];
         }
-        self.buffer.copy_within(used..self.filled, 0);
+        if shared.is_none() && used > 0 {
+            self.buffer.copy_within(used..self.filled, 0);
+        }
         self.filled -= used;
-        Ok(())
+        self.frames.clear();
+        self.error.take().map_or(Ok(()), Err)
     }
 }
 
@@ -157,9 +178,11 @@ mod tests {
             let mut kept = Vec::new();
             while kept.len() < bodies.len() {
                 inbox.read(&mut chunked).unwrap();
+                inbox.split();
                 let read = inbox.frames(|header, body| {
                     assert_eq!(header.request, kept.len() as u64);
-                    kept.push(body.to_bytes(body.bytes()));
+                    let all = body.bytes();
+                    kept.push(body.keep(all));
                 });
                 read.unwrap();
             }
@@ -177,7 +200,12 @@ mod tests {
         let within =
             |bytes: &Bytes| (memory..memory + READ_BYTES).contains(&(bytes.as_ptr() as usize));
         let mut kept = Vec::new();
-        inbox.frames(|_, body| kept.push(body.to_bytes(&body.bytes()[..1]))).unwrap();
+        inbox.split();
+        let read = inbox.frames(|_, body| {
+            let first = &body.bytes()[..1];
+            kept.push(body.keep(first));
+        });
+        read.unwrap();
         assert!(within(&kept[0]) && !within(&kept[1]));
     }
 }

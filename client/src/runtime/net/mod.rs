@@ -5,6 +5,7 @@
 //! | `connections` | the non-blocking connections of a client, from name lookup to close |
 //! | `poller` | waiting for those connections, by the I/O thread or by a blocked caller |
 //! | `inbox` | a connection's receive buffer |
+//! | `values` | the memory of the values that callers receive |
 //! | `handshake` | name lookup, the hello and the welcome |
 //! | `blocking` | blocking connections for administrative calls |
 //! | `transport` | the choice of plain text or TLS, and the credential |
@@ -24,6 +25,7 @@ pub(crate) mod poller;
 pub(crate) mod secure;
 pub(crate) mod transport;
 mod tunnel;
+pub(crate) mod values;
 
 #[cfg(not(feature = "tls"))]
 pub(crate) use no_tls as secure;

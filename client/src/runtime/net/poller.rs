@@ -1,9 +1,11 @@
 //! Waiting for the client's sockets, either on the I/O thread or on a blocked caller's thread.
 //!
-//! All sockets are in an inner epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread
+//! The sockets are in an inner epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread
 //! sleeps on an outer epoll instance, in which the inner one is registered. This registration is called the *watch*. A
 //! blocked caller that takes over the reading turns the watch off, so that replies do not wake the I/O thread, and
 //! turns it on again afterwards. Each change is one system call, and wakes no thread.
+//!
+//! Each further I/O thread has a `Reader` of its own with a share of the sockets, which no caller takes over.
 //!
 //! A client with a [`Driver`](crate::Driver) has no I/O thread and no outer instance. The application's event loop
 //! polls the inner one, and no caller takes over.
@@ -39,8 +41,7 @@ enum Runner {
     Driver(Mutex<task::Waker>),
 }
 
-/// The epoll instance that contains all sockets. Only the thread that has locked it may wait for the sockets and read
-/// them.
+/// An epoll instance that contains sockets. Only the thread that has it may wait for those sockets and read them.
 pub(crate) struct Reader {
     poll: Poll,
     events: Events,
@@ -93,9 +94,8 @@ impl Poller {
 
     /// Returns a poller for a client without an I/O thread, and the registry for sockets.
     pub fn for_driver() -> io::Result<(Poller, Registry)> {
-        let poll = Poll::new()?;
-        let (sockets, registry) = (poll.as_raw_fd(), poll.registry().try_clone()?);
-        let reader = Mutex::new(Reader { poll, events: Events::with_capacity(EVENTS_MAX) });
+        let (reader, registry) = Reader::new()?;
+        let (sockets, reader) = (reader.poll.as_raw_fd(), Mutex::new(reader));
         let runner = Runner::Driver(Mutex::new(task::Waker::noop().clone()));
         Ok((Poller { reader, sockets, runner }, registry))
     }
@@ -154,6 +154,18 @@ impl Poller {
 }
 
 impl Reader {
+    /// Returns a new epoll instance, and the registry for its sockets.
+    pub fn new() -> io::Result<(Reader, Registry)> {
+        let poll = Poll::new()?;
+        let registry = poll.registry().try_clone()?;
+        Ok((Reader { poll, events: Events::with_capacity(EVENTS_MAX) }, registry))
+    }
+
+    /// Creates the waker that ends a wait in [`Reader::wait`]. A reader can have only one.
+    pub fn interrupter(&self) -> io::Result<Waker> {
+        Waker::new(self.poll.registry(), NO_SOCKET)
+    }
+
     /// Waits for events, for at most `timeout`. Returns whether there are any.
     pub fn wait(&mut self, timeout: Option<Duration>) -> bool {
         wait(&mut self.poll, &mut self.events, timeout);

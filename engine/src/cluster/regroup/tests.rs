@@ -91,7 +91,7 @@ impl Files {
             (WalConfig { segment_bytes, segments_max, groups: vec![] }, Vec::new());
         let mut visit = |it: Replay<'_>| match it {
             Replay::Entry(it) => {
-                found.push(format!("{:?} {}", it.header, crc32c::crc32c(it.bytes)))
+                found.push(format!("{:?} {}", it.header, wire::crc::sum(it.bytes)))
             }
             other => found.push(format!("{other:?}")),
         };

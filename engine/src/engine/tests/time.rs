@@ -359,3 +359,31 @@ fn requested_leadership_transfers_are_rate_limited() {
         "it leads only since a moment ago"
     );
 }
+
+#[test]
+fn a_read_is_not_confirmed_by_a_heartbeat_that_was_sent_before_it() {
+    let reads = ReadMode::ReadIndex;
+    let mut trio = Trio::with(10_000, |config| EngineConfig { reads, ..config });
+    let leader = trio.leader();
+    put(&mut trio, leader, 1, b"value");
+    for is_connected in [true, false] {
+        get(&mut trio, leader);
+        trio.deliver();
+        assert_eq!(trio.answers.len(), usize::from(is_connected));
+        trio.isolate(leader);
+    }
+}
+
+#[test]
+fn a_voter_measures_no_outage_by_a_leader_whose_successor_has_served() {
+    let (mut trio, mut readings) = (Trio::new(10_000), crate::outage::Readings::default());
+    let [successor, voter] = trio.others(trio.leader());
+    let term = trio.shard(voter).raft().term();
+    readings.on_report(trio.now, G, term, Elapsed::ZERO + 60 * SECOND);
+    let measure = |trio: &Trio| trio.shard(voter).replica.measurement(&readings, trio.now);
+    assert!(measure(&trio) > Elapsed::ZERO);
+    assert_eq!(trio.transfer_leadership(successor), None);
+    trio.pass(100);
+    put(&mut trio, successor, 1, b"value");
+    assert_eq!(measure(&trio), Elapsed::ZERO);
+}

@@ -1,10 +1,11 @@
 //! Applies log entries, and runs the operations that involve more than one service.
 //!
-//! An entry is either a client's request (`request.rs`) or internal: proposed by the leader on its own behalf. Before either,
+//! An entry has clients' requests (`calls.rs`, `request.rs`), or is internal: proposed by the leader on its own behalf. Before either,
 //! due timers fire and deferred work continues (`deferred.rs`). The other files handle session lifecycles, atomic batches,
 //! writes guarded by a lock, calls through a gateway, cross-shard messages and cross-shard deadlocks.
 
 mod batch;
+pub(super) mod calls;
 mod compat;
 pub(super) mod cross_shard;
 pub(super) mod deadlocks;
@@ -37,6 +38,10 @@ impl Machine {
         payload: &[u8],
         wakes: &mut Vec<Wake>,
     ) -> Applied {
+        if kind == kind::RUN {
+            self.apply_run(time, payload, wakes);
+            return Applied::Nothing;
+        }
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
         }
@@ -56,7 +61,7 @@ impl Machine {
         self.run_due_work(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, context);
     }
 
-    /// Applies the entry's own command, after `begin_entry`, and breaks any deadlock cycle that the command created.
+    /// Applies the entry's own command, after `begin_entry`.
     #[inline(always)]
     pub(super) fn end_entry(
         &mut self,
@@ -64,10 +69,20 @@ impl Machine {
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> Applied {
+        self.run_command(context, |machine, context| machine.apply_in(kind, payload, context))
+    }
+
+    /// Runs a command within its work budget, and breaks any deadlock cycle that it created.
+    #[inline(always)]
+    fn run_command(
+        &mut self,
+        context: &mut ApplyContext<'_>,
+        command: impl FnOnce(&mut Machine, &mut ApplyContext<'_>) -> Applied,
+    ) -> Applied {
         if self.registry.level() >= Level::BOUNDED_WORK {
             context.steps = STEPS_PER_CALL_MAX;
         }
-        let applied = self.apply_in(kind, payload, context);
+        let applied = command(self, context);
         self.locks.break_cycles(&mut self.registry, context);
         self.registry.remove_unused_leases();
         #[cfg(test)]
@@ -95,7 +110,7 @@ impl Machine {
                 Applied::Nothing
             }
             _ => match &Request::view(kind, payload) {
-                Ok(request) => self.request(request, context),
+                Ok(request) => self.request(request, None, context),
                 Err(code) => self
                     .apply_internal(kind, payload, context)
                     .unwrap_or(Applied::Done(Outcome::refused(*code))),

@@ -9,16 +9,18 @@
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::{Applied, ApplyContext, Machine, Outcome};
+use crate::machine::{Applied, ApplyContext, Machine, Outcome, Probe};
 use wire::auth::PrincipalId;
 use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
 use wire::{Code, Request};
 
 impl Machine {
-    /// Applies a client's request.
+    /// Applies a client's request. `probe` is the hash of a put's key, if it is known.
+    #[inline(always)]
     pub(in crate::machine) fn request(
         &mut self,
         request: &Request<'_>,
+        probe: Option<Probe>,
         context: &mut ApplyContext<'_>,
     ) -> Applied {
         if self.refuses_write(request) {
@@ -27,7 +29,14 @@ impl Machine {
         if let Some(call) = request.call() {
             return self.call(call, context, |machine, session, context| {
                 let caller = SessionCall { session, sequence: call.sequence };
-                machine.operate(caller, request, context)
+                match (request, probe) {
+                    (Request::Cache(CacheRequest::CachePut(put)), Some(probe))
+                        if machine.level() >= Level::BOUNDED_WORK && !machine.has_owners() =>
+                    {
+                        Verdict::Now(machine.cache.put_hashed(&mut machine.registry, put, probe))
+                    }
+                    _ => machine.operate(caller, request, context),
+                }
             });
         }
         Applied::Done(match *request {

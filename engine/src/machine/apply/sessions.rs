@@ -94,6 +94,7 @@ impl Machine {
     }
 
     /// Applies a call exactly once: `op` runs only if the session has no record of this call.
+    #[inline(always)]
     pub(in crate::machine) fn call(
         &mut self,
         call: Call,
@@ -154,6 +155,7 @@ impl Machine {
     }
 
     /// Forgets the calls that the client has declared answered, and cancels those that are still waiting.
+    #[inline(always)]
     fn forget_answered(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         if let Some(first) = self.registry.take_answered(slot) {
             self.cancel_answered(slot, first, context);

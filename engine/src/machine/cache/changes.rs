@@ -191,6 +191,7 @@ fn each(mut rest: &[u8]) -> impl Iterator<Item = (LoggedChange<'_>, &[u8])> {
     })
 }
 
+#[inline(always)]
 fn read<'a>(from: &mut Reader<'a>) -> Result<LoggedChange<'a>, Short> {
     let (number, became, length) = (from.u64()?, ChangeKind::from_number(from.u8()?), from.u16()?);
     Ok(LoggedChange { number, became, key: from.take(length.into())? })

@@ -198,7 +198,7 @@ impl Pool {
 
     /// Adds an entry to this pool, whose index is `number`: charges its cost, arms its timer and puts it last in the
     /// eviction order. Returns the cost.
-    #[inline]
+    #[inline(always)]
     fn link(
         &mut self,
         number: usize,
@@ -217,14 +217,14 @@ impl Pool {
         cost
     }
 
-    #[inline]
+    #[inline(always)]
     fn unlink(&mut self, registry: &mut SessionRegistry, slot: u32, entry: &CacheEntry) {
         registry.disarm_expiry(entry.deadline, entry.version);
         self.leave(slot, entry);
     }
 
     /// Removes an entry from the pool's total and eviction order, but leaves its timer armed.
-    #[inline]
+    #[inline(always)]
     fn leave(&mut self, slot: u32, entry: &CacheEntry) {
         self.bytes =
             self.bytes.checked_sub(entry.cost()).expect("the entry was charged to this pool");
@@ -339,10 +339,7 @@ impl Cache {
             return Verdict::NotYet;
         }
         Verdict::Now(match request {
-            CacheRequest::CachePut(it) => {
-                let expect = Precondition::of(it.expect, it.version);
-                self.put(registry, it.key, it.value, it.ttl_ms, expect)
-            }
+            CacheRequest::CachePut(it) => self.put_hashed(registry, &it, self.probe(it.key)),
             CacheRequest::CacheDelete(it) => {
                 self.delete(registry, it.key, Precondition::of(it.expect, it.version))
             }
@@ -392,10 +389,27 @@ impl Cache {
         })
     }
 
+    /// Applies a put of a key that no near cache owns.
+    pub(super) fn put_hashed(
+        &mut self,
+        registry: &mut SessionRegistry,
+        it: &message::CachePut<'_>,
+        probe: Probe,
+    ) -> Outcome {
+        self.put(
+            registry,
+            (it.key, probe),
+            it.value,
+            it.ttl_ms,
+            Precondition::of(it.expect, it.version),
+        )
+    }
+
+    #[inline(always)]
     fn put(
         &mut self,
         registry: &mut SessionRegistry,
-        key: &[u8],
+        (key, probe): (&[u8], Probe),
         value: &[u8],
         ttl_ms: u32,
         expect: Precondition,
@@ -403,7 +417,6 @@ impl Cache {
         if !self.fits_budget(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
-        let probe = self.entries.probe(key);
         let found = self.live_entry(registry, &probe, key);
         if let Some(refused) = self.refusal(registry, found, expect) {
             return refused;
@@ -508,7 +521,7 @@ impl Cache {
     fn append(&mut self, registry: &mut SessionRegistry, key: &[u8], more: &[u8]) -> Outcome {
         let probe = self.entries.probe(key);
         let Some(slot) = self.live_entry(registry, &probe, key) else {
-            return self.put(registry, key, more, 0, Precondition::Any);
+            return self.put(registry, (key, probe), more, 0, Precondition::Any);
         };
         let (kept, deadline) = (self.entries[slot].value().len(), self.entries[slot].deadline);
         if kept + more.len() > VALUE_BYTES_MAX {
@@ -620,7 +633,7 @@ impl Cache {
     }
 
     /// The slot of a key's entry. An entry that has expired is removed here, even if its timer has not fired.
-    #[inline]
+    #[inline(always)]
     fn live_entry(
         &mut self,
         registry: &mut SessionRegistry,
@@ -636,7 +649,7 @@ impl Cache {
     }
 
     /// Checks a write's precondition. Returns the refusal if the precondition fails, and `None` if it is met.
-    #[inline]
+    #[inline(always)]
     fn refusal(
         &self,
         registry: &SessionRegistry,

@@ -102,7 +102,13 @@ impl Cache {
     ) -> Outcome {
         let &CacheOwn { agent: near_cache, version, expect, key, value, .. } = request;
         let may_own = self.may_own(key);
-        match self.put(registry, key, value, 0, Precondition::of(expect, version)) {
+        match self.put(
+            registry,
+            (key, self.probe(key)),
+            value,
+            0,
+            Precondition::of(expect, version),
+        ) {
             Outcome::Done { token } if may_own => {
                 self.lease(registry, key, SessionId(near_cache), token, None)
             }
@@ -142,7 +148,7 @@ impl Cache {
         expect: Precondition,
     ) -> Outcome {
         let Some(ends) = ends else {
-            return self.put(registry, key, value, 0, expect);
+            return self.put(registry, (key, self.probe(key)), value, 0, expect);
         };
         if !self.fits_budget(key, value.len()) {
             return Outcome::refused(Code::OverBudget);

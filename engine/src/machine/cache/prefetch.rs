@@ -17,6 +17,11 @@ use core::hint::black_box;
 pub struct Prefetched(Vec<Probe>);
 
 impl Prefetched {
+    #[inline]
+    pub(in crate::machine) fn probes(&self) -> impl Iterator<Item = Probe> {
+        self.0.iter().copied()
+    }
+
     /// The hash of the `nth` key, if that key was prefetched.
     #[inline]
     pub(crate) fn probe(&self, nth: usize) -> Option<Probe> {

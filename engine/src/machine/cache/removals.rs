@@ -50,7 +50,7 @@ impl Removals {
 
 /// A key's bucket. All replicas must agree on it, so the hash tables' per-process secret cannot be used.
 fn bucket(key: &[u8]) -> usize {
-    crc32c::crc32c(key) as usize % BUCKETS
+    wire::crc::sum(key) as usize % BUCKETS
 }
 
 impl Cache {

@@ -283,7 +283,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
     }
 
     /// Borrows the row at `slot` mutably. If a running snapshot needs the row, the caller must save the row first.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn row_mut(&mut self, slot: u32) -> &mut R {
         assert!(!self.owes(slot), "a row is saved before it changes");
         &mut self.rows[slot]

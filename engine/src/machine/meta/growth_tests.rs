@@ -336,7 +336,7 @@ fn a_snapshot_with_a_valid_checksum_and_wrong_content_never_panics() {
     let bytes = payload(|out| meta.snapshot(out));
     let content = &bytes[..bytes.len() - 4];
     let restore = |mut content: Vec<u8>| {
-        content.put_u32(crc32c::crc32c(&content));
+        content.put_u32(wire::crc::sum(&content));
         Meta::restore(&content)
     };
     for at in 0..content.len() {

@@ -140,7 +140,7 @@ impl BodyPage {
         }
         let length = u32::try_from(out.len() + 4).expect("a page is far below 4 GiB");
         put_u32_at(&mut out, MAGIC.len(), length);
-        out.put_u32(crc32c::crc32c(&out));
+        out.put_u32(wire::crc::sum(&out));
         out
     }
 
@@ -157,7 +157,7 @@ impl BodyPage {
     pub fn from_file(file: &[u8]) -> Result<((GroupId, u64), BodyPage), Corrupt> {
         let (summed, sum) = file.split_last_chunk::<4>().ok_or(Corrupt::Checksum)?;
         if BodyPage::file_bytes(summed) != Some(file.len())
-            || crc32c::crc32c(summed) != u32_at(sum, 0)
+            || wire::crc::sum(summed) != u32_at(sum, 0)
         {
             return Err(Corrupt::Checksum);
         }
@@ -377,7 +377,7 @@ mod tests {
         put_u32_at(&mut file, 8, VERSION + 1);
         assert_eq!(BodyPage::from_file(&file).err(), Some(Corrupt::Checksum));
         let end = file.len() - 4;
-        let sum = crc32c::crc32c(&file[..end]);
+        let sum = wire::crc::sum(&file[..end]);
         put_u32_at(&mut file, end, sum);
         assert_eq!(BodyPage::from_file(&file).err(), Some(Corrupt::Version { got: VERSION + 1 }));
     }

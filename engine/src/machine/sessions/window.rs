@@ -28,7 +28,7 @@ pub(in crate::machine) enum CallState {
 }
 
 impl Window {
-    #[inline]
+    #[inline(always)]
     fn find(&self, sequence: u64) -> Result<usize, usize> {
         // Calls usually arrive in sequence order, so compare with the last call before searching.
         match self.calls.back() {
@@ -44,7 +44,7 @@ impl Window {
     }
 
     /// Inserts or replaces the state of a call.
-    #[inline]
+    #[inline(always)]
     pub(super) fn set(&mut self, sequence: u64, call_state: CallState) {
         assert!(sequence >= self.answered_below, "an answered call is not remembered");
         match self.find(sequence) {
@@ -79,6 +79,7 @@ impl Window {
     }
 
     /// Removes and returns the oldest call if its sequence number is below `answered_below`.
+    #[inline(always)]
     pub(super) fn take_answered(&mut self) -> Option<CallState> {
         let (sequence, _) = self.calls.front()?;
         if *sequence >= self.answered_below {

@@ -219,7 +219,7 @@ impl Machine {
         self.put_head(changes, out);
         SECTIONS.iter().for_each(|section| (section.begin)(self));
         self.snapshot_cursor =
-            Some(SnapshotCursor { section: 0, sum: crc32c::crc32c(&out[start..]) });
+            Some(SnapshotCursor { section: 0, sum: wire::crc::sum(&out[start..]) });
     }
 
     /// Appends the snapshot's next slice. Rows are written as they were when the snapshot began.
@@ -233,7 +233,7 @@ impl Machine {
             }
             section += 1;
         }
-        sum = crc32c::crc32c_append(sum, &out[start..]);
+        sum = wire::crc::append(sum, &out[start..]);
         if section == SECTIONS.len() {
             out.put_u32(sum);
             return SliceProgress::Done;

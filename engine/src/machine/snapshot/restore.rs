@@ -37,15 +37,15 @@ impl Checksum {
         let Some(body) = piece.len().checked_sub(TAIL_BYTES) else {
             return piece.iter().for_each(|byte| self.push(*byte));
         };
-        self.sum = crc32c::crc32c_append(self.sum, &self.last[..self.count]);
-        self.sum = crc32c::crc32c_append(self.sum, &piece[..body]);
+        self.sum = wire::crc::append(self.sum, &self.last[..self.count]);
+        self.sum = wire::crc::append(self.sum, &piece[..body]);
         self.last.copy_from_slice(&piece[body..]);
         self.count = TAIL_BYTES;
     }
 
     fn push(&mut self, byte: u8) {
         if self.count == TAIL_BYTES {
-            self.sum = crc32c::crc32c_append(self.sum, &self.last[..1]);
+            self.sum = wire::crc::append(self.sum, &self.last[..1]);
             self.last.rotate_left(1);
             self.count -= 1;
         }

@@ -142,7 +142,7 @@ fn a_snapshot_with_a_sequence_gap_is_refused() {
     // Corrupt the second message's sequence number, which is stored just before the message's length.
     bytes[at - 12] = 7;
     let end = bytes.len() - 4;
-    let sum = crc32c::crc32c(&bytes[..end]).to_le_bytes();
+    let sum = wire::crc::sum(&bytes[..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&sum);
     assert_eq!(Machine::restore(CONFIG, &bytes).err(), Some(Corrupt::Malformed));
 }

@@ -741,7 +741,7 @@ impl Checker {
 impl Machine {
     fn apply(&mut self, bytes: &[u8]) {
         self.applied += 1;
-        self.digest = self.digest.wrapping_mul(0x100_0000_01b3) ^ u64::from(crc32c::crc32c(bytes));
+        self.digest = self.digest.wrapping_mul(0x100_0000_01b3) ^ u64::from(wire::crc::sum(bytes));
         assert_eq!(entry::read(bytes).expect("an entry").header.index.0, self.applied);
     }
 

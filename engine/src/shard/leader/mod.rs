@@ -20,6 +20,7 @@ pub(super) mod outbox;
 mod principals;
 mod queues;
 mod reads;
+mod runs;
 mod services;
 mod shares;
 pub(super) mod watches;
@@ -27,14 +28,18 @@ mod writes;
 
 use super::clients::responder::Hint;
 use super::replica::Replica;
+use super::replica::reads::ReadBarrier;
 use super::replica::status::Counters;
 use super::step::Step;
+use crate::machine::Completion;
 use crate::time::Time;
+use alloc::vec::Vec;
 use base::Base;
 use base::stage::Awaited;
 use borrowing::Borrowing;
 use outbox::Outbox;
 use principals::Principals;
+use runs::Run;
 use services::Services;
 use shares::Shares;
 use watches::Watches;
@@ -48,6 +53,12 @@ pub(super) struct Leader {
     pub borrowing: Borrowing,
     principals: Principals,
     shares: Shares,
+    run: Run,
+    /// The barrier of the reads that arrived at this time, since the last flush. Only a flush can acknowledge a write, send
+    /// a heartbeat or give up the lease, so they can share it.
+    barrier: Option<(Time, ReadBarrier)>,
+    /// Scratch space for the results of calls that are applied together.
+    results: Vec<Completion>,
 }
 
 impl Leader {
@@ -64,6 +75,9 @@ impl Leader {
             borrowing: Borrowing::new(),
             principals: Principals::new(replica),
             shares: Shares::default(),
+            run: Run::NONE,
+            barrier: None,
+            results: Vec::new(),
         }
     }
 
@@ -81,6 +95,7 @@ impl Leader {
     /// loop iteration's proposals are flushed as one batch.
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        self.barrier = None;
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }

@@ -66,8 +66,9 @@ impl Principals {
     pub fn new(replica: &Replica) -> Principals {
         let mut principals = Principals::default();
         let State::Data(machine) = &replica.state else { return principals };
-        for entry in unapplied(replica).filter(|entry| may_add(entry.header.kind)) {
-            let Ok(request) = Request::view(entry.header.kind, entry.payload) else { continue };
+        let requests = unapplied(replica)
+            .flat_map(|entry| entry.requests().map(move |it| (entry.header.index, it)));
+        for (index, request) in requests.filter(|(_, it)| may_add(it.facts().kind())) {
             let principal = match request {
                 Request::Session(SessionRequest::SessionOpenFor(it)) => {
                     Some(PrincipalId(it.principal))
@@ -78,7 +79,7 @@ impl Principals {
             };
             if let Some(principal) = principal.filter(|it| *it != PrincipalId::ANONYMOUS) {
                 let (claim, usage) = (claim_of(&request), usage_of(&request));
-                principals.note(Pending { index: entry.header.index, principal, claim, usage });
+                principals.note(Pending { index, principal, claim, usage });
             }
         }
         principals
@@ -174,7 +175,7 @@ impl Principals {
     fn note(&mut self, pending: Pending) {
         let Pending { index, principal, claim, usage } = pending;
         assert!(principal != PrincipalId::ANONYMOUS, "an anonymous client claims nothing");
-        assert!(self.pending.back().is_none_or(|last| last.index < index), "the log is in order");
+        assert!(self.pending.back().is_none_or(|last| last.index <= index), "the log is in order");
         self.claims.extend(claim.map(|id| (id, (principal, index))));
         self.in_flight.entry(principal).or_default().add(usage);
         self.pending.push_back(pending);
@@ -184,7 +185,8 @@ impl Principals {
     fn forget_applied(&mut self, applied: Index) {
         while let Some(first) = self.pending.front().filter(|first| first.index <= applied) {
             let Pending { index, principal, claim, usage } = *first;
-            if let Some(id) = claim.filter(|id| self.claims[id].1 == index) {
+            if let Some(id) = claim.filter(|id| self.claims.get(id).is_some_and(|it| it.1 == index))
+            {
                 self.claims.remove(&id);
             }
             self.in_flight.get_mut(&principal).expect("it was noted").subtract(usage);

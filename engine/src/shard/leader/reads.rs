@@ -31,7 +31,11 @@ impl Leader {
         request: &Request<'_>,
     ) {
         let Query { caller, principal, level, ask, deadline } = *query;
-        let Some(until) = replica.read_barrier(step) else { return replica.refuse(step, caller) };
+        let shared = self.barrier.filter(|(at, _)| *at == step.now).map(|(_, until)| until);
+        let Some(until) = shared.or_else(|| replica.read_barrier(step)) else {
+            return replica.refuse(step, caller);
+        };
+        self.barrier = Some((step.now, until));
         if !replica.is_at(level) {
             return replica.refuse_above(step, caller, level);
         }

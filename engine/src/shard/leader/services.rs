@@ -84,7 +84,7 @@ impl Services {
 
     /// Lets each service inspect a write before it is proposed. Returns true if a service has refused the write, or has
     /// staged it to wait for cache space or for near-cache invalidations.
-    #[inline]
+    #[inline(always)]
     pub fn intercepts(
         &mut self,
         cx: &mut Context<'_>,

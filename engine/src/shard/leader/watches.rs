@@ -34,7 +34,6 @@ use crate::machine::{Applied, Outcome, ReadAsk};
 use crate::secret::Secret;
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::share::Fill;
@@ -209,24 +208,20 @@ impl Watches {
         }
     }
 
-    /// If the entry just applied is about a lock, queues the affected watches for evaluation.
+    /// If the call that was just applied is about a lock, queues the affected watches for evaluation.
     #[cold]
-    pub fn on_entry(&mut self, replica: &Replica, step: &Step<'_>, applied: &Applied) {
-        let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
-        let (kind, payload) = (step.shared.kinds.read(entry.header.kind), entry.payload);
-        let facts = Request::facts_of(kind).filter(|facts| facts.family == Family::Lock);
-        // Skip entries that cannot change a lock. That includes `LockGuarded`, which only checks its lock.
-        if facts.is_none() || kind == LockGuarded::KIND {
+    pub fn on_call(&mut self, request: &Request<'_>, applied: &Applied) {
+        // `LockGuarded` only checks its lock.
+        if request.facts().family != Family::Lock || request.facts().kind() == LockGuarded::KIND {
             return;
         }
-        let Ok(request) = Request::read(kind, payload) else { return };
         let Some(name) = request.name() else { return };
         let name = self.secret.hash(name);
         self.mark((name, 0));
         if let Some(fence) = self.upgrading.get(&name).copied() {
             self.mark((name, fence));
         }
-        let Some(fence) = ended_by(&request, applied) else { return };
+        let Some(fence) = ended_by(request, applied) else { return };
         let waits = matches!(applied, Applied::Waiting);
         if self.mark((name, fence)) && waits {
             self.upgrading.insert(name, fence);

@@ -6,7 +6,8 @@ use super::base::stage::{Awaited, Proposal};
 use super::principals::Refusal;
 use super::shares::Write;
 use crate::budget::node::Shortage;
-use crate::machine::{Applied, Holder, Outcome, SharedTable, Wake};
+use crate::ids::Index;
+use crate::machine::{Applied, Completion, Holder, Outcome, SharedTable, Wake};
 use crate::shard::clients::access::Standing;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
@@ -130,15 +131,8 @@ impl Leader {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        if !step.has_room(proposal.body.len()) {
-            return false;
-        }
-        let time = replica.raft.clock(step.now);
-        let Ok(index) = replica.raft.propose(proposal.kind, 0, time, proposal.body) else {
-            return false;
-        };
+        let Some(index) = self.run.propose(replica, step, proposal, request) else { return false };
         assert!(index > replica.applied, "what is proposed is still to be applied");
-        step.take_room(proposal.body.len());
         self.services.on_proposed(request, index);
         if proposal.sender.is_authenticated() && !matches!(request, Request::Cache(_)) {
             self.principals.on_proposed(index, &proposal.sender, request);
@@ -203,40 +197,54 @@ impl Leader {
         }
     }
 
-    /// Replies to the caller of the log entry that was just applied, and to any waiting callers that the entry woke.
+    /// Applies the next committed entries, and replies to their callers and to the waiting callers that they wake.
     #[inline]
-    pub fn on_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>, applied: Applied) {
-        if !self.watches.is_empty() {
-            self.watches.on_entry(replica, step, &applied);
-        }
-        if let Some((caller, call)) = self.base.calls.take(replica.applied) {
-            let timings = &mut step.shared.conns.timings;
-            let caller = timings.on_applied(step.now, caller, (replica.group, replica.applied));
-            match applied {
-                Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
-                Applied::Waiting => {
-                    // A retry replaces the earlier request, which gets no reply.
-                    if let Some(replaced) = self.base.calls.wait(call, Timings::on_waiting(caller))
-                    {
-                        step.shared.conns.abandon(replaced);
-                    }
+    pub fn apply_next(&mut self, replica: &mut Replica, step: &mut Step<'_>, commit: Index) {
+        let mut results = core::mem::take(&mut self.results);
+        replica.apply_next(step, commit, |request, result| {
+            if let Some(request) = request.filter(|_| !self.watches.is_empty()) {
+                self.watches.on_call(request, &result.applied);
+            }
+            results.push(result);
+        });
+        let mut wakes = core::mem::take(&mut step.shared.wakes);
+        let mut woken = wakes.drain(..);
+        for Completion { index, applied, wakes } in results.drain(..) {
+            self.on_applied(replica, step, index, applied);
+            for Wake { session, sequence, outcome } in woken.by_ref().take(wakes) {
+                if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
+                    self.answer(replica, step, caller, outcome);
                 }
-                Applied::Nothing => panic!("a call's entry has an outcome"),
             }
         }
-        if !step.shared.wakes.is_empty() {
-            self.answer_woken(replica, step);
-        }
+        drop(woken);
+        (self.results, step.shared.wakes) = (results, wakes);
     }
 
-    fn answer_woken(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
-        let mut wakes = core::mem::take(&mut step.shared.wakes);
-        for Wake { session, sequence, outcome } in wakes.drain(..) {
-            if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
-                self.answer(replica, step, caller, outcome);
+    /// Replies to the next caller of the entry at `index`.
+    #[inline(always)]
+    fn on_applied(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        index: Index,
+        applied: Applied,
+    ) {
+        let Some((caller, call)) = self.base.calls.take(index) else { return };
+        let caller = step.shared.conns.timings.on_applied(step.now, caller, (replica.group, index));
+        match applied {
+            Applied::Done(Outcome::Done { token }) => {
+                step.responder().done(caller, token, replica.applied)
             }
+            Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
+            Applied::Waiting => {
+                // A retry replaces the earlier request, which gets no reply.
+                if let Some(replaced) = self.base.calls.wait(call, Timings::on_waiting(caller)) {
+                    step.shared.conns.abandon(replaced);
+                }
+            }
+            Applied::Nothing => panic!("a call's entry has an outcome"),
         }
-        step.shared.wakes = wakes;
     }
 
     fn answer(

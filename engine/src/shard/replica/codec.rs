@@ -27,13 +27,21 @@ pub fn decode<'a>(header: &Header, body: &'a [u8]) -> Result<Option<Message<'a>>
 
 /// Appends a Raft message's frame to `out`. Entries are copied directly from `log`, and snapshot data from `piece`.
 pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Vec<u8>) {
+    let header = |kind| Header { shard: group.0, ..Header::new(kind, 0) };
     let mut frame = |kind, body: &dyn Fn(&mut Vec<u8>)| {
-        wire::frame(out, &Header { shard: group.0, ..Header::new(kind, 0) }, body);
+        wire::frame(out, &header(kind), body);
     };
     match body {
         Body::Vote(m) => frame(Vote::KIND, &|b| m.encode(b)),
         Body::VoteReply(m) => frame(VoteReply::KIND, &|b| m.encode(b)),
-        Body::Append(range) => frame(Append::KIND, &|b| range.message(log).encode(b)),
+        Body::Append(range) => {
+            let (start, append) = (wire::begin(out, &header(Append::KIND)), range.message(log));
+            append.encode(out);
+            wire::frames::finish_with(out, start, |sum, body| {
+                let (entries, fixed) = body.split_at(append.entries.len());
+                wire::crc::append(crate::entry::append_sum(sum, entries), fixed)
+            });
+        }
         Body::AppendReply(m) => frame(AppendReply::KIND, &|b| m.encode(b)),
         Body::Snapshot(m) => frame(Snapshot::KIND, &|b| m.message(piece).encode(b)),
         Body::SnapshotReply(m) => frame(SnapshotReply::KIND, &|b| m.encode(b)),

@@ -8,6 +8,7 @@
 //! - A snapshot is on disk before the WAL records it, and that record is durable before anything that the snapshot
 //!   replaces is freed.
 
+mod apply;
 pub(super) mod backup;
 pub mod balance;
 pub mod checks;
@@ -19,7 +20,6 @@ pub(super) mod members;
 pub mod moves;
 mod output;
 pub(super) mod pages;
-mod prefetch;
 pub(super) mod reads;
 pub mod salvage;
 pub(crate) mod snapshots;
@@ -34,7 +34,7 @@ use super::step::Step;
 use crate::budget::node::Footprint;
 use crate::effects::Note;
 use crate::ids::{GroupId, Index, NodeId, Term};
-use crate::machine::{self, Applied, Prefetched};
+use crate::machine::{self, Prefetched};
 use crate::raft::{Member, Message, Raft};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -220,22 +220,6 @@ impl Replica {
     /// True if the replica waits for its WAL records to become durable.
     pub fn awaits_sync(&self) -> bool {
         self.raft.awaits_sync() || self.snapshots.awaits_sync()
-    }
-
-    /// Applies the next committed entry, and adds the waiting calls that the entry completes to the step's `wakes`.
-    #[inline]
-    pub(super) fn apply_next(&mut self, step: &mut Step<'_>) -> Applied {
-        let index = self.applied.next();
-        let entry = self.raft.log().entry(index);
-        let entry = entry.expect("a committed entry stays in memory until it is applied");
-        assert_eq!(entry.header.index, index, "entries are applied in order");
-        let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
-        self.applied = index;
-        let applied = self.state.apply(index, time, kind, entry.payload, &mut step.shared.wakes);
-        if kind == crate::entry::kind::STATE_CHECK && !self.is_forming() {
-            self.begin_check(step);
-        }
-        applied
     }
 
     /// Passes the applied index to Raft, and reports any newly applied membership change.

@@ -153,13 +153,6 @@ impl State {
         }
     }
 
-    /// Prefetches the in-flight messages with these ids into the CPU cache. The state does not change.
-    pub fn warm_deliveries(&self, ids: &[u64]) {
-        if let State::Data(machine) = self {
-            machine.prefetch_deliveries(ids);
-        }
-    }
-
     /// Applies a log entry, interpreting its payload as `kind`.
     #[inline]
     pub fn apply(
@@ -274,7 +267,7 @@ impl State {
     }
 
     /// Evaluates a read. If the key was prefetched, `probe` is its already computed hash table position.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn read(
         &self,
         probe: Option<Probe>,

@@ -62,6 +62,12 @@ impl ScriptRunner {
                 self.world.deliver(NodeId(3));
             }
             "open" => self.open(),
+            "level" => {
+                let level = crate::level::Level(word()?.parse()?);
+                world.step(|shard, step| shard.raise_level(step, level));
+            }
+            // Advances the clock within a loop iteration.
+            "later" => world.now = world.now + Duration::from_micros(1),
             "put" => {
                 let (sequence, key, value) = (word()?.parse()?, word()?, word()?);
                 let timeout = word().ok().map(|ms| ms.parse().map(Duration::from_millis));

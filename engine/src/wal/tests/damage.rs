@@ -194,7 +194,7 @@ fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_forei
         let batch = &mut file(&mut disk, write.slot)[at..at + write.length];
         // Zeroing lowers the batch number. For the other fields, it only matters that they differ.
         batch[field..field + 4].fill(0);
-        let sum = crc32c::crc32c(&batch[4..]);
+        let sum = wire::crc::sum(&batch[4..]);
         batch[..4].copy_from_slice(&sum.to_le_bytes());
         if is_damage {
             assert_eq!(damaged(&disk).1, write.offset, "field at {field}");
@@ -319,7 +319,7 @@ fn a_newer_format_is_named_and_a_flipped_version_is_not_taken_for_one() {
         let at = write.offset as usize;
         let batch = &mut file(&mut disk, write.slot)[at..at + write.length];
         batch[8..12].copy_from_slice(&(VERSION + 1).to_le_bytes());
-        let sum = crc32c::crc32c(&batch[4..]);
+        let sum = wire::crc::sum(&batch[4..]);
         batch[..4].copy_from_slice(&sum.to_le_bytes());
         let newer = WalError::NewerFormat { got: VERSION + 1, known: VERSION };
         assert_eq!(open(&disk, 9).err(), Some(newer));

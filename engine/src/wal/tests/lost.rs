@@ -144,7 +144,7 @@ fn a_high_water_mark_of_a_newer_version_is_named() {
     let (world, _) = long();
     let mut bytes = world.high_water_marks[0].clone().expect("it was kept");
     bytes[8] = 2;
-    let sum = crc32c::crc32c(&bytes[4..]);
+    let sum = wire::crc::sum(&bytes[4..]);
     bytes[..4].copy_from_slice(&sum.to_le_bytes());
     let refused = open_with(&world.disk, [Some(&bytes), None], 9).map(|_| ());
     assert_eq!(refused, Err(WalError::NewerFormat { got: 2, known: 1 }));

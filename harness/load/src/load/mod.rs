@@ -133,6 +133,10 @@ pub struct Access<'a> {
     /// The highest shard count that splits may reach during the load, or 0 if no split is planned. [`Via::Wire`] needs
     /// this count in advance, to give each connection names that no split will separate.
     pub shards_planned: u32,
+    /// The number of I/O threads of the client that [`Via::Library`] uses.
+    pub io_threads: u32,
+    /// The number of keys in each read of [`Via::Library`]. More than 1 are read with `get_many`, and must exist.
+    pub keys_per_get: usize,
 }
 
 /// The interface through which the load is sent to the cluster.
@@ -295,7 +299,16 @@ impl<'a> Access<'a> {
     pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
         let credentials = Credentials::none();
         let (via, prefix) = (Via::Wire, "bench/");
-        Access { addresses, credentials, via, prefix, has_keys: false, shards_planned: 0 }
+        Access {
+            addresses,
+            credentials,
+            via,
+            prefix,
+            has_keys: false,
+            shards_planned: 0,
+            io_threads: 1,
+            keys_per_get: 1,
+        }
     }
 
     /// Like [`Access::new`], for a cluster that may require credentials.

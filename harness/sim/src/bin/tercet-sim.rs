@@ -235,7 +235,7 @@ fn name_seed_on_panic() {
 
 fn print_report(report: &Report) {
     println!(
-        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
+        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} calls joined a run, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
         report.trace,
         report.operations,
         report.events,
@@ -252,6 +252,7 @@ fn print_report(report: &Report) {
         report.notifications,
         report.cut_off,
         report.staged,
+        report.calls_joined,
         report.shard_messages,
         report.probes,
         report.deadlocks,

@@ -16,12 +16,12 @@ use super::deadlocks::Deadlocks;
 use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
 use super::outbox::{OutboxChecker, Outgoing};
+use super::runs;
 use super::splits::Splits;
 use crate::clock::Clock;
 use crate::event_log;
 use crate::layout::{EngineId, FIXED_CLIENT, Layout, NODES_MAX, SHARDS_MAX};
 use crate::model::{Id, Model};
-use crc32c::{crc32c, crc32c_append};
 use engine::effects::Effects;
 use engine::engine::Engine;
 use engine::entry::{Entry, EntryHeader};
@@ -32,6 +32,7 @@ use engine::time::{Duration, Elapsed, Time};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use wire::crc;
 use wire::peer::{Vote, VoteReply};
 
 /// The base interval between comparisons of replica states, in log entries. A replica's state is compared if its
@@ -105,6 +106,8 @@ pub(crate) struct Invariants {
     /// The access control checker, in runs with principals. If set, committed entries go to it instead of the reference
     /// models.
     pub(crate) auth: Option<AuthChecker>,
+    /// The number of committed calls that joined another call's entry.
+    pub(crate) calls_joined: u64,
     scratch: Vec<u8>,
 }
 
@@ -148,6 +151,7 @@ impl Invariants {
             splits,
             gateways: None,
             auth: None,
+            calls_joined: 0,
             scratch: Vec::new(),
         }
     }
@@ -538,10 +542,11 @@ impl Invariants {
             for next in (auth.index(at).next().0..=shard.raft().commit().0).map(Index) {
                 let entry = shard.raft().log().entry(next);
                 let entry = entry.ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-                event_log::entry(time, at, &entry);
-                let checked = auth.on_entry(time, at, &entry);
-                let checked = checked.and_then(|()| self.outbox.on_entry(at, &entry));
-                checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
+                let checked = runs::each_entry(&entry, |entry| {
+                    event_log::entry(time, at, entry);
+                    auth.on_entry(time, at, entry).and_then(|()| self.outbox.on_entry(at, entry))
+                });
+                self.calls_joined += checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
             }
             return Ok(());
         }
@@ -556,10 +561,12 @@ impl Invariants {
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-            event_log::entry(time, at, &entry);
-            let stepped = self.on_entry(time, node, number, &entry);
-            stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
-            self.outbox.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
+            let checked = runs::each_entry(&entry, |entry| {
+                event_log::entry(time, at, entry);
+                self.on_entry(time, node, number, entry)
+                    .and_then(|()| self.outbox.on_entry(at, entry))
+            });
+            self.calls_joined += checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
         crate::model::topics::control::check_topics(&self.models)
     }
@@ -620,7 +627,7 @@ impl Invariants {
         if let Some(auth) = &self.auth {
             auth.shadows().compare(shard, &self.scratch[state_at..])?;
         }
-        let (index, hash) = (shard.applied(), crc32c(&self.scratch));
+        let (index, hash) = (shard.applied(), crc::sum(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {
             return Err(format!("group {at}: two states at {index}"));
         }
@@ -662,7 +669,7 @@ impl Invariants {
 fn checksum(entry: &Entry<'_>) -> u32 {
     let EntryHeader { kind, term, time, principal, .. } = entry.header;
     let words = [kind.0.into(), term.0, time.0, principal.into()];
-    crc32c_append(crc32c(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
+    crc::append(crc::sum(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
 }
 
 /// Returns true if the replica's state should be compared at its current applied index. The choice depends only on the

@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod invariants;
 pub(crate) mod linearizability;
 pub(crate) mod outbox;
+mod runs;
 pub(crate) mod shadows;
 pub(crate) mod specs;
 pub(crate) mod splits;

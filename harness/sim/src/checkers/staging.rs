@@ -134,8 +134,7 @@ impl Unstaged {
 fn calls_after(shard: &Shard, last: Index) -> Vec<CallId> {
     let log = shard.raft().log();
     let entries = (last.0 + 1..=log.last_index().0).filter_map(|index| log.entry(Index(index)));
-    let calls = entries.filter_map(|entry| {
-        let request = Request::view(entry.header.kind, entry.payload).ok()?;
+    let calls = entries.flat_map(|entry| entry.requests()).map(|request| {
         let (session, sequence) = match (request.call(), &request) {
             (Some(call), _) => (call.session, call.sequence),
             (None, Request::Session(SessionRequest::SessionOpen(it))) => (it.session, 0),
@@ -143,7 +142,7 @@ fn calls_after(shard: &Shard, last: Index) -> Vec<CallId> {
             (None, Request::Session(SessionRequest::SessionClose(it))) => (it.session, 0),
             (None, _) => ([0; 16], 0),
         };
-        Some(CallId { session: engine::ids::SessionId(session), sequence })
+        CallId { session: engine::ids::SessionId(session), sequence }
     });
     calls.collect()
 }

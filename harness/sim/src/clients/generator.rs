@@ -5,7 +5,7 @@ use super::handoff::Offers;
 use super::lock_sets::acquires_set;
 use crate::workload::calls::{
     Action, COUNTERS, Claim, Expect, KEYS, LOCKS, PAIRS, PERMITS_MAX, POLICY_KEYS, QUEUES, Second,
-    Seen, Transaction,
+    Seen, Transaction, queue_name,
 };
 use engine::time::Time;
 use std::collections::VecDeque;
@@ -425,8 +425,12 @@ impl Client {
         };
         if let Some((queue, id, delivery)) = receipt {
             let delay_ms = self.zero_or(50..700);
-            // Sometimes name the wrong queue.
+            // Sometimes name the wrong queue. Ids repeat across shards, so in another shard the receipt could match a
+            // delivery that no caller has seen. An impossible delivery number prevents that.
+            let shard_of = |queue| self.core.layout().shard(&queue_name(queue));
+            let issuer = shard_of(queue);
             let queue = if id % 4 == 0 { (queue + 1) % QUEUES } else { queue };
+            let delivery = if shard_of(queue) == issuer { delivery } else { delivery + 10_000 };
             return match self.rng.u32(..3) {
                 0 => Action::Nack { queue, id, delivery, delay_ms },
                 _ => Action::Ack { queue, id, delivery },

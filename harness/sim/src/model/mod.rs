@@ -414,8 +414,11 @@ impl Model {
     /// # Errors
     /// Something expired early in true time, or another check of the entry failed.
     pub fn step(&mut self, at: Time, entry: &Entry<'_>) -> Result<(), String> {
-        assert!(entry.header.index == self.index.next(), "entries come in order");
-        (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
+        // The calls of a run share an index.
+        if entry.header.index != self.index {
+            assert!(entry.header.index == self.index.next(), "entries come in order");
+            (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
+        }
         self.counts = None;
         if self.growth.is_paused {
             self.step_paused(entry);

@@ -7,7 +7,6 @@
 //!   how far the WAL has reached, so that recovery can detect a lost segment.
 
 use super::pages::Pages;
-use crc32c::crc32c;
 use engine::cluster::NodeRecord;
 use engine::cluster::regroup::{OldWal, RegroupError, WalShape, rewrite_wals};
 use engine::effects::{Effects, SnapshotPart};
@@ -19,6 +18,7 @@ use engine::wal::high_water_mark::{
 };
 use engine::wal::{Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
 use std::collections::{BTreeMap, BTreeSet};
+use wire::crc;
 use wire::random::Random;
 use wire::topology::engine_of_group;
 
@@ -154,7 +154,7 @@ impl Disk {
             let name = (group, index);
             let bytes = self.snapshots.get(&name).filter(|_| !self.replaced.contains(&name));
             // Like the server, verify the checksum first, and then pass the file in pieces.
-            let right = |bytes: &&Vec<u8>| self.sums.get(&name) == Some(&crc32c(bytes));
+            let right = |bytes: &&Vec<u8>| self.sums.get(&name) == Some(&crc::sum(bytes));
             let Some(bytes) = bytes.filter(right) else { return false };
             bytes.chunks(SNAPSHOT_PIECE).for_each(each);
             true
@@ -238,7 +238,7 @@ impl Disk {
                 &mut |it| {
                     records.insert(match it {
                         Replay::Entry(entry) => {
-                            format!("{:?} {}", entry.header, crc32c(entry.payload))
+                            format!("{:?} {}", entry.header, crc::sum(entry.payload))
                         }
                         other => format!("{other:?}"),
                     });
@@ -337,7 +337,7 @@ impl Disk {
 
     pub fn finish_snapshot(&mut self, group: GroupId, index: Index) {
         let bytes = self.saving.remove(&(group, index)).expect("a snapshot was under way");
-        self.sums.insert((group, index), crc32c(&bytes));
+        self.sums.insert((group, index), crc::sum(&bytes));
         self.snapshots.insert((group, index), bytes);
     }
 

@@ -80,6 +80,7 @@ fn run_world(options: Options) -> Result<Report, Failure> {
         notifications: world.subscriber.notifications,
         cut_off: world.subscriber.cut_off,
         staged: world.stages.staged,
+        calls_joined: world.invariants.calls_joined,
         shard_messages: world.invariants.outbox.written(),
         probes: world.invariants.outbox.probed,
         deadlocks: world.invariants.deadlocks.broken,

@@ -13,6 +13,10 @@ use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use std::cmp::Reverse;
 
+/// In one of this many seeds, requests arrive in bursts, so that many share a log entry.
+const BURSTS_ONE_IN: u64 = 7;
+const BURST_EVERY_NANOS: u64 = 8_000_000;
+
 impl World {
     pub(super) fn schedule(&mut self, after: Duration, event: Event) {
         self.number += 1;
@@ -20,8 +24,15 @@ impl World {
             self.bodies.push(None);
             self.bodies.len() - 1
         });
+        let mut at = self.now + after;
+        if matches!(event, Event::Request { .. })
+            && self.options.seed % BURSTS_ONE_IN == 3
+            && self.is_faulty()
+        {
+            at = Time(at.0.next_multiple_of(BURST_EVERY_NANOS));
+        }
         self.bodies[place] = Some(event);
-        self.events.push(Reverse((self.now + after, self.number, place)));
+        self.events.push(Reverse((at, self.number, place)));
     }
 
     /// Runs the simulation up to `end`. At equal times, events come first, then engines, then clients.

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// The goal for the number of threads that a client adds to its process.
 const THREADS_MAX: usize = 2;
+/// The number of keys in each call of `get_many`.
+const MANY_KEYS: usize = 256;
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct LibraryArguments {
@@ -34,6 +36,9 @@ pub(in crate::cli) struct LibraryArguments {
     /// The number of keys.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     keys: usize,
+    /// The number of I/O threads of the library's client.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    io_threads: u32,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +51,8 @@ enum Row {
     GetAsync,
     /// Like get-async, for puts.
     PutAsync,
+    /// Like get-async, but the 1,024 keys in flight belong to 4 calls of get_many.
+    GetMany,
     /// Gets per second from 64 blocking threads that share a client; the load generator uses 64 connections at depth 1.
     GetThreads,
     /// Like get-threads, for puts.
@@ -68,14 +75,16 @@ struct Case {
 const SIDES: [Via; 2] = [Via::Wire, Via::Library];
 
 #[rustfmt::skip]
-const CASES: [Case; 6] = {
+const CASES: [Case; 7] = {
     use {Goal::*, Row::*, Scenario::{CacheGet as Get, CachePut as Put}};
     let (one, open, threads) = ([(1, 1); 2], [(64, 16), (1, 1_024)], [(64, 1); 2]);
+    let many = [(64, 16), (1, 1_024 / MANY_KEYS)];
     [
         Case { row: GetOne, label: "get, one at a time, p50 us", scenario: Get, shapes: one, goal: LatencyAtMost(1.5) },
         Case { row: PutOne, label: "put, one at a time, p50 us", scenario: Put, shapes: one, goal: LatencyAtMost(1.1) },
         Case { row: GetAsync, label: "gets/s, 1,024 open", scenario: Get, shapes: open, goal: RateAtLeast(0.7) },
         Case { row: PutAsync, label: "puts/s, 1,024 open", scenario: Put, shapes: open, goal: RateAtLeast(0.9) },
+        Case { row: GetMany, label: "get_many, keys/s, 1,024 open", scenario: Get, shapes: many, goal: RateAtLeast(0.9) },
         Case { row: GetThreads, label: "gets/s, 64 threads", scenario: Get, shapes: threads, goal: RateAtLeast(0.9) },
         Case { row: PutThreads, label: "puts/s, 64 threads", scenario: Put, shapes: threads, goal: RateAtLeast(0.9) },
     ]
@@ -90,7 +99,8 @@ pub(in crate::cli) fn library(arguments: &LibraryArguments) -> Result<u64, Failu
     let (config, _) = cluster_config(&arguments.cluster, &data_dir(&arguments.cluster)?);
     let cluster = Cluster::start(config)?;
     let addresses = cluster.addresses();
-    let access = Access { has_keys: true, ..Access::new(&addresses) };
+    let access =
+        Access { has_keys: true, io_threads: arguments.io_threads, ..Access::new(&addresses) };
     let threads = is_wanted(Row::Threads).then(|| threads_added(&access));
     let threads = threads.transpose().map_err(failed)?;
     write_keys(&access, arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
@@ -101,7 +111,8 @@ pub(in crate::cli) fn library(arguments: &LibraryArguments) -> Result<u64, Failu
         for (row, comparison) in rows.iter().zip(&mut table) {
             comparison.round(|side| {
                 let config = load_config(arguments, row.scenario, row.shapes[side]);
-                let access = Access { via: SIDES[side], ..access };
+                let keys_per_get = if row.row == Row::GetMany { MANY_KEYS } else { 1 };
+                let access = Access { via: SIDES[side], keys_per_get, ..access };
                 sampler.load(&config, &access, Some(row.goal), &own_cpu)
             })?;
         }

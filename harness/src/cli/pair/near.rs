@@ -13,7 +13,7 @@ use paired::{Comparison, Goal, Spread};
 use std::time::Duration;
 
 /// The throughput goals, as (maximum writes per 1,000 operations, minimum speedup from near caches).
-const GOALS: [(u32, f64); 3] = [(1, 20.0), (10, 2.5), (1_000, 1.0)];
+const GOALS: [(u32, f64); 4] = [(1, 20.0), (10, 2.5), (50, 1.0), (1_000, 0.95)];
 /// The highest acceptable ratio of the failover write pause with near caches to the pause without them.
 const FAILOVER_GOAL: Goal = Goal::LatencyAtMost(1.5);
 

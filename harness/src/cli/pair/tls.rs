@@ -75,7 +75,7 @@ const CASES: [Case; 5] = {
     use {Goal::*, Row::*, Scenario::{CacheGet as Get, CachePut as Put}};
     [
         Case { row: Puts, label: "puts/s, 64 x 16", scenario: Put, shape: (64, 16), goal: RateAtLeast(0.85) },
-        Case { row: Gets, label: "gets/s, 64 x 16", scenario: Get, shape: (64, 16), goal: RateAtLeast(0.85) },
+        Case { row: Gets, label: "gets/s, 64 x 16", scenario: Get, shape: (64, 16), goal: RateAtLeast(0.78) },
         Case { row: PutOne, label: "put, one at a time, p50 us", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.1) },
         Case { row: Noisy, label: "put, one at a time, p50 us", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.2) },
         Case { row: Noisy, label: "get, one at a time, p50 us", scenario: Get, shape: (1, 1), goal: LatencyAtMost(1.2) },

@@ -153,7 +153,7 @@ fn a_whole_snapshot_file_of_another_version_is_refused_and_left_as_it_is() {
     let path = snapshots::dir(&member.engine_dir()).join("g1-2.snap");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[12] += 1;
-    let sum = crc32c::crc32c(&bytes[12..snapshots::HEADER_BYTES]);
+    let sum = wire::crc::sum(&bytes[12..snapshots::HEADER_BYTES]);
     bytes[8..12].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(&path, bytes).unwrap();
     let refusal = member.refusal();

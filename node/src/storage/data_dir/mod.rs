@@ -46,7 +46,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The newest data directory format that this build reads.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 /// The largest manifest that is read, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 const NAME: &str = "MANIFEST";

@@ -39,6 +39,7 @@
 //! - A segment gets its final name only when it is all zeros on disk.
 
 mod mapped;
+mod pace;
 pub mod segments;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! WAL segment files: their paths, their creation, and how recovery reads them.
 
+pub use super::pace::Pace;
+
+use super::pace::PIECE_BYTES_MAX;
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
 use crate::host::environment::disk_free_bytes;
 use engine::wal::{Torn, start_bytes};
@@ -9,16 +12,9 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// The number of segments with which a new WAL is created.
 pub const SEGMENTS_MIN: u32 = 2;
-/// The pause after each write when zero-filling a segment is throttled.
-const THROTTLE_PAUSE: Duration = Duration::from_millis(4);
-/// The size of one direct write when zero-filling a segment, in bytes.
-const ZERO_BYTES: usize = 1 << 20;
-/// The size of one zero-filling write while the segment is not yet needed urgently, in bytes.
-const ZERO_BYTES_EARLY: usize = 64 << 10;
 /// The size of one read while a segment is checked for bad sectors.
 const READ_BYTES: u64 = 128 << 10;
 /// The unit in which `stat` counts a file's blocks, in bytes.
@@ -156,45 +152,6 @@ fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
     let missing = (SEGMENTS_MIN as usize).saturating_sub(there.len());
     let free = (0..SLOTS_MAX).filter(|slot| !there.contains(slot));
     Ok(free.take(missing).collect())
-}
-
-/// The speed at which a segment is zero-filled.
-#[derive(Clone, Copy)]
-pub enum Pace<'a> {
-    /// At full speed, because the caller is waiting.
-    AtOnce,
-    /// Pauses after each zero-filling write, so that WAL writes are not delayed. Used for a segment that is prepared in
-    /// advance.
-    Throttled {
-        /// Returns true once the WAL will need the segment soon, which switches to larger writes of zeros. Until then
-        /// the writes are small, because a WAL sync has to wait for the one that is in progress.
-        is_urgent: &'a dyn Fn() -> bool,
-    },
-}
-
-impl Pace<'_> {
-    /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of each. A throttled pace
-    /// sleeps after each call.
-    pub(super) fn fill(
-        self,
-        bytes: u64,
-        mut write: impl FnMut(u64, usize) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut at = 0;
-        while at < bytes {
-            let piece = match self {
-                Pace::Throttled { is_urgent } if !is_urgent() => ZERO_BYTES_EARLY,
-                Pace::Throttled { .. } | Pace::AtOnce => ZERO_BYTES,
-            };
-            let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(piece);
-            write(at, length)?;
-            at += length as u64;
-            if matches!(self, Pace::Throttled { .. }) {
-                std::thread::sleep(THROTTLE_PAUSE);
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Creates a zero-filled segment at `path`, or recycles the existing one. The file gets its name only once it is
@@ -392,7 +349,7 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
         other => other?,
     };
     // A mapping is page-aligned, as direct writes require.
-    let zeros = MmapMut::map_anon(ZERO_BYTES)?;
+    let zeros = MmapMut::map_anon(PIECE_BYTES_MAX as usize)?;
     match pace.fill(bytes, |at, length| file.write_all_at(&zeros[..length], at)) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(Zeroed::No),
         filled => filled.map(|()| Zeroed::Yes),

@@ -304,18 +304,6 @@ fn a_recycled_segment_is_zeros_and_can_be_written() {
 }
 
 #[test]
-fn a_segment_is_made_in_small_pieces_until_it_is_urgent() {
-    let pieces = std::cell::RefCell::new(Vec::new());
-    let pace = segments::Pace::Throttled { is_urgent: &|| pieces.borrow().len() >= 2 };
-    let write = |at: u64, length: usize| {
-        pieces.borrow_mut().push((at >> 10, length >> 10));
-        Ok(())
-    };
-    pace.fill(2 << 20, write).unwrap();
-    assert_eq!(pieces.into_inner(), [(0, 64), (64, 64), (128, 1024), (1152, 896)]);
-}
-
-#[test]
 fn a_segment_that_was_being_made_is_no_segment() {
     let dir = Dir::new("torn-again");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();

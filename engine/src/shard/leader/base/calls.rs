@@ -46,13 +46,14 @@ impl Calls {
     pub fn propose(&mut self, index: Index, caller: Caller, call: CallId) {
         assert!(index > Index::ZERO, "an entry has an index");
         if let Some(last) = self.proposed.back() {
-            assert!(last.index < index, "proposals come in the order of the log");
+            assert!(last.index <= index, "proposals come in the order of the log");
         }
         self.proposed.push_back(Proposed { index, caller, call });
     }
 
-    /// Removes and returns the caller that awaits the log entry at `index`. Returns `None` if this leader did not
+    /// Removes and returns the next caller that awaits the log entry at `index`. Returns `None` if this leader did not
     /// propose that entry for a client.
+    #[inline]
     pub fn take(&mut self, index: Index) -> Option<(Caller, CallId)> {
         let first = self.proposed.front()?;
         assert!(first.index >= index, "an entry was applied and its caller not answered");

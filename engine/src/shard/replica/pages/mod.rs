@@ -52,6 +52,8 @@ const REWRITE_AFTER: Duration = Duration::from_secs(3);
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
 /// The pause between two passes that check all page files for corruption.
 const SCRUB_REST: Duration = Duration::from_secs(3_600);
+/// The number of pages by which a growing backlog may exceed the most memory that unsaved pages have needed.
+const PAGES_SPARE: u64 = 8;
 /// The number of pages that are read ahead after a needed page.
 const PAGES_AHEAD: usize = 2;
 /// The maximum number of page files encoded per loop iteration. Encoding a file copies and checksums its data.
@@ -72,6 +74,8 @@ pub(in crate::shard) struct PageStore {
     /// The pages in memory that have not been written to a file yet.
     unsaved: BTreeSet<u64>,
     unsaved_bytes: u64,
+    /// The highest value that `unsaved_bytes` has had.
+    unsaved_peak: u64,
     /// Pages below this number must be written to disk.
     save_below: u64,
     /// The latest backup may refer to any page below this number. While that backup is in progress, those pages are not
@@ -117,6 +121,7 @@ impl PageStore {
             self.is_used = true;
             match it {
                 PageEvent::Sealed(page, bodies) => {
+                    self.recycle(bodies.memory());
                     self.hold(page, bodies, Time::ZERO);
                     // Mark the page as unsaved even if it has a file from before a restart. That file has not been
                     // verified, so replace it with this copy, which was rebuilt from the WAL.
@@ -124,6 +129,19 @@ impl PageStore {
                 }
                 PageEvent::Shrunk(page) => _ = self.shrunk.insert(page),
             }
+        }
+    }
+
+    /// Makes room for a new page of `bytes` by freeing the saved page that consumers will need last. The allocator reuses
+    /// its buffer, which is much faster than faulting in new memory.
+    #[cold]
+    fn recycle(&mut self, bytes: u64) {
+        if self.resident_bytes < self.unsaved_peak + PAGES_SPARE * bytes {
+            return;
+        }
+        let unused = self.resident.iter().filter(|(_, (_, needed_at))| *needed_at == Time::ZERO);
+        if let Some(page) = unused.map(|(page, _)| *page).rfind(|it| !self.unsaved.contains(it)) {
+            self.evict(page);
         }
     }
 
@@ -164,6 +182,7 @@ impl PageStore {
     fn note_unsaved(&mut self, page: u64) {
         if self.unsaved.insert(page) {
             self.unsaved_bytes += self.resident[&page].0.memory();
+            self.unsaved_peak = self.unsaved_peak.max(self.unsaved_bytes);
         }
         assert!(self.unsaved_bytes <= self.resident_bytes, "what has no file is in memory");
     }
@@ -498,5 +517,31 @@ impl Replica {
         if is_resident || self.pages.fetches.begin(page) {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::level::Level;
+    use wire::queues::Draft;
+
+    #[test]
+    fn a_growing_backlog_keeps_only_its_oldest_saved_pages_in_memory() {
+        let mut store = PageStore::default();
+        for page in 1..=95 {
+            let bodies = [(0, Draft::of(b"payload").body(0))].into_iter();
+            let file = BodyPage::write_file(Vec::new(), (GroupId(1), page), Level::NEWEST, bodies);
+            store.take_updates(&mut vec![PageEvent::Sealed(
+                page,
+                BodyPage::from_file(&file).unwrap().1,
+            )]);
+            // A snapshot saves all pages.
+            for saved in (1..=page).filter(|_| page % 10 == 0) {
+                store.files.insert(saved, 1);
+                store.note_saved(saved);
+            }
+        }
+        assert!(store.resident.into_keys().eq((1..=8).chain(81..=85).chain(91..=95)));
     }
 }

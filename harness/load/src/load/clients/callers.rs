@@ -61,12 +61,22 @@ pub(super) trait Caller: Send {
     async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String>;
     /// Reads a key that exists, and returns its version and value.
     async fn get(&mut self, key: &[u8]) -> Result<(u64, Self::Bytes), String>;
+
+    /// Like `get`, for several keys.
+    async fn get_many(&mut self, keys: &[&[u8]]) -> Result<Vec<(u64, Self::Bytes)>, String> {
+        let mut entries = Vec::new();
+        for key in keys {
+            entries.push(self.get(key).await?);
+        }
+        Ok(entries)
+    }
 }
 
 /// The state that all workers share.
 struct Workload<'a> {
     config: &'a LoadConfig,
     prefix: &'a str,
+    keys_per_get: usize,
     scenario: Scenario,
     shards: u32,
     shared_phase: SharedPhase,
@@ -129,8 +139,8 @@ pub(in crate::load) fn run(
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
     let servers = access.servers();
-    let client = library::connect(&servers)?;
-    let workload = Workload::new(config, access.prefix, library::shards(&client));
+    let client = library::config(&servers).io_threads(access.io_threads).connect()?;
+    let workload = Workload::new(config, access, library::shards(&client));
     if workload.scenario.preloads_keys() && !access.has_keys {
         library::write_all(&client, &workload.dataset)?;
     }
@@ -147,7 +157,8 @@ pub(in crate::load) fn run(
 }
 
 impl<'a> Workload<'a> {
-    fn new(config: &'a LoadConfig, prefix: &'a str, shards: u32) -> Workload<'a> {
+    fn new(config: &'a LoadConfig, access: &Access<'a>, shards: u32) -> Workload<'a> {
+        let Access { prefix, keys_per_get, .. } = *access;
         let run = RandomState::new().hash_one(config.seed);
         let scenario = match config.scenario {
             Scenario::Http => Scenario::Mixed,
@@ -157,6 +168,7 @@ impl<'a> Workload<'a> {
         Workload {
             config,
             prefix,
+            keys_per_get,
             scenario,
             shards,
             shared_phase: SharedPhase::default(),
@@ -224,6 +236,21 @@ impl<'a> Workload<'a> {
         tally.into_inner()
     }
 
+    /// Checks the result of a read. `floor` is the highest version of the key that was seen before the read began.
+    fn check_read(
+        &self,
+        key: u32,
+        floor: u64,
+        version: u64,
+        value: &[u8],
+    ) -> Result<(), Violation> {
+        if self.dataset.marks(value).is_none_or(|(what, _)| what != u64::from(key)) {
+            let what = format!("key {key}, version {version}: the value was never written");
+            return Err(Violation { rule: "value-torn", what });
+        }
+        self.versions.saw(key, floor, version)
+    }
+
     fn messages(&self) -> MutexGuard<'_, QueueCheck> {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -254,7 +281,9 @@ impl<'a, C: Caller> Worker<'a, C> {
                 if !std::mem::replace(&mut tally.has_begun, true) {
                     tally.record.begin(begun_ns);
                 }
-                tally.record.success(step, begun_ns, since(*begun));
+                let ended_ns = since(*begun);
+                let operations = if step == Step::Get { self.workload.keys_per_get } else { 1 };
+                (0..operations).for_each(|_| tally.record.success(step, begun_ns, ended_ns));
             }
             step = scenario.next(step, self.random.draw());
         }
@@ -293,6 +322,7 @@ impl<'a, C: Caller> Worker<'a, C> {
                 }
             }
             Step::Put => return self.put().await,
+            Step::Get if workload.keys_per_get > 1 => return self.get_many().await,
             Step::Get => return self.get().await,
             _ => unreachable!("no scenario of workers has the step {}", step.name()),
         }
@@ -313,11 +343,21 @@ impl<'a, C: Caller> Worker<'a, C> {
         let key = if scenario.preloads_keys() { self.draw_key() } else { self.key };
         let floor = versions.floor(key);
         let (version, value) = self.caller.get(dataset.keys.name(key)).await?;
-        if dataset.marks(value.as_ref()).is_none_or(|(what, _)| what != u64::from(key)) {
-            let what = format!("key {key}, version {version}: the value was never written");
-            return Ok(Err(Violation { rule: "value-torn", what }));
-        }
-        Ok(versions.saw(key, floor, version))
+        Ok(self.workload.check_read(key, floor, version, value.as_ref()))
+    }
+
+    /// Reads random keys of all shards in one call.
+    async fn get_many(&mut self) -> Result<Result<(), Violation>, String> {
+        let workload @ Workload { dataset, versions, .. } = self.workload;
+        let draw = |_| self.random.below(dataset.keys.len() as u64) as u32;
+        let keys = (0..workload.keys_per_get).map(draw).map(|key| (key, versions.floor(key)));
+        let keys: Vec<_> = keys.collect();
+        let names: Vec<_> = keys.iter().map(|(key, _)| dataset.keys.name(*key)).collect();
+        let entries = self.caller.get_many(&names).await?;
+        assert_eq!(entries.len(), keys.len(), "each key has a result");
+        Ok(keys.into_iter().zip(entries).try_for_each(|((key, floor), (version, value))| {
+            workload.check_read(key, floor, version, value.as_ref())
+        }))
     }
 
     fn draw_key(&mut self) -> u32 {

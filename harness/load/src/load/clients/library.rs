@@ -6,7 +6,7 @@ use super::super::{Access, Dataset};
 use super::callers::Caller;
 use super::{DEADLINE, LoadError, name_of};
 use crate::cluster::Servers;
-use client::{Cache, Client, Error, LockGuard, Message, Pending, Queue};
+use client::{Cache, Client, Config, Error, LockGuard, Message, Pending, Queue};
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::io;
@@ -97,7 +97,11 @@ pub fn threads_added(access: &Access<'_>) -> Result<usize, LoadError> {
 /// # Errors
 /// When no node answers.
 pub fn connect(servers: &Servers) -> Result<Client, Error> {
-    servers.config().name("bench").deadline(DEADLINE).connect()
+    config(servers).connect()
+}
+
+pub(super) fn config(servers: &Servers) -> Config {
+    servers.config().name("bench").deadline(DEADLINE)
 }
 
 pub(super) fn shards(client: &Client) -> u32 {
@@ -182,6 +186,15 @@ impl Caller for LibraryCaller {
     async fn get(&mut self, key: &[u8]) -> Result<(u64, Received), String> {
         let entry = self.style.finish(self.cache.get(key)).await?.ok_or("key-unknown")?;
         Ok((entry.version, Received::Entry(entry)))
+    }
+
+    async fn get_many(&mut self, keys: &[&[u8]]) -> Result<Vec<(u64, Received)>, String> {
+        let results = self.cache.get_many(keys).await.map_err(|error| name_of(&error))?;
+        let entries = results.into_iter().map(|result| {
+            let entry = result.map_err(|error| name_of(&error))?.ok_or("key-unknown")?;
+            Ok((entry.version, Received::Entry(entry)))
+        });
+        entries.collect()
     }
 }
 

@@ -385,7 +385,11 @@ impl<'a> Draw<'a> for Fields<'_> {
             "session" if self.rng.u32(..16) > 0 => self.call.session,
             "session" => [0; 16],
             "owner" => [self.rng.u8(..FIRST_SESSION); 16],
-            _ => [self.rng.u8(..); 16],
+            // Avoid the ids of the clients' near caches. Real ids are random, so no stranger could close one.
+            _ => match self.rng.u8(..) {
+                byte @ 0xa0..=0xaf => [byte + 0x10; 16],
+                byte => [byte; 16],
+            },
         }
     }
 

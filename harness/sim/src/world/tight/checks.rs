@@ -11,12 +11,14 @@ use engine::budget::node::Shortage;
 use engine::budget::{CACHE, QUEUE_DISK, Report};
 use engine::ids::GroupId;
 use engine::shard::Shard;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Checks {
     /// The newest committed limits of each shard.
     reports: BTreeMap<usize, Report>,
+    /// The halves of splits that have accepted no grant yet.
+    halves: BTreeSet<usize>,
     pub cells: Coverage,
 }
 
@@ -63,6 +65,7 @@ impl Checks {
                 shortage.has(Shortage::DATA) && !shortage.has(Shortage::DISK),
             );
             self.count("locks that stop growing", shortage.has(Shortage::LOCKS));
+            self.note_half(shard, &report, machine.cut().is_some());
             let before = *self.reports.entry(shard).or_insert(report);
             if report.version < before.version {
                 continue;
@@ -80,14 +83,31 @@ impl Checks {
                 );
             }
         }
-        // A grant that was made before a split may arrive while both halves still have more than half of the parent's limit.
-        for resource in raised.into_iter().filter(|_| !self.has_fresh_halves(cluster)) {
-            let limits = Vec::from_iter(self.reports.values().map(|it| it.demands[resource].limit));
-            hold!(
-                limits.iter().sum::<u64>() <= BUDGET,
-                "resource {resource} was lent twice: {limits:?}"
-            );
+        raised
+            .into_iter()
+            .filter(|_| !self.has_fresh_halves(cluster))
+            .try_for_each(|it| self.check_sum(it))
+    }
+
+    fn note_half(&mut self, shard: usize, report: &Report, was_split: bool) {
+        let before = self.reports.get(&shard);
+        if before.map_or(was_split, |it| it.modulus < report.modulus) {
+            self.halves.insert(shard);
+        } else if before.is_some_and(|it| it.version < report.version) {
+            self.halves.remove(&shard);
         }
+    }
+
+    /// Each half of a split may keep up to its parent's whole limit, while a grant still arrives that was planned without
+    /// the split. So a new half counts with half of its limit.
+    fn check_sum(&self, resource: usize) -> Result<(), String> {
+        let limits = Vec::from_iter(self.reports.iter().map(|(shard, it)| {
+            it.demands[resource].limit / if self.halves.contains(shard) { 2 } else { 1 }
+        }));
+        hold!(
+            limits.iter().sum::<u64>() <= BUDGET,
+            "resource {resource} was lent twice: {limits:?}"
+        );
         Ok(())
     }
 

@@ -1,0 +1,161 @@
+//! Reads and writes of many keys, in any shards, with one result for each key.
+
+use super::{Cache, Entry, checked_ttl_ms, entry_of, invalid, version_of};
+use crate::runtime::call::{Expect, Op, Outcome, OwnedReply};
+use crate::runtime::error::Error;
+use crate::runtime::net::values::Values;
+use crate::runtime::operation::Operation;
+use crate::runtime::pipeline::Pipeline;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::bytes::Reader;
+use wire::cache::{Fetched, put_key};
+use wire::layout::Layout;
+use wire::limits::APPLY_OPS_MAX;
+use wire::message::{CacheFetch, CacheGet, CachePut};
+use wire::{Call, name};
+
+/// The maximum number of single-key calls that one operation has in flight.
+const CALLS_IN_FLIGHT: usize = 1_024;
+/// The maximum number of multi-key reads that one operation has in flight. Each reply may have 1 MiB.
+const FETCHES_IN_FLIGHT: usize = 32;
+
+impl Cache {
+    /// Reads any number of keys, in any shards. Returns what [`Cache::get`] would return for each key, in order.
+    ///
+    /// Each read is linearizable, but together they are no snapshot: for that, use [`Cache::read`]. From feature level 18
+    /// on, up to 256 keys of a shard share a request.
+    ///
+    /// ```no_run
+    /// # let cache = client::Client::connect(["127.0.0.1:7400"])?.cache();
+    /// for entry in cache.get_many(["user/1", "user/2"]).wait()? {
+    ///     println!("{:?}", entry?);
+    /// }
+    /// # Ok::<(), client::Error>(())
+    /// ```
+    ///
+    /// The client's deadline applies to each request. Once a request has timed out, the remaining keys of its shard
+    /// fail with [`Error::Deadline`].
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Operation<Vec<Result<Option<Entry>, Error>>> {
+        let (keys, pipeline) = (Keys::new(keys), Pipeline::new(Arc::clone(&self.handle)));
+        let layout = self.handle.layout();
+        Operation::new(async move { Ok(keys.read(pipeline, layout).await) }).begun()
+    }
+
+    /// Writes any number of keys, in any shards, each as by [`Cache::put`] with this [TTL](super::Put::ttl). Returns
+    /// each write's new version or error, in order. If the operation as a whole fails, nothing was sent.
+    ///
+    /// The writes are independent, so check every result. For atomic writes, use [`Batch`](crate::Batch). Each write is
+    /// applied at most once, and a repeated key is written only when its earlier write has ended.
+    ///
+    /// ```no_run
+    /// # let cache = client::Client::connect(["127.0.0.1:7400"])?.cache();
+    /// let results = cache.put_many([("user/1", "Ada"), ("user/2", "Alan")], None).wait()?;
+    /// let versions = results.into_iter().collect::<Result<Vec<u64>, _>>()?;
+    /// # Ok::<(), client::Error>(())
+    /// ```
+    ///
+    /// Timeouts are handled as in [`Cache::get_many`]. If the operation is dropped, some writes may still be applied.
+    pub fn put_many(
+        &self,
+        entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+        ttl: impl Into<Option<Duration>>,
+    ) -> Operation<Vec<Result<u64, Error>>> {
+        let ((expect, version), call) = (Expect::Anything.wire(), Call::NONE);
+        let ttl_ms = checked_ttl_ms(ttl.into());
+        let puts = entries.into_iter().map(|(key, value)| {
+            let (key, value) = (key.as_ref(), value.as_ref());
+            let ttl_ms = ttl_ms.clone().map_err(|what| invalid("put", key, what))?;
+            Ok(Op::new(CachePut { call, version, ttl_ms, expect, key, value }))
+        });
+        let puts: Result<Vec<Op>, Error> = puts.collect();
+        let mut pipeline = Pipeline::new(Arc::clone(&self.handle));
+        Operation::new(async move { Ok(pipeline.run(puts?, CALLS_IN_FLIGHT, version_of).await) })
+            .begun()
+    }
+}
+
+/// The keys of a `get_many`, concatenated. A key is identified by its position in the caller's list.
+struct Keys {
+    bytes: Vec<u8>,
+    ranges: Vec<Range<usize>>,
+}
+
+impl Keys {
+    fn new(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Keys {
+        let mut bytes = Vec::new();
+        let ranges = Vec::from_iter(keys.into_iter().map(|key| {
+            let start = bytes.len();
+            bytes.extend_from_slice(key.as_ref());
+            start..bytes.len()
+        }));
+        Keys { bytes, ranges }
+    }
+
+    fn get(&self, at: usize) -> &[u8] {
+        &self.bytes[self.ranges[at].clone()]
+    }
+
+    /// Reads the keys in groups that share a shard.
+    ///
+    /// The keys of a group that fails are read one by one, so that each gets its own result. That covers a key that the
+    /// caller may not read, a shard that has split, and a cluster that is too old for multi-key reads.
+    async fn read(
+        &self,
+        mut pipeline: Pipeline,
+        layout: Layout,
+    ) -> Vec<Result<Option<Entry>, Error>> {
+        let (mut by_shard, mut singles) = (vec![Vec::new(); layout.count() as usize], Vec::new());
+        for at in 0..self.ranges.len() {
+            match self.get(at) {
+                key if name::is_valid(key) => by_shard[layout.shard(key) as usize].push(at),
+                _ => singles.push(at),
+            }
+        }
+        let mut groups = Vec::from_iter(by_shard.iter().flat_map(|it| it.chunks(APPLY_OPS_MAX)));
+        // In the caller's order, the requests in flight are spread over the shards.
+        groups.sort_unstable_by_key(|group| group[0]);
+        let mut results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
+        while !groups.is_empty() {
+            let fetches = groups.iter().map(|group| self.fetch(group)).collect();
+            let replies = pipeline.run(fetches, FETCHES_IN_FLIGHT, entries_of).await;
+            for (group, reply) in std::mem::take(&mut groups).into_iter().zip(replies) {
+                match reply {
+                    Ok(entries) if (1..=group.len()).contains(&entries.len()) => {
+                        // A reply ends at 1 MiB. Ask for the rest in groups of the size that did fit.
+                        groups.extend(group[entries.len()..].chunks(entries.len()));
+                        group.iter().zip(entries).for_each(|(at, entry)| results[*at] = Ok(entry));
+                    }
+                    _ => singles.extend(group),
+                }
+            }
+        }
+        let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.get(*at) })).collect();
+        let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
+        singles.into_iter().zip(replies).for_each(|(at, reply)| results[at] = reply);
+        results
+    }
+
+    fn fetch(&self, group: &[usize]) -> Op {
+        let mut more = Vec::with_capacity(group.iter().map(|at| 2 + self.get(*at).len()).sum());
+        group[1..].iter().for_each(|at| put_key(&mut more, self.get(*at)));
+        Op::new(CacheFetch { key: self.get(group[0]), more: &more }).at_present_level()
+    }
+}
+
+/// Decodes the reply to a `CacheFetch`, which has the entries of the request's first keys.
+fn entries_of(outcome: Outcome) -> Result<Vec<Option<Entry>>, Error> {
+    let OwnedReply::Rows { rows, .. } = outcome?.reply else {
+        unreachable!("a read is answered with rows")
+    };
+    let (mut from, mut values) = (Reader::new(&rows), Values::new(&rows));
+    let fetched = std::iter::from_fn(|| Fetched::read(&mut from).ok());
+    let entries = fetched.map(|Fetched { version, value, .. }| {
+        (version > 0).then(|| Entry { version, value: values.keep(value) })
+    });
+    Ok(entries.collect())
+}

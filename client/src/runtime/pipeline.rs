@@ -1,0 +1,96 @@
+//! Runs any number of independent calls, with a bounded number in flight.
+
+use super::call::{Op, Outcome};
+use super::clock::Moment;
+use super::error::Error;
+use super::handle::Handle;
+use super::pending::Pending;
+use crate::limits::CALL_BYTES_MAX;
+use foldhash::HashSet;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::layout::Layout;
+
+/// The total size of the requests in flight at which the next one waits, in bytes.
+const BYTES_IN_FLIGHT: usize = CALL_BYTES_MAX / 16;
+
+/// The calls of one bulk operation.
+pub(crate) struct Pipeline {
+    handle: Arc<Handle>,
+    layout: Layout,
+    begun: Moment,
+    /// The shards in which a call has timed out, each with that call's error. They get no further calls, because each
+    /// window of calls would wait for another deadline.
+    unavailable: BTreeMap<u32, Error>,
+}
+
+struct InFlight<T> {
+    call: Pending<T>,
+    shard: u32,
+    bytes: usize,
+    name_hash: u64,
+}
+
+impl Pipeline {
+    pub fn new(handle: Arc<Handle>) -> Pipeline {
+        let (layout, begun) = (handle.layout(), Moment::now());
+        Pipeline { handle, layout, begun, unavailable: BTreeMap::new() }
+    }
+
+    /// Makes a call for each of `ops`, at most `window` at a time, and returns their results in order. Writes to one
+    /// name run one after another, because a retry could reorder them.
+    pub async fn run<T>(
+        &mut self,
+        ops: Vec<Op>,
+        window: usize,
+        finish: impl Fn(Outcome) -> Result<T, Error> + Copy + Send + 'static,
+    ) -> Vec<Result<T, Error>> {
+        let mut results = Vec::with_capacity(ops.len());
+        let mut open = VecDeque::<InFlight<T>>::new();
+        let (mut written, mut open_bytes) = (HashSet::default(), 0);
+        for op in ops {
+            let name_hash = written.hasher().hash_one(op.name());
+            while open.len() >= window
+                || open_bytes >= BYTES_IN_FLIGHT
+                || (op.facts().is_call && !written.insert(name_hash))
+            {
+                let oldest = open.pop_front().expect("only an open call delays another");
+                open_bytes -= oldest.bytes;
+                written.remove(&oldest.name_hash);
+                results.push(self.result_of(oldest).await);
+            }
+            let (shard, bytes) = (self.layout.shard(op.name()), op.bytes());
+            let call = match self.unavailable.get(&shard).filter(|_| op.has_valid_name()) {
+                Some(cause) => Pending::failed(not_sent(op.to_string(), self.begun, cause)),
+                None => self.handle.call(op, Duration::ZERO, None, move |_, it| finish(it)),
+            };
+            open_bytes += bytes;
+            open.push_back(InFlight { call, shard, bytes, name_hash });
+        }
+        for call in open {
+            results.push(self.result_of(call).await);
+        }
+        results
+    }
+
+    async fn result_of<T>(&mut self, sent: InFlight<T>) -> Result<T, Error> {
+        sent.call.await.inspect_err(|error| {
+            if is_timeout(error) {
+                self.unavailable.entry(sent.shard).or_insert_with(|| error.clone());
+            }
+        })
+    }
+}
+
+/// Returns whether a call has ended without a definite reply.
+pub(crate) fn is_timeout(error: &Error) -> bool {
+    matches!(error, Error::Deadline { .. } | Error::OutcomeUnknown { .. })
+}
+
+/// Returns the error for an item that a bulk operation did not send, because an earlier one timed out with `cause`.
+pub(crate) fn not_sent(subject: String, begun: Moment, cause: &Error) -> Error {
+    let last = format!("an earlier request of the same operation failed ({cause})");
+    Error::Deadline { subject, waited: Moment::now().since(begun), last }
+}

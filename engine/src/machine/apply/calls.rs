@@ -1,0 +1,99 @@
+//! Applies decoded calls together. The result is the same as if each were an entry of its own.
+
+use crate::entry::{kind, run};
+use crate::ids::Index;
+use crate::machine::{
+    Applied, ApplyContext, Machine, Outcome, PREFETCH_MAX, Prefetched, Probe, Wake,
+};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use arrayvec::ArrayVec;
+use wire::message::{CacheRequest, QueueRequest};
+use wire::queues::{Receipt, Row};
+use wire::{Code, Request};
+
+/// A valid call from the log.
+pub struct LoggedCall<'a> {
+    /// The index of its entry.
+    pub index: Index,
+    /// The time of its entry.
+    pub time: Elapsed,
+    /// The call itself.
+    pub request: Request<'a>,
+}
+
+/// The result of applying a call, or an entry of another kind.
+pub struct Completion {
+    /// The index of the entry.
+    pub index: Index,
+    /// The result.
+    pub applied: Applied,
+    /// The number of waiting calls that it completed.
+    pub wakes: usize,
+}
+
+impl Machine {
+    /// Applies the next calls of the log, and passes each with its result to `each`. `prefetched` is scratch space.
+    #[inline]
+    pub fn apply_calls(
+        &mut self,
+        calls: &[LoggedCall<'_>],
+        prefetched: &mut Prefetched,
+        wakes: &mut Vec<Wake>,
+        mut each: impl FnMut(&Request<'_>, Completion),
+    ) {
+        for calls in calls.chunks(PREFETCH_MAX) {
+            self.prefetch_calls(calls, prefetched);
+            let mut probes = prefetched.probes();
+            for &LoggedCall { index, time, ref request } in calls {
+                let (before, probe) = (wakes.len(), key_of(request).and_then(|_| probes.next()));
+                self.set_index(index.0);
+                let applied = self.apply_call(time, request, probe, wakes);
+                each(request, Completion { index, applied, wakes: wakes.len() - before });
+            }
+        }
+    }
+
+    /// Applies a run whose results nobody awaits.
+    pub(super) fn apply_run(&mut self, time: Elapsed, payload: &[u8], wakes: &mut Vec<Wake>) {
+        for request in run::calls(payload) {
+            self.apply_call(time, &request, None, wakes);
+        }
+    }
+
+    fn apply_call(
+        &mut self,
+        time: Elapsed,
+        request: &Request<'_>,
+        probe: Option<Probe>,
+        wakes: &mut Vec<Wake>,
+    ) -> Applied {
+        if self.is_paused() {
+            return Applied::Done(Outcome::refused(Code::Busy));
+        }
+        let now = self.registry.advance_clock(time);
+        let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
+        self.begin_entry(kind::RUN, context);
+        self.run_command(context, |machine, context| machine.request(request, probe, context))
+    }
+
+    /// Hashes the key of each put, and loads its entry and the first message of each `QueueSettle` into the CPU cache.
+    fn prefetch_calls(&self, calls: &[LoggedCall<'_>], prefetched: &mut Prefetched) {
+        let mut messages = ArrayVec::<u64, PREFETCH_MAX>::new();
+        let keys = calls.iter().filter_map(|call| {
+            if let Request::Queue(QueueRequest::QueueSettle(it)) = &call.request {
+                messages.push(Receipt::each(it.receipts).next()?.ok()?.id);
+            }
+            key_of(&call.request)
+        });
+        self.cache.prefetch(keys, prefetched);
+        if messages.len() > 1 {
+            self.queues.warm(&messages);
+        }
+    }
+}
+
+#[inline]
+fn key_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
+    if let Request::Cache(CacheRequest::CachePut(put)) = request { Some(put.key) } else { None }
+}

@@ -1,0 +1,65 @@
+//! Appends clients' writes to the log. Small calls that arrive together share a [run].
+//!
+//! No write waits for others: a run grows in the log itself, and ends with the loop iteration or at the next other entry.
+
+use super::base::stage::Proposal;
+use crate::entry::kind;
+use crate::entry::run::{self, PACKED_EXTRA_BYTES_MAX, RUN_CALLS_MAX};
+use crate::ids::Index;
+use crate::level::Level;
+use crate::limits::{RUN_BODY_BYTES_MAX, RUN_BYTES_MAX};
+use crate::shard::replica::Replica;
+use crate::shard::step::Step;
+use crate::time::Time;
+use wire::{Call, Request};
+
+/// The run that a leader proposed last.
+pub(super) struct Run {
+    /// The arrival time of its calls. A later call must not join, because its lease would start before it was sent.
+    at: Time,
+    calls: usize,
+    /// The bytes by which it may still grow.
+    room: usize,
+    previous: Call,
+}
+
+impl Run {
+    pub const NONE: Run = Run { at: Time::ZERO, calls: 0, room: 0, previous: Call::NONE };
+
+    /// Proposes a write, and returns the index of its entry. Returns `None` if the WAL has no room or Raft refuses.
+    #[inline(always)]
+    pub fn propose(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> Option<Index> {
+        let Proposal { kind, body, .. } = *proposal;
+        let joins =
+            body.len() <= RUN_BODY_BYTES_MAX && run::admits(kind) && replica.is_at(Level::RUNS);
+        let (raft, most) = (&mut replica.raft, body.len() + PACKED_EXTRA_BYTES_MAX);
+        if !step.has_room(if joins { most } else { body.len() }) {
+            return None;
+        }
+        if !joins {
+            let index = raft.propose(kind, 0, raft.clock(step.now), body).ok()?;
+            step.take_room(body.len());
+            return Some(index);
+        }
+        if self.at != step.now
+            || self.calls == RUN_CALLS_MAX
+            || self.room < most
+            || !raft.may_grow()
+        {
+            let room =
+                raft.propose_open(kind::RUN, raft.clock(step.now), most, RUN_BYTES_MAX).ok()?;
+            *self = Run { at: step.now, room, ..Run::NONE };
+            step.take_room(0);
+        }
+        let bytes = raft.grow(|out| request.pack(&mut self.previous, out));
+        (self.calls, self.room) = (self.calls + 1, self.room - bytes);
+        step.shared.proposed += bytes;
+        Some(raft.last_index())
+    }
+}

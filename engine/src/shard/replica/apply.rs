@@ -1,0 +1,69 @@
+//! Applies committed log entries. Calls with the same time are decoded first and applied together, so that the state machine can
+//! prefetch their rows.
+
+use super::Replica;
+use super::state::State;
+use crate::entry::run::RUN_CALLS_MAX;
+use crate::entry::{EntryHeader, kind, run};
+use crate::ids::Index;
+use crate::machine::{Completion, LoggedCall};
+use crate::shard::step::Step;
+use arrayvec::ArrayVec;
+use wire::Request;
+
+/// The number of decoded calls at which no further entry is added to them.
+const CALLS_ENOUGH: usize = 16;
+
+impl Replica {
+    /// Applies at least one entry, and none after `commit`. Passes each result to `each`, with its request if a run admits that.
+    /// The waiting calls that the entries complete are added to the step's `wakes`.
+    #[inline]
+    pub(in crate::shard) fn apply_next(
+        &mut self,
+        step: &mut Step<'_>,
+        commit: Index,
+        mut each: impl FnMut(Option<&Request<'_>>, Completion),
+    ) {
+        let (log, kinds, first) = (self.raft.log(), step.shared.kinds, self.applied.next());
+        let entry_at = |index| {
+            log.entry(index).expect("a committed entry stays in memory until it is applied")
+        };
+        let wakes = &mut step.shared.wakes;
+        if let State::Data(machine) = &mut self.state {
+            let mut calls = ArrayVec::<LoggedCall<'_>, { CALLS_ENOUGH + RUN_CALLS_MAX }>::new();
+            while self.applied < commit && calls.len() < CALLS_ENOUGH {
+                let entry = entry_at(self.applied.next());
+                let EntryHeader { index, time, kind, .. } = entry.header;
+                // A later time could end a delivery before its reply is written.
+                if calls.last().is_some_and(|last| last.time != time) {
+                    break;
+                }
+                let mut add = |request| calls.push(LoggedCall { index, time, request });
+                if kind == kind::RUN {
+                    run::calls(entry.payload).for_each(add);
+                } else if run::admits(kind)
+                    && let Ok(request) = Request::view(kinds.read(kind), entry.payload)
+                {
+                    add(request);
+                } else {
+                    break;
+                }
+                self.applied = index;
+            }
+            if self.applied >= first {
+                return machine.apply_calls(&calls, &mut self.warm, wakes, |it, result| {
+                    each(Some(it), result)
+                });
+            }
+        }
+        let entry = entry_at(first);
+        let EntryHeader { index, time, kind, .. } = entry.header;
+        assert_eq!(index, first, "entries are applied in order");
+        self.applied = index;
+        let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
+        each(None, Completion { index, applied, wakes: wakes.len() });
+        if kind == kind::STATE_CHECK && !self.is_forming() {
+            self.begin_check(step);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Threads for blocking file operations. Each data thread has its own, so their throughput grows with the cores, and no data
+//! thread waits for another's files.
+
+use super::Cores;
+use crossbeam::channel::{Receiver, Sender};
+use std::io;
+use std::thread::JoinHandle;
+
+/// One worker's jobs, each with its engine. The queue has no limit, because engines limit the jobs that they have outstanding.
+pub type Jobs<T> = Receiver<(u32, T)>;
+
+/// The workers for one kind of job.
+pub struct Workers<T> {
+    cores: Cores,
+    queues: Vec<Sender<(u32, T)>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl<T: Send + 'static> Workers<T> {
+    /// Runs `work` on a new thread for each data thread. It must return once its queue is closed.
+    pub fn start(
+        name: &str,
+        cores: &Cores,
+        work: impl FnOnce(&Jobs<T>, &Cores) + Clone + Send + 'static,
+    ) -> io::Result<Workers<T>> {
+        let (mut queues, mut threads) = (Vec::new(), Vec::new());
+        for _ in 0..cores.0.upgrade().map_or(0, |plane| plane.threads()) {
+            let ((queue, jobs), work, cores) =
+                (crossbeam::channel::unbounded(), work.clone(), cores.clone());
+            threads.push(
+                std::thread::Builder::new().name(name.into()).spawn(move || work(&jobs, &cores))?,
+            );
+            queues.push(queue);
+        }
+        Ok(Workers { cores: cores.clone(), queues, threads })
+    }
+
+    /// Queues a job. An engine's jobs run in order.
+    pub fn send(&self, engine: u32, job: T) {
+        if let Some(plane) = self.cores.0.upgrade() {
+            // A worker ends early only after a fatal error, which it has reported.
+            let _ = self.queues[plane.thread_of(engine)].send((engine, job));
+        }
+    }
+
+    /// Closes the queues, and waits for the workers.
+    pub fn join(self) {
+        drop(self.queues);
+        // The panic hook has already reported any panic.
+        self.threads.into_iter().for_each(|thread| _ = thread.join());
+    }
+}
