@@ -60,7 +60,8 @@ pub enum Setting {
 /// them and changes nothing.
 ///
 /// The command warns if Redis databases contain keys: after a split, WATCH, MSETNX, RENAME and
-/// scripts can fail with CROSSSLOT for keys without a common {tag}.
+/// scripts can fail with CROSSSLOT for keys without a common {tag}. On a terminal, it then asks
+/// whether to continue.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet cluster split\n  tercet cluster split --shards 48")]
 pub struct Split {
@@ -72,6 +73,9 @@ pub struct Split {
     /// restarted
     #[arg(long)]
     pub ignore_old_clients: bool,
+    /// Do not ask for confirmation if Redis databases contain keys
+    #[arg(long)]
+    pub yes: bool,
     /// Show each node's peak memory and disk use, and change nothing
     #[arg(long)]
     pub dry_run: bool,

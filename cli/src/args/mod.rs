@@ -95,7 +95,8 @@ impl Common {
     /// Client configuration with the given session TTL.
     pub fn config(&self, ttl: Duration) -> Config {
         let config = Config::new(self.servers.clone()).transport(self.transport.clone());
-        config.deadline(self.deadline).session_ttl(ttl).name("tercet")
+        let io_threads = self.connection.as_ref().map_or(1, ConnectionString::io_threads);
+        config.io_threads(io_threads).deadline(self.deadline).session_ttl(ttl).name("tercet")
     }
 
     /// Returns a handle for managing the cluster's principals and roles.

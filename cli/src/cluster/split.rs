@@ -45,10 +45,13 @@ impl Tool<'_> {
                 );
                 return Err(Failure::Other(exit::FAILED, text));
             }
+            if let Some(warning) = &warning {
+                self.output.note(&format!("warning: {warning}"))?;
+                if !command.yes && !self.output.confirm("Split anyway? It cannot be undone.")? {
+                    return Err(Failure::Other(exit::FAILED, "nothing was done".into()));
+                }
+            }
             self.explained(self.transport.cluster_split(&self.servers, target))?;
-        }
-        if let Some(warning) = &warning {
-            self.output.note(&format!("warning: {warning}"))?;
         }
         // Include --shards in the advice for resuming. Without it, repeating the command after this split has finished
         // would begin another split.

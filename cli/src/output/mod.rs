@@ -229,6 +229,16 @@ impl Output {
         Ok(())
     }
 
+    /// Asks a question on the terminal. Returns true without asking if there is no terminal, or the output is JSON.
+    pub fn confirm(&self, question: &str) -> Result<bool, Failure> {
+        if self.json || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(true);
+        }
+        put(&mut io::stderr().lock(), &[question.as_bytes(), b" [y/N] "])?;
+        let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        Ok(["y", "yes"].iter().any(|it| answer.trim().eq_ignore_ascii_case(it)))
+    }
+
     /// Prints a JSON report to standard error, for commands whose standard output belongs to a child process.
     pub fn report(&self, document: &Value) {
         // If this write fails, the exit status still reports the outcome.

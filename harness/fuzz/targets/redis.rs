@@ -28,7 +28,7 @@ fuzz_target!(|bytes: &[u8]| {
             Ok(Command::Keyspace(Keyspace::Keys(pattern) | Keyspace::Scan(_, pattern, _))) => {
                 std::hint::black_box(pattern.matches(bytes));
             }
-            Ok(Command::Reply(reply)) | Err(reply) => check(&reply),
+            Ok(Command::Reply(reply) | Command::Probe(reply)) | Err(reply) => check(&reply),
             Ok(_) => {}
         }
     }

@@ -185,9 +185,22 @@ def test_an_unknown_digest_fails_only_its_own_command(raw):
     assert others == [1, digest.encode(), int(script.split()[1])]
 
 
-def test_a_transaction_that_fails_in_one_shard_says_that_it_was_applied_in_part(raw):
-    large, small = key_in(0), key_in(1)
+@pytest.mark.parametrize("limit", ["64 MiB", "atomically"])
+def test_a_transaction_that_exceeds_a_limit_in_one_shard_writes_to_no_other(raw, limit):
+    large, counters = key_in(0), [key_in(1), key_in(2)]
     raw("SET", large, b"x" * (MIB // 2))
-    result = raw.pipeline(("MULTI",), *[("GET", large)] * 200, ("INCR", small), ("EXEC",))[-1]
-    assert result.startswith("-ERR the command was applied to only some of its keys")
-    assert raw("GET", small) == b"1"
+    excess = [("GET", large)] * 200 if limit == "64 MiB" else [("GETSET", f"{{t}}{n}", b"x" * MIB) for n in range(2)]
+    assert limit in raw.pipeline(("MULTI",), *excess, *[("INCR", key) for key in counters], ("EXEC",))[-1]
+    assert raw("KEYS", "*") == [large.encode()]
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_transaction_on_large_unrelated_values_applies_each_command_once(raw, shards):
+    pages, value = [key_in(n % shards, f"page{n}-") for n in range(24)], b"x" * 200_000
+
+    def run(commands):
+        return raw.pipeline(("MULTI",), *commands, ("EXEC",))[-1]
+
+    assert run([("GETSET", key, value) for key in pages]) == [None] * 24
+    assert run([it for key in pages for it in [("GET", key), ("APPEND", key, "y")]]) == [value, len(value) + 1] * 24
+    assert raw("MGET", *pages) == [value + b"y"] * 24

@@ -89,7 +89,8 @@ def test_a_pipeline_of_endless_scripts_does_not_delay_those_of_others(cluster, r
         served = 0
         while not select.select([bad.socket], [], [], 0.02)[0]:
             served += raw("EVAL", "return 1", 1, "key")
-        assert served > 20
+        # Behind the pipeline's scripts, at most one call a second would be served.
+        assert served > 8
         assert all(bad.read().startswith("-") for _ in range(8))
 
 

@@ -163,3 +163,7 @@ def test_an_atomic_group_over_the_limits_is_refused_whole(raw, count, size):
 def test_other_data_types_are_unknown_commands(raw, command):
     assert raw(*command.split()).startswith("-ERR unknown command ")
     assert raw("PING") == "+PONG"
+
+
+def test_an_unknown_command_in_a_script_is_named(raw):
+    assert "called from script: 'hset'" in raw("EVAL", "redis.call('hset', KEYS[1], 'f', 'v')", 1, "key")

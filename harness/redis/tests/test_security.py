@@ -59,6 +59,12 @@ def test_plain_text_is_refused(cluster, admin):
     assert admin("GET", "key") is None
 
 
+def test_the_eviction_policy_needs_a_permission_on_its_database(cluster, raw):
+    log_in(cluster, raw, ["cache:read=redis1/pages/"])
+    assert raw("CONFIG", "GET", "maxmemory-policy").startswith("-NOPERM")
+    assert raw.pipeline(("SELECT", 1), ("CONFIG", "GET", "maxmemory-policy"))[1][1] == b"noeviction"
+
+
 def test_commands_need_a_valid_token(cluster, raw):
     assert raw("GET", "key").startswith("-NOAUTH ")
     assert raw("HELLO", 3).startswith("-NOAUTH ")

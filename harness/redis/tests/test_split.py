@@ -1,9 +1,12 @@
 """Connections, scans and counters carry on across `tercet cluster split`."""
 
 import functools
+import json
+import os
+import subprocess
 
 from harness.redis.cluster import running
-from harness.redis.tests.support import Raw, connect, key_in, repeating
+from harness.redis.tests.support import TIMEOUT, Raw, connect, key_in, repeating
 
 
 def test_scans_and_traffic_continue_across_a_split():
@@ -41,3 +44,21 @@ def test_scans_and_traffic_continue_across_a_split():
         assert [int(it) for it in clients[2].mget(counts)] == list(counts.values())
         assert clients[0].dbsize() == len(stable) + len(pair) + len(counts)
         assert raw("RENAME", *pair).startswith("-CROSSSLOT ")
+
+
+def test_a_split_on_a_terminal_asks_before_it_separates_keys():
+    with running(1) as cluster, Raw(cluster.nodes[0]) as raw:
+        assert raw("SET", "draft", 1) == "+OK"
+
+        def split(typed, flags=""):
+            master, slave = os.openpty()
+            with open(master, "r+b", buffering=0) as keyboard, open(slave) as terminal:
+                keyboard.write(typed)
+                command, env = cluster.build.command(f"tercet cluster split {flags}"), cluster.build.environment()
+                done = subprocess.run(command, stdin=terminal, stderr=terminal, env=env, timeout=4 * TIMEOUT)
+                asked = b"[y/N]" in keyboard.read(4096)
+            return asked, done.returncode, json.loads(cluster.nodes[0].request("GET", "/status")[1])["shards"]
+
+        assert split(b"\n") == (True, 1, 1)
+        assert split(b"Yes\n") == (True, 0, 2)
+        assert split(b"", "--yes") == (False, 0, 4)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mlua::table::TablePairs;
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
-use resp::{Protocol, Reply};
+use resp::{Protocol, Reply, format_double};
 
 use crate::meter::{Meter, VALUE_STEPS};
 
@@ -47,7 +47,8 @@ pub fn argument(meter: &Meter, value: &Value) -> Result<Option<Bytes>> {
     meter.charge(size_of::<Bytes>())?;
     match value {
         Value::String(text) => copy(meter, text).map(Some),
-        _ => Ok(number(value).map(|number| format_number(number, 17).into())),
+        // Adding 0 turns -0 into 0, which commands accept as an integer.
+        _ => Ok(number(value).map(|number| format_double(number + 0.0).into())),
     }
 }
 
@@ -121,7 +122,7 @@ impl Converter<'_> {
             (Reply::Set(items), Resp3) => {
                 self.keyed(&tags.set, items.iter().map(|item| (item, &Reply::Boolean(true))))
             }
-            (Reply::Double(number), Resp2) => format_number(*number, 17).into_lua(lua),
+            (Reply::Double(number), Resp2) => format_double(*number).into_lua(lua),
             (Reply::Double(number), Resp3) => self.tagged(&tags.double, *number),
             (Reply::Boolean(truth), Resp2) => Ok(Value::Integer((*truth).into())),
             (Reply::Boolean(truth), Resp3) => Ok(Value::Boolean(*truth)),

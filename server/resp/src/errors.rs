@@ -37,6 +37,14 @@ pub const OOM: Reply = error(
 /// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
     error("TRYAGAIN the keys changed during every attempt, and nothing was written");
+/// A transaction waited too long for its keys, for earlier transactions, or for a Lua thread.
+pub const OVERDUE: Reply =
+    error("TRYAGAIN the node or the shard was busy for too long, and nothing was written");
+/// A transaction has started, but has not committed in time.
+pub const UNFINISHED: Reply =
+    error("TIMEOUT the command did not finish in time, and may still be applied");
+/// The error for the rest of a pipeline after a timeout.
+pub const SKIPPED: Reply = error("TRYAGAIN an earlier request timed out, so this one was not sent");
 /// The error for a script that is not loaded.
 pub const NOSCRIPT: Reply = error("NOSCRIPT No matching script. Please use EVAL.");
 

@@ -81,6 +81,11 @@ impl Parser {
         }))
     }
 
+    /// True if the parser has consumed only a part of a command.
+    pub fn is_inside_command(&self) -> bool {
+        self.missing > 0
+    }
+
     /// The memory that the partially received command needs, in bytes, based on its declared argument lengths.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes

@@ -1,5 +1,6 @@
 //! Replies, and their encoding in RESP2 and RESP3.
 
+use crate::format_double;
 use bytes::Bytes;
 
 /// The version of the protocol that a connection speaks.
@@ -108,8 +109,8 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
-            (Reply::Double(number), Resp2) => bulk(double(*number).as_bytes(), out),
-            (Reply::Double(number), Resp3) => line(b',', double(*number).as_bytes(), out),
+            (Reply::Double(number), Resp2) => bulk(format_double(*number).as_bytes(), out),
+            (Reply::Double(number), Resp3) => line(b',', format_double(*number).as_bytes(), out),
             (Reply::Boolean(truth), Resp2) => header(b':', u8::from(*truth), out),
             (Reply::Boolean(truth), Resp3) => line(b'#', if *truth { b"t" } else { b"f" }, out),
             (Reply::BigNumber(digits), Resp3) => line(b'(', digits, out),
@@ -146,8 +147,4 @@ fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
 fn list(kind: u8, items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
     header(kind, items.len(), out);
     items.iter().for_each(|item| item.encode(protocol, out));
-}
-
-fn double(number: f64) -> String {
-    number.to_string().to_ascii_lowercase()
 }

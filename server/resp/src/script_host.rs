@@ -25,9 +25,13 @@ impl ScriptHost<'_> {
     }
 
     fn try_call(&mut self, args: &[Bytes]) -> Result<Reply, Reply> {
-        let unknown = || Reply::error("ERR Unknown Redis command called from script");
+        let name = args.first().map_or(&[][..], |name| name);
+        let unknown = || {
+            let name = errors::quote(name);
+            Reply::error(format!("ERR Unknown Redis command called from script: '{name}'"))
+        };
         let forbidden = || Reply::error("ERR This Redis command is not allowed from script");
-        let spec = args.first().and_then(|name| Spec::find(name)).ok_or_else(unknown)?;
+        let spec = Spec::find(name).ok_or_else(unknown)?;
         if !spec.takes(args.len()) {
             return Err(Reply::error("ERR Wrong number of args calling Redis command from script"));
         }
@@ -41,7 +45,7 @@ impl ScriptHost<'_> {
             return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
         }
         match spec.parse(args, self.context)? {
-            Command::Reply(reply) => Ok(reply),
+            Command::Reply(reply) | Command::Probe(reply) => Ok(reply),
             Command::Select(database) => {
                 self.context.database = database;
                 Ok(Reply::OK)

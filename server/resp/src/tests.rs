@@ -45,7 +45,7 @@ impl Store {
     fn run(&mut self, line: &str) -> Reply {
         let Data { parts, combine } = match parse(line) {
             Ok(Command::Data(data)) => data,
-            Ok(Command::Reply(reply)) | Err(reply) => return reply,
+            Ok(Command::Reply(reply) | Command::Probe(reply)) | Err(reply) => return reply,
             other => panic!("{other:?} has no keys"),
         };
         let (class, mut overlay) = (Class::of(&parts), self.overlay());

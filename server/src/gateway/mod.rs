@@ -56,6 +56,15 @@ pub struct Shared {
     /// The near cache for anonymous callers. It uses the client of the first gateway that needed it.
     near: OnceCell<NearCache>,
     legacy: OnceCell<Legacy>,
+    /// The deadline of each call, if it is not the library's default.
+    deadline: Option<Duration>,
+}
+
+impl Shared {
+    /// Creates the resources for gateways whose calls fail after `deadline`.
+    pub fn with_deadline(deadline: Duration) -> Shared {
+        Shared { deadline: Some(deadline), ..Shared::default() }
+    }
 }
 
 /// One thread's gateway for one principal.
@@ -210,10 +219,14 @@ impl Gateway {
 
     fn client_config(&self, principal: PrincipalId) -> Result<client::Config, Problem> {
         let facts = &self.serving()?.facts;
-        Ok(client::Config::new([&facts.listen, &facts.advertise])
+        let config = client::Config::new([&facts.listen, &facts.advertise])
             .transport(self.transport_for(principal))
             .name(format!("{GATEWAY_NAME}{}", facts.node))
-            .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into())))
+            .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into()));
+        Ok(match self.shared.deadline {
+            Some(deadline) => config.deadline(deadline),
+            None => config,
+        })
     }
 
     async fn link(&self) -> Result<&Link, Problem> {

@@ -5,13 +5,17 @@
 //! to the batch. The commands that arrive in one iteration of the event loop therefore share a request to each shard,
 //! and the writes share a log entry.
 
+use super::deadline;
 use crate::http::spawn;
 use async_lock::Semaphore;
 use client::Error;
+use client::gateway::Snapshot;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::Instant;
+use wire::cache::ops::Outcome;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
 /// The maximum number of batches in flight to one shard, counted separately for reads and writes. At this limit the
@@ -38,6 +42,19 @@ impl std::ops::Add for Size {
     fn add(self, other: Size) -> Size {
         Size { items: self.items + other.items, bytes: self.bytes + other.bytes }
     }
+}
+
+/// The result of a batch of reads or writes.
+pub trait BatchResult: 'static {
+    const IS_WRITE: bool;
+}
+
+impl BatchResult for Snapshot {
+    const IS_WRITE: bool = false;
+}
+
+impl BatchResult for Vec<Outcome> {
+    const IS_WRITE: bool = true;
 }
 
 /// The batches of one kind of request (reads or writes), indexed by shard. `T` is the result of one batch.
@@ -69,7 +86,7 @@ impl<T> Default for Batches<T> {
     }
 }
 
-impl<T: 'static> Batches<T> {
+impl<T: BatchResult> Batches<T> {
     /// Adds items (keys or operations) to a shard's unsent batch, or to a new batch if they do not fit.
     ///
     /// - `is_first` forces a new batch, so that no other caller's items precede these.
@@ -99,7 +116,7 @@ impl<T: 'static> Batches<T> {
     }
 }
 
-impl<T: 'static> Lane<T> {
+impl<T: BatchResult> Lane<T> {
     fn start(
         &mut self,
         send: impl AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static,
@@ -110,12 +127,28 @@ impl<T: 'static> Lane<T> {
         self.latest = Rc::downgrade(&batch);
         let (own, in_flight) = (Rc::clone(&batch), Rc::clone(&self.in_flight));
         spawn(async move {
-            let _turn = in_flight.acquire().await;
-            let result = send(own.encoded.take().expect("only this task sends it")).await;
+            let since = Instant::now();
+            let sent = deadline::within(since, async {
+                let _turn = in_flight.acquire().await;
+                send(own.encoded.take().expect("only this task sends it")).await
+            });
+            let result = sent.await.unwrap_or_else(|| Err(own.give_up(since)));
             own.result.get_or_init(|| result);
             own.waiting.take().into_iter().for_each(Waker::wake);
         });
         batch
+    }
+}
+
+impl<T: BatchResult> Batch<T> {
+    /// Closes a batch that has waited too long, and returns its error.
+    fn give_up(&self, since: Instant) -> Error {
+        let was_sent = self.encoded.take().is_none();
+        let (subject, why) = ("the command".into(), "its shard did not answer in time".into());
+        match was_sent && T::IS_WRITE {
+            true => Error::OutcomeUnknown { subject, why },
+            false => Error::Deadline { subject, waited: since.elapsed(), last: why },
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use wire::Code;
 /// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to errors that a key's
 /// value causes.
 const CODES: [&str; 7] = ["TIMEOUT", "TRYAGAIN", "LOADING", "OOM", "NOPERM", "NOAUTH", "CROSSSLOT"];
+const IN_PART: &str = "ERR the command was applied to only some of its keys: ";
 
 /// Converts a failed request's error into a Redis error reply.
 pub fn of(problem: impl Into<Problem>) -> Reply {
@@ -46,7 +47,7 @@ fn of_failures(replies: &[Reply], failure: fn(&Reply) -> Option<&[u8]>) -> Optio
         return Some(Reply::error(text.to_vec()));
     }
     let text = String::from_utf8_lossy(text);
-    Some(Reply::error(format!("ERR the command was applied to only some of its keys: {text}")))
+    Some(Reply::error(format!("{IN_PART}{text}")))
 }
 
 /// Combines the replies of a command's parts into one, moving them out of `replies`.
@@ -57,6 +58,12 @@ pub fn combine(rule: Combine, writes: bool, replies: &mut [Reply]) -> Reply {
     let failure = (writes && replies.len() > 1).then(|| of_writes(replies)).flatten();
     let taken = replies.iter_mut().map(|reply| std::mem::replace(reply, Reply::Null));
     failure.unwrap_or_else(|| rule.of(taken))
+}
+
+/// True if a command, or a part of it, failed because a shard was unreachable or busy.
+pub fn is_unavailable(reply: &Reply) -> bool {
+    let cause = error_text(reply).map(|it| it.strip_prefix(IN_PART.as_bytes()).unwrap_or(it));
+    cause.is_some_and(|it| it.starts_with(b"TIMEOUT") || it.starts_with(b"TRYAGAIN"))
 }
 
 fn cluster_error(reply: &Reply) -> Option<&[u8]> {

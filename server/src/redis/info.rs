@@ -1,11 +1,16 @@
 //! `HELLO`, `INFO` and `CONFIG`, which describe the node in Redis's terms.
 
-use super::Port;
 use super::clients::Registration;
+use super::login::Permit;
+use super::store::Store;
+use super::{Port, failure};
 use bytes::Bytes;
+use client::namespaces::{Eviction, OnFull};
 use resp::{Pattern, Protocol, Reply, errors};
-use wire::cache::redis::DATABASES;
+use wire::cache::redis::{self, DATABASES};
 use wire::limits::VALUE_BYTES_MAX;
+
+const POLICY: &str = "maxmemory-policy";
 
 /// Builds the reply to `HELLO`.
 pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
@@ -58,8 +63,12 @@ pub fn info(port: &Port, client: &Registration, asked: &[Bytes]) -> Reply {
     Reply::Verbatim(*b"txt", shown.join("\n").replace('\n', "\r\n").into())
 }
 
-/// Runs `CONFIG`.
-pub fn config(port: &Port, args: &[Bytes]) -> Result<Reply, Reply> {
+/// Runs `CONFIG`. It reads the eviction `policy` from the cluster only if that is asked for.
+pub async fn config(
+    port: &Port,
+    args: &[Bytes],
+    policy: impl AsyncFnOnce() -> Result<&'static str, Reply>,
+) -> Result<Reply, Reply> {
     match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
         (b"get", []) => Err(errors::arity("config|get")),
         (b"get", patterns) => {
@@ -67,16 +76,39 @@ pub fn config(port: &Port, args: &[Bytes]) -> Result<Reply, Reply> {
             // Parse one pattern at a time to bound memory, because a parsed pattern is much larger than its text.
             for text in patterns {
                 let pattern = Pattern::new(&text.to_ascii_lowercase())?;
-                let asked = rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes()));
-                found.extend(asked.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))));
+                found.extend(rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes())));
             }
-            Ok(Reply::Map(found))
+            if let Some(at) = found.iter().position(|(name, _)| *name == POLICY) {
+                match policy().await {
+                    Ok(policy) => found[at].1 = policy.into(),
+                    Err(error) if found.len() == 1 => return Err(error),
+                    // The other settings need neither a majority nor a permission.
+                    Err(_) => drop(found.remove(at)),
+                }
+            }
+            let pair =
+                |(name, value): (&'static str, String)| (Reply::bulk(name), Reply::bulk(value));
+            Ok(Reply::Map(found.into_iter().map(pair).collect()))
         }
         (b"set", _) => Err(Reply::error(
             "ERR CONFIG SET failed - it is not supported. Use tercetd's flags, or `tercet cluster config set`",
         )),
         _ => Err(errors::subcommand("config", &args[0])),
     }
+}
+
+/// Returns the Redis name that is closest to a database's eviction policy.
+pub async fn policy(store: &Store, permit: &Permit, database: u8) -> Result<&'static str, Reply> {
+    permit.namespace(redis::prefix(database))?;
+    let namespaces = store.gateway.client().await.map_err(failure::of)?.cache().namespaces();
+    let all = namespaces.list_with_on_full().await.map_err(failure::of)?;
+    let name = wire::name::namespace(redis::prefix(database));
+    Ok(match all.iter().find(|(it, _)| it.name == name) {
+        // A database gets its policy with its first write.
+        None | Some((_, OnFull::Refuse)) => "noeviction",
+        Some((it, _)) if it.policy.eviction == Eviction::Lru => "allkeys-lru",
+        Some(_) => "allkeys-lfu",
+    })
 }
 
 /// Returns the Redis configuration settings, with values that describe how this Redis port behaves.
@@ -88,7 +120,7 @@ fn settings(port: &Port) -> [(&'static str, String); 12] {
         ("databases", DATABASES.to_string()),
         ("lua-time-limit", lua::Limits::default().time.as_millis().to_string()),
         ("maxclients", port.clients.most.to_string()),
-        ("maxmemory-policy", "noeviction".into()),
+        (POLICY, String::new()),
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("save", String::new()),

@@ -1,13 +1,11 @@
 //! The commands on a whole database. They list its keys shard by shard, so none of them is atomic.
 
-use super::failure;
 use super::login::Permit;
 use super::store::Store;
-use client::Cursor;
+use super::{cursor, failure};
 use client::cache::List;
 use resp::{Class, Keyspace, Part, Pattern, Reply};
 use wire::cache::redis::{self, DATABASES};
-use wire::layout::SHARDS_MAX;
 use wire::limits::NAME_BYTES_MAX;
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
@@ -99,25 +97,26 @@ async fn scan(
     cursor: u64,
     count: usize,
 ) -> Result<Reply, Reply> {
-    let shards = u64::from(SHARDS_MAX);
-    let mut list = list(store, &narrowed(prefix, pattern)).await?;
-    if cursor > 0 {
-        list = list.from(Cursor { shard: (cursor % shards) as u32, place: cursor / shards });
-    }
-    let (mut rest, mut found, mut pages, mut next) = (Some(list), Vec::new(), 0, 0);
-    while let Some(keys) = next_page(&mut rest).await? {
+    let start = async |at| {
+        let list = list(store, &narrowed(prefix, pattern)).await?;
+        Ok::<_, Reply>(Some(if cursor > 0 { list.from(at) } else { list }))
+    };
+    let asked = cursor::unpack(cursor);
+    let (mut rest, mut found) = (start(asked).await?, Vec::new());
+    for page in 0..SCAN_PAGES_MAX {
+        let Some(keys) = next_page(&mut rest).await? else { break };
+        if page == 0
+            && let Some(at) = rest.as_ref().and_then(|it| cursor::completed(asked, it.cursor()))
+        {
+            rest = start(at).await?;
+            continue;
+        }
         found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
-        pages += 1;
-        // Pack the shard and the position in it into one 64-bit `SCAN` cursor. If they do not fit, the client could not
-        // resume from here, so read the next page instead of replying now.
-        let packed = rest.as_ref().map(List::cursor).and_then(|Cursor { shard, place }| {
-            Some(place.checked_mul(shards)? + u64::from(shard))
-        });
-        if let Some(packed) = packed.filter(|_| found.len() >= count || pages >= SCAN_PAGES_MAX) {
-            next = packed;
+        if found.len() >= count {
             break;
         }
     }
+    let next = rest.map_or(0, |it| cursor::pack(it.cursor()));
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)]))
 }
 

@@ -3,7 +3,7 @@
 use crate::budget::{Budget, Share};
 use crate::http::{Stream, sleep};
 use bytes::BytesMut;
-use futures_lite::future::or;
+use futures_lite::future::{or, poll_once};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
@@ -63,6 +63,11 @@ impl<'a> Link<'a> {
         self.charge()?;
         until(self.login_deadline, poll_fn(|context| self.poll_read(context))).await?;
         if self.has_ended { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+    }
+
+    /// Reads input that has already arrived, without waiting.
+    pub async fn read_arrived(&mut self) -> io::Result<()> {
+        poll_once(poll_fn(|context| self.poll_read(context))).await.unwrap_or(Ok(()))
     }
 
     /// Writes all output. It may read more input meanwhile.

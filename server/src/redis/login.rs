@@ -142,6 +142,11 @@ impl Permit {
         self.key(rules::CACHE_READ, prefix).and_then(|()| self.key(Verb::CacheWrite.into(), prefix))
     }
 
+    /// Checks the permission to see the policy of the namespace whose keys have this prefix.
+    pub fn namespace(&self, prefix: &[u8]) -> Result<(), Reply> {
+        self.require(Need { verbs: rules::CACHE_VISIBLE, scope: Scope::Listing(prefix) })
+    }
+
     /// Records a command in the audit log.
     pub fn audit(&self, command: &str) {
         self.guard.audit.action(&self.caller, "redis command", command, Outcome::Received);

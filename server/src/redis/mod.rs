@@ -8,12 +8,14 @@
 //! | `login` | credentials and permissions |
 //! | `store`, `batch` | reads and blind writes, and the requests that connections share for them |
 //! | `transactions` | commands that read and then write, queued by hash tag |
+//! | `spread` | the transactions of a command on several hash tags |
 //! | `pipeline` | consecutive scripts of one connection |
 //! | `scripts` | loaded scripts |
 //! | `workers`, `scheduler` | the Lua threads, and the order in which they take tasks |
-//! | `keyspace` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
-//! | `failure` | the replies for failed requests |
+//! | `keyspace`, `cursor` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
+//! | `deadline`, `failure` | time limits, and the replies for failed requests |
 //! | `clients`, `info` | `CLIENT`, `INFO` and `CONFIG` |
+//! | `health` | `PING`, `ROLE` and `WAIT` |
 //!
 //! # Invariants
 //!
@@ -23,7 +25,10 @@
 
 mod batch;
 mod clients;
+mod cursor;
+mod deadline;
 mod failure;
+mod health;
 mod info;
 mod keyspace;
 mod link;
@@ -32,6 +37,7 @@ mod multi;
 mod pipeline;
 mod scripts;
 mod session;
+mod spread;
 mod store;
 mod transactions;
 mod scheduler;
@@ -64,6 +70,7 @@ struct Port {
     clients: Arc<Clients>,
     scripts: Arc<Scripts>,
     budget: Arc<Budget>,
+    health: health::Health,
 }
 
 thread_local! {
@@ -77,7 +84,9 @@ pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
     let scripts = Arc::new(Scripts::new(site.memory));
     let budget = Arc::new(Budget::new(site.memory.redis_buffers(), link::FREE_BYTES));
     let clients = Arc::new(Clients::new(connections));
-    let port = Arc::new(Port { site, gateways: Arc::default(), clients, scripts, budget });
+    let gateways = Arc::new(gateway::Shared::with_deadline(deadline::RETRY_FOR));
+    let health = health::Health::default();
+    let port = Arc::new(Port { site, gateways, clients, scripts, budget, health });
     Box::new(move |mut socket| {
         let addresses = [socket.peer_addr().ok()?, socket.local_addr().ok()?];
         let Some(registration) = port.clients.register(addresses) else {

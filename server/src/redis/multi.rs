@@ -1,21 +1,16 @@
-//! `MULTI`, `EXEC` and `WATCH`. This module also groups command parts into transactions, when they need one.
+//! `MULTI`, `EXEC` and `WATCH`.
 
 use super::login::Permit;
 use super::store::Store;
 use super::transactions::{self, Done, Job, KEYS_MAX, Watched};
-use super::{failure, scripts};
+use super::{failure, scripts, spread};
 use bytes::Bytes;
 use resp::{Class, Command, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::auth::rules;
 
 /// The maximum memory of the commands that `MULTI` queues, in bytes.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The number of hash tags per transaction, when a large `MULTI` is split into several transactions.
-const TAGS_PER_JOB: usize = 32;
-/// The maximum number of one command's transactions that run concurrently.
-const JOBS_AT_ONCE: usize = 16;
 /// The maximum total size of the values that one command may read, in bytes.
 pub const READ_BYTES_MAX: usize = 64 << 20;
 
@@ -122,10 +117,10 @@ pub async fn run_together(
     let class = Class::of(&parts);
     if !watched.is_empty() {
         let job = job(store, permit, parts, watched).await?;
-        return transactions::result(transactions::submit(store, job)).await;
+        return transactions::submit(store, job).result().await;
     }
     if class == Class::Transaction {
-        return run_by_shard(store, permit, parts).await.map(Some);
+        return spread::run(store, permit, &parts).await.map(Some);
     }
     let mut members = Vec::new();
     group_by_tag(&parts, 0..parts.len(), &mut members);
@@ -137,52 +132,8 @@ pub async fn run_together(
     failure::of_writes(&replies).filter(|_| class == Class::Apply).map_or(Ok(Some(replies)), Err)
 }
 
-/// Runs `parts` as one transaction per shard. If each part uses only one hash tag, a shard's parts may be divided into
-/// several transactions, with at most `TAGS_PER_JOB` tags each.
-async fn run_by_shard(
-    store: &Rc<Store>,
-    permit: &Permit,
-    parts: Vec<Part>,
-) -> Result<Vec<Reply>, Reply> {
-    let (layout, mut replies) = (store.delegate().await?.layout(), vec![Reply::Null; parts.len()]);
-    let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
-    let has_one_tag =
-        |part: &Part| part.keys().iter().all(|key| wire::name::tag(key) == part.tag());
-    let (may_divide, mut chunks) =
-        (parts.len() > TAGS_PER_JOB && parts.iter().all(has_one_tag), BTreeMap::new());
-    for (at, part) in parts.into_iter().enumerate() {
-        let mut shards = part.keys().iter().map(|key| layout.shard(key));
-        let shard = shards.next();
-        if shards.any(|other| Some(other) != shard) {
-            return Err(errors::CROSSSLOT);
-        }
-        let next = chunks.len() / TAGS_PER_JOB;
-        let chunk = may_divide.then(|| *chunks.entry(part.tag().to_vec()).or_insert(next));
-        by_shard.entry((shard, chunk)).or_default().extend([(at, part)]);
-    }
-    let mut jobs = Vec::new();
-    for (places, parts) in by_shard.into_values() {
-        jobs.push((places, job(store, permit, parts, Vec::new()).await?));
-    }
-    let (mut jobs, mut outcomes, mut bytes_left) = (jobs.into_iter(), Vec::new(), READ_BYTES_MAX);
-    while let count @ 1.. = jobs.len().min(JOBS_AT_ONCE) {
-        let reply_bytes_max = bytes_left / count;
-        let submit =
-            |(places, job)| (places, transactions::submit(store, Job { reply_bytes_max, ..job }));
-        let started: Vec<(Vec<usize>, _)> = jobs.by_ref().take(count).map(submit).collect();
-        for (places, submitted) in started {
-            let result = transactions::result(submitted).await;
-            outcomes.push(result.as_ref().map_or_else(Reply::clone, |_| Reply::OK));
-            for (at, reply) in places.into_iter().zip(result.into_iter().flatten().flatten()) {
-                bytes_left -= reply.size();
-                replies[at] = reply;
-            }
-        }
-    }
-    failure::of_transactions(&outcomes).map_or(Ok(replies), Err)
-}
-
-async fn job(
+/// Builds the transaction that runs `parts`, and looks up its scripts.
+pub async fn job(
     store: &Store,
     permit: &Permit,
     parts: Vec<Part>,
@@ -194,7 +145,8 @@ async fn job(
             scripts.push(scripts::of_call(store, eval).await?);
         }
     }
-    Ok(Job { parts, scripts, reply_bytes_max: READ_BYTES_MAX, watched, permit: permit.clone() })
+    let permit = permit.clone();
+    Ok(Job { parts, scripts, reply_bytes_max: READ_BYTES_MAX, watched, permit, is_dry: false })
 }
 
 /// Runs `WATCH`.

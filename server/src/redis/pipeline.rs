@@ -24,8 +24,7 @@ const REPLY_BYTES: usize = 64 << 10;
 /// hash tag.
 pub fn may_join(parts: &[Part]) -> bool {
     let [script @ Part::Script(_)] = parts else { return false };
-    let keys = script.keys();
-    !keys.is_empty() && keys.iter().all(|key| wire::name::tag(key) == script.tag())
+    !script.keys().is_empty() && script.has_one_tag()
 }
 
 /// Runs scripts, and returns their replies. A script whose reply is `None` had no effect, and must be run again by
@@ -43,11 +42,12 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Opti
         let (places, scripts): (Vec<usize>, _) = group.into_iter().unzip();
         let parts = places.iter().map(|at| parts[*at].clone()).collect();
         let (reply_bytes_max, permit) = (places.len() * REPLY_BYTES, permit.clone());
-        let job = Job { parts, scripts, reply_bytes_max, watched: Vec::new(), permit };
+        let job =
+            Job { parts, scripts, reply_bytes_max, watched: Vec::new(), permit, is_dry: false };
         (places, transactions::submit(store, job))
     };
     for (places, submitted) in by_tag.into_values().map(submit).collect::<Vec<_>>() {
-        let done = match transactions::result(submitted).await {
+        let done = match submitted.result().await {
             Ok(done) => done.expect("no key is watched"),
             Err(error) if is_over_limit(&error) => continue,
             Err(error) => vec![error; places.len()],

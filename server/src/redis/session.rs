@@ -6,6 +6,7 @@
 
 use super::batch::Size;
 use super::clients::{self, Registration, Replies};
+use super::deadline::Breaker;
 use super::link::{FREE_BYTES, Link};
 use super::login::Login;
 use super::multi::{self, Multi, READ_BYTES_MAX, Step};
@@ -43,6 +44,7 @@ pub struct Session<'a> {
     scripts: Vec<Part>,
     multi: Option<Multi>,
     watches: Watches,
+    breaker: Breaker,
     is_closing: bool,
 }
 
@@ -89,6 +91,7 @@ impl<'a> Session<'a> {
             scripts: Vec::new(),
             multi,
             watches,
+            breaker: Breaker::default(),
             is_closing,
         }
     }
@@ -126,6 +129,13 @@ impl<'a> Session<'a> {
             self.run_input(&mut parser).await?;
             let unparsed = self.link.input.len();
             self.finish_run().await?;
+            if self.breaker.is_tripped() {
+                // Look for more of the pipeline before replying, because what arrives afterwards may be a retry.
+                self.link.read_arrived().await?;
+                if self.link.input.is_empty() && !parser.is_inside_command() {
+                    self.breaker.reset();
+                }
+            }
             self.link.flush().await?;
             has_input = self.link.input.len() > unparsed;
         }
@@ -331,6 +341,7 @@ impl<'a> Session<'a> {
                     let run =
                         async { self.execute(spec.parse(&args, context(self.database))?).await };
                     let reply = run.await.unwrap_or_else(|error| error);
+                    self.breaker.observe(&reply, Instant::now);
                     due_bytes += reply.size();
                     reply
                 }
@@ -344,6 +355,10 @@ impl<'a> Session<'a> {
         let permit = &self.login.permit;
         match command {
             Command::Reply(reply) => return Ok(reply),
+            Command::Probe(reply) => {
+                return self.port.health.check(&self.stores.gateway).await.map(|()| reply);
+            }
+            Command::Wait => return self.port.health.wait(&self.stores.gateway).await,
             Command::Data(Data { parts, combine }) => {
                 let replies =
                     multi::run_together(&self.store()?, permit, parts, Vec::new()).await?;
@@ -369,7 +384,13 @@ impl<'a> Session<'a> {
                 self.publish();
                 return clients::command(self.client, &self.login.permit, &mut self.replies, &args);
             }
-            Command::Config(args) => return info::config(self.port, &args),
+            Command::Config(args) => {
+                let policy = async || {
+                    self.port.health.check(&self.stores.gateway).await?;
+                    info::policy(&*self.store()?, permit, self.database).await
+                };
+                return info::config(self.port, &args, policy).await;
+            }
             Command::Info(sections) => return Ok(info::info(self.port, self.client, &sections)),
             Command::Multi if self.multi.is_some() => {
                 return Err(Reply::error("ERR MULTI calls can not be nested"));
@@ -406,6 +427,7 @@ impl<'a> Session<'a> {
     }
 
     async fn reply(&mut self, reply: &Reply) -> io::Result<()> {
+        self.breaker.observe(reply, Instant::now);
         if self.replies.admits_next() {
             reply.encode(self.protocol, &mut self.link.output);
         }
@@ -415,7 +437,11 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Returns the caller's access to the cluster, for one command or batch.
     fn store(&self) -> Result<Rc<Store>, Reply> {
+        if !self.breaker.admits(Instant::now()) {
+            return Err(errors::SKIPPED);
+        }
         self.stores.of(&self.login.permit.caller).map_err(failure::of)
     }
 

@@ -241,6 +241,10 @@ impl Run<'_> {
             self.due.extend(&chunk.members);
         } else {
             self.fail(&chunk.members, &failure::of(error.clone()));
+            if matches!(error, Error::Deadline { .. } | Error::OutcomeUnknown { .. }) {
+                let unsent = std::mem::take(&mut self.due);
+                self.fail(&unsent, &errors::SKIPPED);
+            }
         }
     }
 

@@ -9,6 +9,7 @@
 //! 3. It commits their changes, on condition that no key that they used has changed. After a conflict, the jobs are
 //!    retried.
 
+use super::deadline::{self, RETRY_FOR};
 use super::login::Permit;
 use super::store::{REROUTE_PAUSE, Store, is_moved, size_of_ops, stored};
 use super::workers::Worker;
@@ -24,6 +25,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use wire::cache::ops::{Failure, Keyed, Op};
 use wire::limits::APPLY_OPS_MAX;
@@ -31,10 +33,8 @@ use wire::limits::APPLY_OPS_MAX;
 /// The maximum number of keys in one commit. Each key needs two operations: a version check and a write.
 pub const KEYS_MAX: usize = APPLY_OPS_MAX / 2;
 const JOBS_MAX: usize = 256;
-/// The retry limits. A job is no longer retried once it has made `ATTEMPTS_MAX` attempts, or is older than
-/// `RETRIES_FOR`.
+/// The maximum number of attempts that a job makes within [`RETRY_FOR`].
 const ATTEMPTS_MAX: u32 = 1_000;
-const RETRIES_FOR: Duration = Duration::from_secs(5);
 /// The time after which an attempt (one fetch, run and commit of several jobs) starts no further job. The remaining
 /// jobs wait for the next attempt. The limit is short because jobs see each key's TTL as it was at the fetch, so a late
 /// job could see a key that has since expired.
@@ -68,6 +68,22 @@ pub struct Job {
     pub reply_bytes_max: usize,
     pub watched: Vec<Watched>,
     pub permit: Permit,
+    /// True for a dry run, which checks the job's limits and writes nothing.
+    pub is_dry: bool,
+}
+
+/// A job in progress, shared by its caller, its queue and a Lua thread.
+struct Active {
+    job: Job,
+    since: Instant,
+    /// True from the start of a run until that attempt is known to have had no effect.
+    may_commit: AtomicBool,
+}
+
+/// The caller's handle on a job.
+pub struct Submitted {
+    active: Arc<Active>,
+    done: Receiver<Done>,
 }
 
 /// The queue of waiting jobs for each hash tag. A queue exists only while the task that drains it is running.
@@ -75,9 +91,8 @@ pub struct Job {
 pub struct Queues(RefCell<HashMap<Vec<u8>, VecDeque<Waiting>>>);
 
 struct Waiting {
-    job: Arc<Job>,
+    active: Arc<Active>,
     done: Sender<Done>,
-    since: Instant,
     attempts: u32,
     /// True if the job must run by itself, because an attempt together with other jobs exceeded a limit.
     is_alone: bool,
@@ -135,15 +150,46 @@ impl Job {
     }
 }
 
-/// Starts a job, and returns the channel on which its result will arrive.
-pub fn submit(store: &Rc<Store>, job: Job) -> Receiver<Done> {
-    let (done, result) = async_channel::bounded(1);
-    let tag = job.keys().next().map(|key| wire::name::tag(key).to_vec());
-    let waiting =
-        Waiting { job: Arc::new(job), done, since: Instant::now(), attempts: 0, is_alone: false };
+impl Active {
+    fn is_overdue(&self) -> bool {
+        self.since.elapsed() >= RETRY_FOR
+    }
+
+    /// Runs the job, unless it is overdue.
+    fn run(&self, overlay: &mut Overlay, worker: Option<&mut Worker<'_>>) -> Done {
+        // Set the flag before reading the clock. A caller that finds it unset after `RETRY_FOR` then knows that the job will
+        // never run.
+        self.may_commit.store(!self.job.is_dry, SeqCst);
+        if self.is_overdue() { Err(errors::OVERDUE) } else { self.job.run(overlay, worker) }
+    }
+}
+
+impl Submitted {
+    /// Waits for the job's result, or for its time limit.
+    pub async fn result(self) -> Done {
+        match deadline::within(self.active.since, self.done.recv()).await {
+            Some(done) => done.expect("every job is answered"),
+            None if self.active.may_commit.load(SeqCst) => Err(errors::UNFINISHED),
+            None => Err(errors::OVERDUE),
+        }
+    }
+}
+
+/// Starts a job. One that cannot write, because it is a dry run or has no key, runs by itself and joins no queue.
+pub fn submit(store: &Rc<Store>, job: Job) -> Submitted {
+    let (done, receiver) = async_channel::bounded(1);
+    let tag = job.keys().next().filter(|_| !job.is_dry).map(|key| wire::name::tag(key).to_vec());
+    let active = Arc::new(Active { job, since: Instant::now(), may_commit: false.into() });
+    let result = Submitted { active: Arc::clone(&active), done: receiver };
+    let waiting = Waiting { active, done, attempts: 0, is_alone: false };
     let store = Rc::clone(store);
     let Some(tag) = tag else {
-        spawn(async move { drop(advance(&store, vec![waiting]).await) });
+        spawn(async move {
+            let mut jobs = vec![waiting];
+            while !jobs.is_empty() {
+                jobs = advance(&store, jobs).await;
+            }
+        });
         return result;
     };
     let mut queues = store.queues.0.borrow_mut();
@@ -157,16 +203,12 @@ pub fn submit(store: &Rc<Store>, job: Job) -> Receiver<Done> {
     result
 }
 
-/// Waits for the result of [`submit`].
-pub async fn result(submitted: Receiver<Done>) -> Done {
-    submitted.recv().await.expect("every job is answered")
-}
-
 async fn drain(store: Rc<Store>, tag: Vec<u8>) {
     let mut commits = 0;
     while let Some(jobs) = store.queues.take(&tag) {
         let began = Instant::now();
         let rest = advance(&store, jobs).await;
+        rest.iter().for_each(|it| it.active.may_commit.store(false, SeqCst));
         commits = if rest.is_empty() { commits + 1 } else { 0 };
         store.queues.put_back(&tag, rest);
         if commits == COMMITS_IN_A_ROW {
@@ -182,9 +224,9 @@ impl Queues {
         let mut queues = self.0.borrow_mut();
         let queue = queues.get_mut(tag).expect("only its task removes a queue");
         let Some(first) = queue.front() else { return queues.remove(tag).and(None) };
-        let mut keys: BTreeSet<_> = first.job.keys().collect();
+        let mut keys: BTreeSet<_> = first.active.job.keys().collect();
         let others = queue.iter().take(JOBS_MAX).skip(1).take_while(|next| {
-            keys.extend(next.job.keys());
+            keys.extend(next.active.job.keys());
             !first.is_alone && !next.is_alone && keys.len() <= KEYS_MAX
         });
         let count = 1 + others.count();
@@ -200,17 +242,21 @@ impl Queues {
 
 /// Makes one attempt to run the jobs, replies to those that have finished, and returns those that must be retried.
 async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
+    jobs = fail(jobs, &errors::OVERDUE, |it| it.active.is_overdue());
+    if jobs.is_empty() {
+        return jobs;
+    }
     let delegate = match store.delegate().await {
         Ok(delegate) => delegate,
         Err(error) => return fail(jobs, &error, |_| true),
     };
     let layout = delegate.layout();
     jobs = fail(jobs, &errors::CROSSSLOT, |it| {
-        let mut shards = it.job.keys().map(|key| layout.shard(key));
+        let mut shards = it.active.job.keys().map(|key| layout.shard(key));
         shards.next().is_some_and(|first| shards.any(|shard| shard != first))
     });
     jobs.iter_mut().for_each(|it| it.attempts += 1);
-    let is_spent = |it: &Waiting| it.attempts >= ATTEMPTS_MAX || it.since.elapsed() >= RETRIES_FOR;
+    let is_spent = |it: &Waiting| it.attempts >= ATTEMPTS_MAX || it.active.is_overdue();
     match attempt(store, delegate, &jobs).await {
         Ok(results) => {
             for (job, done) in jobs.drain(..results.len()).zip(results) {
@@ -246,14 +292,15 @@ async fn attempt(
     delegate: &Delegate,
     waiting: &[Waiting],
 ) -> Result<Vec<Done>, Setback> {
-    let keys: BTreeSet<_> = waiting.iter().flat_map(|it| it.job.keys()).collect();
+    let keys: BTreeSet<_> = waiting.iter().flat_map(|it| it.active.job.keys()).collect();
     let (mark, mut overlay) = fetch(store, delegate, &keys).await?;
     let mut jobs = Vec::new();
-    for Waiting { job, .. } in waiting {
-        let may_run = !has_lost_absence(delegate, job, mark).await.map_err(Setback::Request)?;
-        jobs.push(may_run.then(|| Arc::clone(job)));
+    for Waiting { active, .. } in waiting {
+        let may_run =
+            !has_lost_absence(delegate, &active.job, mark).await.map_err(Setback::Request)?;
+        jobs.push(may_run.then(|| Arc::clone(active)));
     }
-    let first_script = waiting.iter().find(|it| !it.job.scripts.is_empty());
+    let first_script = waiting.iter().find(|it| !it.active.job.scripts.is_empty());
     let run = move |mut worker: Option<&mut Worker<'_>>| {
         let (began, mut results) = (Instant::now(), Vec::new());
         for job in jobs {
@@ -264,14 +311,15 @@ async fn attempt(
         }
         (results, overlay)
     };
-    let (results, overlay) = match first_script.map(|it| it.job.permit.owner()) {
+    let (results, overlay) = match first_script.map(|it| it.active.job.permit.owner()) {
         Some(owner) => {
             let ran = store.scripts.workers.run(owner, |it| run(Some(it)));
             ran.await.map_err(Setback::OverLimit)?
         }
         None => run(None),
     };
-    commit(store, delegate, &overlay.commit(mark)).await.map(|()| results)
+    let is_dry = matches!(waiting, [only] if only.active.job.is_dry);
+    commit(store, delegate, &overlay.commit(mark), is_dry).await.map(|()| results)
 }
 
 async fn fetch(
@@ -309,13 +357,14 @@ async fn commit(
     store: &Store,
     delegate: &Delegate,
     ops: &[(&Bytes, Op<&[u8]>)],
+    is_dry: bool,
 ) -> Result<(), Setback> {
-    if ops.is_empty() {
-        return Ok(());
-    }
     let keyed = ops.iter().enumerate().map(|(at, (key, op))| Keyed { joins: at > 0, key, op: *op });
     if !size_of_ops(keyed.clone()).fits() {
         return Err(Setback::OverLimit(errors::GROUP_TOO_LARGE));
+    }
+    if ops.is_empty() || is_dry {
+        return Ok(());
     }
     let ticket = store.apply(delegate, keyed);
     let outcomes = ticket.result().await.as_ref().map_err(|it| Setback::Request(it.clone()))?;

@@ -56,10 +56,11 @@ fn replies_are_converted_by_the_protocol_that_the_script_chose() {
 }
 
 #[test]
-fn numbers_become_arguments_with_17_digits() {
+fn numbers_become_arguments_in_their_shortest_form() {
     let mut host = Recorder::new(Reply::OK);
-    run_with(&mut sandbox(), "redis.call('x', 2^53 - 1, -3, 0, 0.1, 1e17, 2^-20, -1/0)", &mut host);
-    let expected = "x 9007199254740991 -3 0 0.10000000000000001 1e+17 9.5367431640625e-07 -inf";
+    let source = "redis.call('x', 2^53 - 1, -3, -tonumber('0'), 19.99, 1e17, 2^-20, -1/0)";
+    run_with(&mut sandbox(), source, &mut host);
+    let expected = "x 9007199254740991 -3 0 19.99 100000000000000000 9.5367431640625e-7 -inf";
     assert_eq!(host.commands, [expected.split(' ').map(Bytes::from).collect::<Vec<_>>()]);
 }
 

@@ -8,9 +8,24 @@ use wire::cache::redis::DATABASES;
 
 pub(super) fn ping(args: &[Bytes], _: Context) -> Parsed {
     match args {
-        [] => Ok(Command::Reply(Reply::status("PONG"))),
-        [message] => Ok(Command::Reply(Reply::Bulk(message.clone()))),
+        [] => Ok(Command::Probe(Reply::status("PONG"))),
+        [message] => Ok(Command::Probe(Reply::Bulk(message.clone()))),
         _ => Err(errors::arity("ping")),
+    }
+}
+
+/// Every node accepts writes, so it calls itself a master without replicas.
+pub(super) fn role(_: &[Bytes], _: Context) -> Parsed {
+    let (offset, replicas) = (Reply::Integer(0), Reply::Array(Vec::new()));
+    Ok(Command::Probe(Reply::Array(vec![Reply::bulk("master"), offset, replicas])))
+}
+
+pub(super) fn wait(args: &[Bytes], _: Context) -> Parsed {
+    integer(&args[0])?;
+    match integer(&args[1]) {
+        Ok(0..) => Ok(Command::Wait),
+        Ok(_) => Err(Reply::error("ERR timeout is negative")),
+        Err(_) => Err(Reply::error("ERR timeout is not an integer or out of range")),
     }
 }
 

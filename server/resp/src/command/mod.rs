@@ -18,8 +18,12 @@ use wire::limits::NAME_BYTES_MAX;
 pub enum Command {
     /// A command on keys, or a script.
     Data(Data),
-    /// A command whose reply is already determined by parsing, such as `PING`.
+    /// A command whose reply is already determined by parsing, such as `ECHO`.
     Reply(Reply),
+    /// A health check, with the reply of a healthy node.
+    Probe(Reply),
+    /// `WAIT`.
+    Wait,
     /// A command on a whole database.
     Keyspace(Keyspace),
     /// `SCRIPT`.

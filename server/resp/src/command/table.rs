@@ -159,6 +159,7 @@ pub(super) static COMMANDS: &[Spec] = &[
     spec("rename", 3, WRITES_TWO, |a, cx| keys::rename(a, cx, false)),
     spec("renamenx", 3, WRITES_TWO, |a, cx| keys::rename(a, cx, true)),
     spec("reset", 1, &[NoScript, NoAuth, NoMulti], |_, _| Ok(Command::Reset)),
+    spec("role", 1, &[NoScript], control::role),
     spec("scan", -2, &[ReadOnly, NoScript], keys::scan),
     spec("script", -2, &[NoScript], control::script),
     spec("select", 2, &[], control::select),
@@ -174,6 +175,7 @@ pub(super) static COMMANDS: &[Spec] = &[
     spec("type", 2, READS, |a, cx| strings::read(cx, a, Read::Ttl(Shape::Type), Combine::Last)),
     spec("unlink", -2, WRITES_ALL, keys::delete),
     spec("unwatch", 1, &[NoScript], |_, _| Ok(Command::Unwatch)),
+    spec("wait", 3, &[NoScript], control::wait),
     spec("watch", -2, &[NoScript, NoMulti, Keyed(1, -1, 1)], |a, cx| cx.keys(a).map(Command::Watch)),
 ];
 

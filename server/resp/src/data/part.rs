@@ -115,6 +115,11 @@ impl Part {
         self.keys().first().map_or(&[], |key| wire::name::tag(key))
     }
 
+    /// True unless this part's keys have different hash tags.
+    pub fn has_one_tag(&self) -> bool {
+        self.keys().iter().all(|key| wire::name::tag(key) == self.tag())
+    }
+
     /// True if this part can change a key.
     pub fn writes(&self) -> bool {
         match self {

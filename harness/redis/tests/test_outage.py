@@ -1,0 +1,55 @@
+"""What clients see while their node has no majority, or no free Lua thread."""
+
+import contextlib
+import signal
+
+from harness.compat.tools.nodes import wait_for
+from harness.redis.cluster import running
+from harness.redis.tests.support import Raw, encode, in_parallel
+
+SKIPPED = "-TRYAGAIN an earlier request timed out"
+INCREMENT = "return redis.call('incr', KEYS[1])"
+ALLOWED_VALUES = {"-TRYAGAIN": [None], "-TIMEOUT": [None, b"1"], "1": [b"1"]}
+
+
+def check_outcomes(raw, replies):
+    """Each key was incremented by one command. Its value must agree with that command's reply."""
+    for key, reply in replies.items():
+        assert raw("GET", key) in ALLOWED_VALUES[str(reply).split()[0]], (key, reply)
+
+
+def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
+    with running(1) as cluster, contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(Raw(cluster.nodes[0])) for _ in range(24)]
+        assert connections[0]("SET", "key", 1) == "+OK"
+        for node in cluster.nodes[1:]:
+            node.process.send_signal(signal.SIGSTOP)
+
+        def send(n):
+            first = ("INCR", n) if n % 2 else ("EVAL", INCREMENT, 1, n)
+            # This is longer than the node's first read.
+            rest = [("GET", "key"), ("INCR", "key"), ("EVAL", INCREMENT, 1, "key"), ("DBSIZE",)] * 30
+            failed, *skipped, echo = connections[n].pipeline(first, *rest, ("ECHO", "local"))
+            assert all(it.startswith(SKIPPED) for it in skipped), skipped
+            assert echo == b"local"
+            assert not connections[n]("GET", "key").startswith(SKIPPED)
+            return n, failed
+
+        replies = dict(in_parallel(send, range(len(connections))))
+        for node in cluster.nodes[1:]:
+            node.process.send_signal(signal.SIGCONT)
+        wait_for("the cluster to take writes", lambda: connections[0]("SET", "other", 1) == "+OK")
+        assert connections[0]("GET", "key") == b"1"
+        check_outcomes(connections[0], replies)
+
+
+def test_a_script_that_waited_too_long_is_refused_and_never_runs(cluster, raw):
+    with contextlib.ExitStack() as stack:
+        busy = [stack.enter_context(Raw(cluster.nodes[0])) for _ in range(16)]
+        slow = "redis.call('incr', KEYS[1]); while ARGV[1] == '1' do end; return 1"
+        for n, connection in enumerate(busy):
+            connection.socket.sendall(encode("EVAL", slow, 1, f"{{t}}{n}", n % 2))
+        replies = [it.read() for it in busy]
+    assert any(str(it).startswith("-TRYAGAIN") for it in replies)
+    assert raw("EVAL", INCREMENT, 1, "{t}last") == 1
+    check_outcomes(raw, {f"{{t}}{n}": replies[n] for n in range(0, 16, 2)})
