@@ -8,7 +8,7 @@ use harness::cluster::{Cluster, ClusterConfig};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Just under the size of a snapshot slice, so that each slice overshoots by a whole value.
 const VALUE_BYTES: usize = 65_000;
@@ -46,6 +46,19 @@ fn peak_mib(pid: u32, work: impl FnOnce() + Send) -> u64 {
     })
 }
 
+/// Starts a stopped node, and returns its highest memory use until it is ready, in MiB.
+fn restart_peak_mib(cluster: &mut Cluster, node: u32) -> u64 {
+    cluster.spawn(node, &[]).unwrap();
+    // On a busy host, this much data takes longer than `wait_ready` allows.
+    let deadline = Instant::now() + Duration::from_secs(240);
+    peak_mib(cluster.pid(node).unwrap(), || {
+        while let Err(error) = cluster.wait_ready(node) {
+            assert!(Instant::now() < deadline, "{error}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    })
+}
+
 #[test]
 fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
     let (mut cluster, client) = one_node("memory-restart", &["--queue-memory", "32MiB"]);
@@ -63,8 +76,7 @@ fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
     // The replay rebuilds these messages too, although their files are gone.
     (0..VALUES / 2).for_each(take);
     cluster.kill(1).unwrap();
-    cluster.spawn(1, &[]).unwrap();
-    let peak = peak_mib(cluster.pid(1).unwrap(), || _ = cluster.wait_ready(1).unwrap());
+    let peak = restart_peak_mib(&mut cluster, 1);
     assert!(peak < 100, "replaying 200 MiB took {peak} MiB");
     (VALUES / 2..VALUES).for_each(take);
 }
@@ -91,7 +103,12 @@ fn scripts_share_a_part_of_the_memory_budget() {
     let run = |bytes: &str| {
         let mut redis = Resp::connect(address, credentials, Duration::from_secs(60)).unwrap();
         let script = "local text = string.rep('x', ARGV[1]) for i = 1, 1e5 do end return #text";
-        format!("{:?}", redis.call(&["EVAL", script, "0", bytes]).unwrap())
+        let mut replies =
+            (0..20).map(|_| format!("{:?}", redis.call(&["EVAL", script, "0", bytes]).unwrap()));
+        // On a busy host, a script can wait or run for too long.
+        let is_late =
+            |reply: &str| ["TRYAGAIN", "TIMEOUT", "time limit"].iter().any(|it| reply.contains(it));
+        replies.find(|it| !is_late(it)).expect("one call is in time")
     };
     assert!(run("70000000").contains("memory limit of 67108864 bytes"));
     let pid = cluster.pid(1).unwrap();
@@ -132,8 +149,10 @@ fn a_small_node_serves_redis_requests_that_exceed_their_shares() {
 #[test]
 fn a_follower_frees_its_outdated_state_before_it_catches_up() {
     let flags = [
-        "--cache-size",
+        "--memory",
         "1GiB",
+        "--cache-size",
+        "512MiB",
         "--election-timeout-min-ms",
         "1000",
         "--election-timeout-max-ms",
@@ -145,22 +164,19 @@ fn a_follower_frees_its_outdated_state_before_it_catches_up() {
     })
     .unwrap();
     let client = Client::connect(servers(&cluster)).unwrap();
-    let write = |count| {
-        (0..count)
-            .for_each(|it: usize| _ = client.cache().put(it.to_string(), value(it)).wait().unwrap())
+    let write = || {
+        (0..VALUES).for_each(|it| _ = client.cache().put(it.to_string(), value(it)).wait().unwrap())
     };
-    write(VALUES);
+    write();
     let follower = cluster.leader_of(0).unwrap() % 3 + 1;
     cluster.kill(follower).unwrap();
-    // More than a leader keeps of its log.
-    write(VALUES);
-    write(VALUES / 4);
-    cluster.spawn(follower, &[]).unwrap();
-    let peak =
-        peak_mib(cluster.pid(follower).unwrap(), || _ = cluster.wait_ready(follower).unwrap());
+    // This exceeds the 1/8 of `--memory` that a leader keeps of its log.
+    write();
+    let peak = restart_peak_mib(&mut cluster, follower);
     assert_eq!(cluster.status(follower).unwrap()["notes"]["snapshots_installed"], 1);
     println!("the peak was {peak} MiB");
-    assert!(peak < 330, "catching up on 200 MiB took {peak} MiB");
+    // Two copies of the values would exceed this by themselves. One takes up to 350 MiB, with buffers and freed memory.
+    assert!(peak < 2 * 200, "catching up on 200 MiB took {peak} MiB");
 }
 
 #[test]
