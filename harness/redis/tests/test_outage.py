@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+import time
 
 from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import running
@@ -26,6 +27,8 @@ def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
             node.process.send_signal(signal.SIGSTOP)
 
         def send(n):
+            # The first commands use up the requests that may be in flight. The last find a batch that has waited long.
+            time.sleep(0.03 * n if n < 20 else 2.5)
             first = ("INCR", n) if n % 2 else ("EVAL", INCREMENT, 1, n)
             # This is longer than the node's first read.
             rest = [("GET", "key"), ("INCR", "key"), ("EVAL", INCREMENT, 1, "key"), ("DBSIZE",)] * 30

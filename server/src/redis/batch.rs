@@ -14,13 +14,15 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use wire::cache::ops::Outcome;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
 /// The maximum number of batches in flight to one shard, counted separately for reads and writes. At this limit the
 /// next batch waits, and keeps collecting items.
 const IN_FLIGHT_MAX: usize = 8;
+/// The time for which a waiting batch collects items. They share its deadline, so a later one would time out too early.
+const COLLECTS_FOR: Duration = Duration::from_millis(200);
 
 /// The size of a list of operations or keys.
 #[derive(Clone, Copy, Default)]
@@ -69,6 +71,8 @@ struct Batch<T> {
     /// The encoded items, or `None` once the batch has been sent.
     encoded: RefCell<Option<Vec<u8>>>,
     size: Cell<Size>,
+    /// The time at which the batch began to wait for its turn.
+    since: Cell<Option<Instant>>,
     result: OnceCell<Result<T, Error>>,
     waiting: RefCell<Vec<Waker>>,
 }
@@ -106,9 +110,7 @@ impl<T: BatchResult> Batches<T> {
             lanes.push(Lane { latest: std::rc::Weak::new(), in_flight });
         }
         let lane = &mut lanes[shard as usize];
-        let has_room =
-            |it: &Rc<Batch<T>>| it.encoded.borrow().is_some() && (it.size.get() + size).fits();
-        let open = lane.latest.upgrade().filter(|it| !is_first && has_room(it));
+        let open = lane.latest.upgrade().filter(|it| !is_first && it.accepts(size));
         let batch = open.unwrap_or_else(|| lane.start(sender()));
         encode(batch.encoded.borrow_mut().as_mut().expect("the batch is open"));
         let offset = batch.size.replace(batch.size.get() + size).items;
@@ -121,13 +123,14 @@ impl<T: BatchResult> Lane<T> {
         &mut self,
         send: impl AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static,
     ) -> Rc<Batch<T>> {
-        let (size, result, waiting) = Default::default();
+        let (size, since, result, waiting) = Default::default();
         let encoded = RefCell::new(Some(Vec::with_capacity(1024)));
-        let batch = Rc::new(Batch { encoded, size, result, waiting });
+        let batch = Rc::new(Batch { encoded, size, since, result, waiting });
         self.latest = Rc::downgrade(&batch);
         let (own, in_flight) = (Rc::clone(&batch), Rc::clone(&self.in_flight));
         spawn(async move {
             let since = Instant::now();
+            own.since.set(Some(since));
             let sent = deadline::within(since, async {
                 let _turn = in_flight.acquire().await;
                 send(own.encoded.take().expect("only this task sends it")).await
@@ -141,6 +144,12 @@ impl<T: BatchResult> Lane<T> {
 }
 
 impl<T: BatchResult> Batch<T> {
+    fn accepts(&self, more: Size) -> bool {
+        self.encoded.borrow().is_some()
+            && (self.size.get() + more).fits()
+            && self.since.get().is_none_or(|since| since.elapsed() < COLLECTS_FOR)
+    }
+
     /// Closes a batch that has waited too long, and returns its error.
     fn give_up(&self, since: Instant) -> Error {
         let was_sent = self.encoded.take().is_none();
