@@ -5,7 +5,7 @@
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use resp::{
-    Command, Context, Frame, Keyspace, Overlay, Parser, Part, Protocol, Reply, Spec, Stored,
+    Command, Context, Frame, Key, Keyspace, Overlay, Parser, Part, Protocol, Reply, Spec, Stored,
 };
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ fuzz_target!(|bytes: &[u8]| {
             Ok(_) => {}
         }
     }
-    let keys = BTreeSet::from_iter(parts.iter().flat_map(Part::keys));
+    let keys = BTreeSet::from_iter(parts.iter().flat_map(Part::keys).map(Key::name));
     assert!(keys.iter().all(|key| key.starts_with(CONTEXT.prefix())), "a key left its database");
     let mut overlay =
         Overlay::from_iter(keys.into_iter().map(|key| (key.clone(), Stored::default())));

@@ -16,6 +16,9 @@ SHARDS = 3
 MIB = 1 << 20
 DAY = 86_400
 TIMEOUT = 30
+# A script that starts with this is not simple, and so runs on a Lua thread.
+NEEDS_LUA = "do end "
+ONE_FROM_LUA = NEEDS_LUA + "return 1"
 
 
 def connect(node, **options):

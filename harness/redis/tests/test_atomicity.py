@@ -1,21 +1,81 @@
 """Scripts, transactions and counters are atomic, whichever nodes their clients use."""
 
 import hashlib
+import random
 import time
 
 import pytest
 import redis
 
-from harness.redis.tests.support import MIB, Raw, in_parallel, key_in, repeating
+from harness.redis.tests.support import MIB, NEEDS_LUA, Raw, in_parallel, key_in, repeating
 
 READ_THEN_WRITE = "local n = (redis.call('get', KEYS[1]) or 0) + 1; redis.call('set', KEYS[1], n); return n"
 
 
-def test_a_script_may_not_use_undeclared_keys(raw):
-    raw("SET", "{t}secret", "value")
-    for call in ("'get', '{t}secret'", "'del', '{t}secret'"):
-        assert raw("EVAL", f"return redis.call({call})", 1, "{t}declared").startswith("-ERR ")
-    assert raw("GET", "{t}secret") == b"value"
+def test_a_script_may_not_use_undeclared_keys_of_another_tag(raw):
+    raw("SET", "{u}other", "value")
+    for call in ("'get', '{u}other'", "'del', '{u}other'"):
+        assert "undeclared key '{u}other'" in raw("EVAL", f"return redis.call({call})", 1, "{t}declared")
+    assert raw("GET", "{u}other") == b"value"
+
+
+@pytest.mark.parametrize(
+    "if_absent",
+    [
+        "return 0",
+        "error('absent')",
+        "string.rep('x', 2^30)",
+        "for n = 1, 500 do redis.call('set', '{t}' .. n, n) end",
+        "for n = 1, 3 do redis.call('setrange', '{t}' .. n, 700000, 'x') end",
+        "redis.call('exists', '{t}large', '{t}larger')",
+    ],
+)
+def test_a_script_never_answers_from_a_wrong_guess_about_an_undeclared_key(raw, if_absent):
+    values = {"{t}link": "{t}target", "{t}target": "value", "{t}large": "x" * 700_000, "{t}larger": "x" * 800_000}
+    raw.pipeline(*[("SET", *pair) for pair in values.items()])
+    script = f"""local key = redis.call('get', '{{t}}link')
+        local value = key and redis.call('get', key)
+        if not value then {if_absent} end
+        return value"""
+    assert raw("EVAL", script, 1, "{t}") == b"value"
+    assert raw("DBSIZE") == len(values)
+
+
+def test_a_script_with_too_many_undeclared_keys_writes_nothing(raw):
+    script = "for n = 1, ARGV[1] do redis.pcall('incr', KEYS[1] .. n) end"
+    for count in (128, 500):
+        assert raw("EVAL", script, 1, "{t}", count).startswith("-ERR the keys that must be handled atomically")
+    assert raw.pipeline(("DBSIZE",), ("EVAL", script, 1, "{t}", 127), ("DBSIZE",)) == [0, None, 127]
+
+
+def test_a_reading_script_sees_declared_and_undeclared_keys_at_one_moment(cluster, raw):
+    raw("SET", "{t}a", 1)
+    with Raw(cluster.nodes[1]) as other:
+        there_and_back = [("RENAME", "{t}a", "{t}b"), ("RENAME", "{t}b", "{t}a")]
+        with repeating([lambda: other.pipeline(*there_and_back)]):
+            counts = {raw("EVAL", "return redis.call('exists', KEYS[1], '{t}b')", 1, "{t}a") for _ in range(300)}
+    assert counts == {1}
+
+
+def test_scripts_that_pick_undeclared_keys_at_random_finish(raw):
+    keys = [f"{{t}}{n}" for n in range(1, 2001)]
+    raw.pipeline(*[("SET", key, 0) for key in keys])
+    script = "for n = 1, 3 do redis.call('incr', KEYS[1] .. math.random(2000)) end"
+    assert raw.pipeline(*[("EVAL", script, 1, "{t}")] * 60) == [None] * 60
+    counts = [int(it) for it in raw.pipeline(*[("GET", key) for key in keys])]
+    assert sum(counts) == 180 and max(counts) < 10
+
+
+def test_scripts_create_keys_whose_names_they_compute(clients):
+    script = "local id = redis.call('incr', KEYS[1]); return redis.call('incr', KEYS[1] .. ':' .. id)"
+    assert in_parallel(lambda it: [it.eval(script, 1, "{t}") for _ in range(10)], clients) == [[1] * 10] * 3
+    assert clients[0].mget(f"{{t}}:{n}" for n in range(1, 32)) == [*[b"1"] * 30, None]
+
+
+def test_a_simple_script_that_needs_lua_after_a_write_is_applied_once(raw):
+    script = "local count = redis.call('incr', KEYS[1]); return count * ARGV[1]"
+    one, three, error, four = raw.pipeline(*[("EVAL", script, 1, "key", factor) for factor in (1, 1.5, "x", 1)])
+    assert (one, three, four) == (1, 3, 4) and "user_script:1: attempt to perform arithmetic" in error
 
 
 @pytest.mark.parametrize("failure", ["error('stop')", "redis.call('incr', KEYS[1])"])
@@ -93,7 +153,7 @@ def by_incr(client):
 
 
 def by_script(client):
-    return client.eval(READ_THEN_WRITE, 1, "counter")
+    return client.eval(random.choice(["", NEEDS_LUA]) + READ_THEN_WRITE, 1, "counter")
 
 
 def by_watch(client):
@@ -129,7 +189,7 @@ def test_readers_never_see_half_of_a_write_within_a_hash_tag(clients):
         clients[0].pipeline().incr(keys[0]).incr(keys[1]).execute()
 
     def script():
-        clients[1].eval("redis.call('incr', KEYS[1]); redis.call('incr', KEYS[2])", 2, *keys)
+        clients[1].eval(NEEDS_LUA + "redis.call('incr', KEYS[1]); redis.call('incr', KEYS[2])", 2, *keys)
 
     with repeating([transaction, script]):
         while len(seen) < 50:
@@ -168,7 +228,7 @@ def test_a_transaction_may_read_and_write_many_hash_tags_but_not_too_many_keys_o
 
 def test_a_failed_watch_fails_the_next_transaction(raw):
     transaction = [("MULTI",), ("SET", "key", 1), ("EXEC",)]
-    for keys in [(key_in(0), key_in(1)), ("k" * 600,)]:
+    for keys in [(key_in(0), key_in(1)), ("k" * 5000,)]:
         refusal, *_, result = raw.pipeline(("WATCH", *keys), *transaction)
         assert refusal.startswith("-")
         assert result is None

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.redis.tests.support import MIB, Raw, encode
+from harness.redis.tests.support import MIB, ONE_FROM_LUA, Raw, encode
 
 
 def resident_bytes(node):
@@ -62,7 +62,7 @@ def test_oversized_values_and_keys_are_refused(cluster, raw):
         ("APPEND", "key", "x"),
         ("SETRANGE", "key", MIB, "x"),
         ("EVAL", "return redis.call('set', KEYS[1], string.rep('x', 2^20 + 1))", 1, "key"),
-        ("SET", "k" * 513, 1),
+        ("SET", "k" * 4097, 1),
     ]:
         assert raw(*command).startswith("-ERR "), command[0]
     with Raw(cluster.nodes[0]) as bad, contextlib.suppress(ConnectionError):
@@ -80,7 +80,7 @@ def test_an_endless_script_is_stopped_while_others_are_served(cluster, raw):
             assert raw("INCR", "key") == served
         assert served > 1
         assert bad.read().startswith("-")
-    assert raw("EVAL", "return 1", 1, "key") == 1
+    assert raw("EVAL", ONE_FROM_LUA, 1, "key") == 1
 
 
 def test_a_pipeline_of_endless_scripts_does_not_delay_those_of_others(cluster, raw):
@@ -88,7 +88,7 @@ def test_a_pipeline_of_endless_scripts_does_not_delay_those_of_others(cluster, r
         bad.socket.sendall(b"".join(encode("EVAL", "while true do end", 1, f"busy{n}") for n in range(8)))
         served = 0
         while not select.select([bad.socket], [], [], 0.02)[0]:
-            served += raw("EVAL", "return 1", 1, "key")
+            served += raw("EVAL", ONE_FROM_LUA, 1, "key")
         # Behind the pipeline's scripts, at most one call a second would be served.
         assert served > 8
         assert all(bad.read().startswith("-") for _ in range(8))
@@ -101,7 +101,7 @@ def test_a_pipeline_of_endless_scripts_does_not_delay_those_of_others(cluster, r
 )
 def test_a_script_that_exhausts_its_memory_is_stopped(raw, script):
     assert raw("EVAL", script, 0).startswith("-")
-    assert raw("EVAL", "return 1", 0) == 1
+    assert raw("EVAL", ONE_FROM_LUA, 0) == 1
 
 
 def test_a_slow_reader_costs_the_node_bounded_memory(cluster, raw):

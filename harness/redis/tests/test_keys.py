@@ -35,6 +35,30 @@ def test_the_tool_and_http_share_keys_with_redis_clients(cluster):
         assert sorted(client.keys()) == [b"by-http", b"by-tool", b"colour"]
 
 
+def test_long_keys_are_stored_and_listed_whole(clients):
+    writer, reader, _ = clients
+    keys = [b"k" * length for length in (505, 506, 4096)] + [b"k" * 1000 + b"%d" % n for n in range(40)]
+    keys.append(b"short#sha256:" + b"0" * 64)
+    assert writer.mset(dict.fromkeys(keys, 1))
+    assert writer.incr(keys[2]) == 2
+    assert reader.mget(keys[:3]) == [b"1", b"1", b"2"]
+    assert sorted(reader.keys()) == sorted(set(reader.scan_iter())) == sorted(keys)
+    assert reader.keys("k" * 1000 + "7*") == [b"k" * 1000 + b"7"]
+    assert writer.delete(*keys) == len(keys)
+    with writer.lock(keys[2], timeout=60):
+        assert not reader.lock(keys[2]).acquire(blocking=False)
+    assert reader.dbsize() == 0
+
+
+def test_a_long_key_counts_towards_the_size_of_its_value(raw):
+    key, largest = "k" * 997 + "{t}", b"x" * (MIB - 1002)
+    assert raw.pipeline(("SET", "{t}short", largest), ("RENAME", "{t}short", key)) == ["+OK"] * 2
+    for command in [("SET", key, largest + b"x"), ("APPEND", key, "x")]:
+        assert "a long key and its value" in raw(*command)
+    assert raw.pipeline(("MULTI",), ("EXPIRE", key, 600), ("STRLEN", key), ("EXEC",))[-1] == [1, len(largest)]
+    assert raw("GET", key) == largest
+
+
 def test_flushing_touches_nothing_else(cluster):
     others = ["redis1", "redis1x/key", "redis16/key", "pages/key"]
     for key in others:

@@ -11,7 +11,7 @@ import redis
 
 from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import running, token_of
-from harness.redis.tests.support import MIB, SHARDS, TIMEOUT, Raw, connect, encode
+from harness.redis.tests.support import MIB, ONE_FROM_LUA, SHARDS, TIMEOUT, Raw, connect, encode
 
 
 @pytest.fixture(scope="module")
@@ -135,6 +135,24 @@ def test_scripts_need_their_own_permission_and_gain_no_other(cluster, raw, admin
     assert admin("MGET", "mine/a", "theirs") == [b"1", None]
 
 
+def test_undeclared_keys_need_permissions_too(cluster, raw, admin):
+    admin("MSET", "{t}shared", 1, "{t}inbox", 2, "{t}theirs", 3)
+    log_in(cluster, raw, ["cache:read=redis0/{t}shared", "cache:write=redis0/{t}inbox", "script:run"])
+    call = ("EVAL", "return redis.call(ARGV[1], ARGV[2])", 1, "{t}shared-declared")
+    assert raw(*call, "GET", "{t}shared") == b"1"
+    for command in [("DEL", "{t}shared"), ("DEL", "{t}inbox"), ("GET", "{t}theirs")]:
+        assert raw(*call, *command).startswith("-NOPERM "), command
+    assert admin("DBSIZE") == 3
+
+
+def test_permissions_apply_to_long_keys(cluster, raw, admin):
+    mine, theirs = (owner + "/" + "x" * 1000 + "{t}" for owner in ("mine", "theirs"))
+    admin("SET", theirs, 1)
+    log_in(cluster, raw, ["cache:read,cache:write=redis0/mine/"])
+    assert raw.pipeline(("INCR", mine), ("KEYS", "*")) == [1, [mine.encode()]]
+    assert raw("GET", theirs).startswith("-NOPERM ")
+
+
 def test_removing_a_principal_reaches_its_open_connection(cluster, raw):
     def is_refused():
         try:
@@ -174,12 +192,12 @@ def crowd(cluster, count):
 
 
 def test_endless_scripts_of_one_principal_do_not_delay_those_of_another(cluster, admin):
-    assert admin("EVAL", "return 1", 1, "key") == 1
+    assert admin("EVAL", ONE_FROM_LUA, 1, "key") == 1
     with crowd(cluster, 24) as busy:
         for n, connection in enumerate(busy):
             connection.socket.sendall(encode("EVAL", "while true do end", 1, f"busy{n}"))
         assert select.select([it.socket for it in busy], [], [], TIMEOUT)[0]
-        assert admin("EVAL", "return 2", 1, "key") == 2
+        assert admin("EVAL", ONE_FROM_LUA, 1, "key") == 1
         # In the order of arrival, 17 of them would have had to end first.
         assert len(select.select([it.socket for it in busy], [], [], 0)[0]) <= 12
         assert all(it.read().startswith("-") for it in busy)

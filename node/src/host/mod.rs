@@ -2,6 +2,7 @@
 
 pub mod allocator;
 pub mod clock;
+pub mod collation;
 pub mod environment;
 pub mod interfaces;
 pub mod process;

@@ -10,6 +10,7 @@ mod library;
 mod meter;
 mod sandbox;
 mod script;
+mod simple;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use resp::Reply;
 
 pub use sandbox::Sandbox;
 pub use script::Script;
+pub use simple::Program;
 
 /// The resource limits for running or compiling one script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,8 +29,8 @@ pub struct Limits {
     /// The limit on the growth of the Lua heap, including garbage that is not yet collected. The same limit applies separately
     /// to memory outside that heap: the arguments of all commands, the reply, and the buffers of library functions.
     pub memory_bytes: usize,
-    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is read only every few
-    /// Lua instructions, so a script that compares strings of many megabytes can exceed the limit by seconds.
+    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is read every few Lua
+    /// instructions. See also [`Sandbox::on_deadline`].
     pub time: Duration,
 }
 

@@ -42,9 +42,11 @@ impl Meter {
         }
     }
 
-    pub fn start(&self) {
+    /// Starts a run, and returns its deadline.
+    pub fn start(&self) -> Instant {
         self.started.set(Instant::now());
         self.bytes.set(0);
+        self.started.get() + self.limits.time
     }
 
     /// Marks the script as aborted for exceeding `limit`, and returns the error that unwinds it.

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, IntoLua, Lua, LuaOptions, MultiValue, RegistryKey};
@@ -35,8 +36,9 @@ pub struct Sandbox {
     limits: Limits,
     /// The Lua state. It is discarded when a script exceeds a limit, and recreated for the next script.
     interpreter: Option<Interpreter>,
-    runs: u32,
+    seed: u32,
     exceeded: Option<Exceeded>,
+    on_deadline: fn(Instant),
 }
 
 impl Sandbox {
@@ -45,9 +47,21 @@ impl Sandbox {
         Ok(Sandbox {
             limits,
             interpreter: Some(Interpreter::new(limits)?),
-            runs: 0,
+            seed: 0,
             exceeded: None,
+            on_deadline: drop,
         })
+    }
+
+    /// Passes the deadline of each run to `notify`, so that the caller can interrupt a single slow instruction. That
+    /// instruction's result does not matter: a run that ends after its deadline is always aborted.
+    pub fn on_deadline(self, notify: fn(Instant)) -> Sandbox {
+        Sandbox { on_deadline: notify, ..self }
+    }
+
+    /// Determines the results of `math.random` in the following runs.
+    pub fn set_seed(&mut self, seed: u32) {
+        self.seed = seed;
     }
 
     /// Changes the limits, and frees the interpreter's memory.
@@ -81,10 +95,9 @@ impl Sandbox {
         _protocol: Protocol,
         host: &mut dyn Host,
     ) -> Outcome {
-        // Seed `math.random` with the run counter. As in Redis 7, each run then gets different numbers, unless the
-        // script sets a seed itself.
-        let seed = self.runs;
-        self.runs = seed.wrapping_add(1);
+        // As in Redis 7, each run gets different random numbers, unless the script sets a seed itself.
+        let seed = self.seed;
+        self.seed = seed.wrapping_add(1);
         self.metered(|interpreter| match interpreter.function(script)? {
             Ok(function) => {
                 interpreter.context.reset(seed);
@@ -101,11 +114,12 @@ impl Sandbox {
                 Ok(interpreter) => interpreter,
                 Err(error) => return Outcome::Aborted(error),
             };
-        interpreter.context.meter.start();
+        (self.on_deadline)(interpreter.context.meter.start());
         let heap_limit = interpreter.lua.used_memory().saturating_add(self.limits.memory_bytes);
         let result =
             interpreter.lua.set_memory_limit(heap_limit).and_then(|_| work(&mut interpreter));
         let meter = &interpreter.context.meter;
+        let result = result.and_then(|reply| meter.check().map(|()| reply));
         let result = result.map_err(|error| failure::describe(meter, &error));
         self.exceeded = meter.exceeded();
         match result {

@@ -1,7 +1,11 @@
 //! A script's source, its digest and its shebang line.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use resp::Reply;
+
+use crate::Program;
 
 /// Shebang flags that are accepted and ignored, because they concern Redis server states that Tercet does not have.
 const IGNORED_FLAGS: [&str; 4] =
@@ -9,10 +13,14 @@ const IGNORED_FLAGS: [&str; 4] =
 
 /// The source of a script, with its SHA-1 digest.
 #[derive(Clone, Debug)]
-pub struct Script {
+pub struct Script(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
     source: Bytes,
     sha: String,
     shebang: Result<Shebang, String>,
+    simple: OnceLock<Option<Program>>,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -27,28 +35,38 @@ impl Script {
     /// Wraps source text. An invalid script is reported when it is compiled or run.
     pub fn new(source: Bytes) -> Script {
         let sha = sha1_smol::Sha1::from(&source).digest().to_string();
-        Script { shebang: Shebang::parse(&source), source, sha }
+        Script(Arc::new(Shared {
+            shebang: Shebang::parse(&source),
+            source,
+            sha,
+            simple: OnceLock::new(),
+        }))
     }
 
     /// The SHA-1 digest of the source, as 40 lowercase hexadecimal digits.
     pub fn sha(&self) -> &str {
-        &self.sha
+        &self.0.sha
     }
 
     /// The source, including any shebang line.
     pub fn source(&self) -> &Bytes {
-        &self.source
+        &self.0.source
     }
 
     /// True if the shebang line has the flag `no-writes`. The `Host` that runs the script's commands enforces the flag.
     pub fn is_read_only(&self) -> bool {
-        self.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
+        self.0.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
+    }
+
+    /// The script as a program that needs no sandbox, if it is simple enough.
+    pub fn simple(&self) -> Option<&Program> {
+        self.0.simple.get_or_init(|| Program::parse(self.body().ok()?)).as_ref()
     }
 
     /// The Lua code after the shebang line.
     pub(crate) fn body(&self) -> Result<&[u8], Reply> {
-        match &self.shebang {
-            Ok(shebang) => Ok(&self.source[shebang.length..]),
+        match &self.0.shebang {
+            Ok(shebang) => Ok(&self.0.source[shebang.length..]),
             Err(message) => Err(Reply::error(format!("ERR {message}"))),
         }
     }

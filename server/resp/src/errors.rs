@@ -16,6 +16,9 @@ pub const NOT_INTEGER: Reply = error("ERR value is not an integer or out of rang
 pub const NOT_FLOAT: Reply = error("ERR value is not a valid float");
 /// The error for a write that would make a value too large.
 pub const VALUE_TOO_LARGE: Reply = error("ERR string exceeds maximum allowed size (1 MiB)");
+/// The error for a value that leaves no room for the header of its [abbreviated key](crate::key).
+pub const ENTRY_TOO_LARGE: Reply =
+    error("ERR string exceeds maximum allowed size (1 MiB for a long key and its value together)");
 /// A command exceeded the size limits, and was discarded without being parsed.
 pub const COMMAND_TOO_LARGE: Reply =
     error("ERR string exceeds maximum allowed size (1 MiB for an argument, 32 MiB for a command)");

@@ -21,6 +21,7 @@ mod script_host;
 mod tests;
 
 pub use command::{Command, Context, Flag, Hello, Keyspace, ScriptCommand, Spec};
+pub use data::key::{self, Key};
 pub use data::{Class, Combine, Data, Eval, Overlay, Part, Stored, group_by_tag};
 pub use glob::Pattern;
 pub use number::format_double;

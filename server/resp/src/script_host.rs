@@ -3,6 +3,7 @@
 use crate::{Command, Context, Eval, Flag, Overlay, Part, Reply, Spec, errors};
 use bytes::Bytes;
 use wire::limits::VALUE_BYTES_MAX;
+use wire::name::tag;
 
 /// Runs the commands of one script on an `Overlay`, a local copy of the entries that were fetched for the script.
 pub struct ScriptHost<'a> {
@@ -51,20 +52,28 @@ impl ScriptHost<'_> {
                 Ok(Reply::OK)
             }
             Command::Data(data) => {
-                data.parts.iter().try_for_each(|part| self.check(part))?;
+                data.parts.iter().try_for_each(|part| self.admit(part))?;
                 Ok(data.combine.of(data.parts.iter().map(|part| part.run(self.overlay))))
             }
             _ => Err(forbidden()),
         }
     }
 
-    fn check(&self, part: &Part) -> Result<(), Reply> {
-        let Some(key) = part.keys().iter().find(|key| !self.eval.stored_keys.contains(key)) else {
-            return (self.permit)(part);
-        };
-        let key = errors::quote(&key[self.context.prefix().len()..]);
-        Err(Reply::error(format!(
-            "ERR Script attempted to access the undeclared key '{key}'. Pass every key in KEYS"
-        )))
+    /// Checks that the script may use a part's keys. An undeclared key needs the hash tag of a declared one, which keeps it in
+    /// the script's shard through any split.
+    fn admit(&mut self, part: &Part) -> Result<(), Reply> {
+        let declared = &self.eval.stored_keys;
+        for key in part.keys().iter().filter(|key| !declared.contains(key)) {
+            if declared.iter().all(|it| tag(it) != tag(key)) {
+                let key = errors::quote(&key.original(self.context.prefix()));
+                return Err(Reply::error(format!(
+                    "ERR Script attempted to access the undeclared key '{key}'. Pass it in KEYS, or give it the {{tag}} of a key in KEYS"
+                )));
+            }
+            // The key will be fetched, as the declared ones were.
+            (self.permit)(&Part::get(key.name().clone()))?;
+            self.overlay.assume(key)?;
+        }
+        (self.permit)(part)
     }
 }

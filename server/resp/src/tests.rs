@@ -31,8 +31,8 @@ impl Store {
     }
 
     fn overlay(&self) -> Overlay {
-        let keys = ["redis0/a", "redis0/b", "redis0/c"].map(Bytes::from);
-        keys.into_iter().map(|key| (key.clone(), self.get(&key))).collect()
+        let all = script(&format!("EVAL - 6 a b c {}", lengthen("a b c", "abc")));
+        all.keys().iter().map(|key| (key.name().clone(), self.get(key))).collect()
     }
 
     fn commit(&mut self, overlay: &Overlay) {
@@ -51,7 +51,7 @@ impl Store {
         let (class, mut overlay) = (Class::of(&parts), self.overlay());
         let reply = combine.of(parts.iter().map(|part| match (class, part.op()) {
             (Class::Read, _) => part.read(self.get(&part.keys()[0])),
-            (Class::Apply, Some((key, op))) => part.reply(self.apply(key, op)),
+            (Class::Apply, Some((key, op))) => part.reply(self.apply(key.name(), op)),
             _ => part.run(&mut overlay),
         }));
         self.commit(&overlay);
@@ -65,6 +65,12 @@ impl Store {
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+/// Replaces the one-letter `keys` in a command by keys of 600 bytes.
+fn lengthen(line: &str, keys: &str) -> String {
+    let words = line.split(' ').map(|it| it.repeat(if keys.contains(it) { 600 } else { 1 }));
+    Vec::from_iter(words).join(" ")
 }
 
 fn parse(line: &str) -> Result<Command, Reply> {
@@ -170,6 +176,56 @@ fn a_committed_script_leaves_what_its_commands_would_have_left_one_by_one() {
 }
 
 #[test]
+fn long_keys_behave_as_short_ones_do() {
+    let (mut random, eval) = (Random::new(2), script(&lengthen("EVAL - 3 a b c", "ac")));
+    let (mut short, mut long) = (Store::default(), Store::default());
+    let lines = SESSION.iter().map(|it| it.0).chain([
+        "STRLEN a",
+        "APPEND a 1",
+        "RENAME b a",
+        "RENAME a c",
+        "SET a ",
+    ]);
+    let lines = Vec::from_iter(lines);
+    for _ in 0..3_000 {
+        let (line, mut overlay) =
+            (lines[random.below(lines.len() as u64) as usize], long.overlay());
+        let reply = match random.below(2) {
+            0 => long.run(&lengthen(line, "ac")),
+            _ => host(&eval, &mut overlay).call(&words(&lengthen(line, "ac"))),
+        };
+        long.commit(&overlay);
+        assert_eq!(reply, short.run(line), "{line}");
+        let listed = long
+            .0
+            .iter()
+            .map(|(name, it)| crate::key::of_entry(b"redis0/", name, &it.value).to_vec());
+        let expected = short
+            .0
+            .keys()
+            .map(|name| lengthen(str::from_utf8(&name[7..]).unwrap(), "ac").into_bytes());
+        assert!(listed.eq(expected), "{line}");
+    }
+}
+
+#[test]
+fn an_undeclared_key_must_be_confirmed_even_after_a_rollback() {
+    let fetched = |versions: &[u64]| {
+        let entries = versions.iter().map(|&version| Stored { version, ..Stored::default() });
+        Overlay::from_iter(["redis0/{t}a", "redis0/{t}b"].map(Bytes::from).into_iter().zip(entries))
+    };
+    let (mut overlay, eval) = (fetched(&[0]), script("EVAL - 1 {t}a"));
+    assert_eq!(host(&eval, &mut overlay).call(&words("MSETNX {t}a 1 {t}b 2")), Reply::Integer(1));
+    overlay.roll_back(fetched(&[0]));
+    assert_eq!((overlay.assumptions(), overlay.commit(0).len()), (1, 0));
+    assert_eq!(
+        [[0, 0], [0, 7], [7, 0]].map(|it| fetched(&it).confirms(&overlay)),
+        [true, false, false].map(Some)
+    );
+    assert_eq!([[0], [7]].map(|it| fetched(&it).confirms(&overlay)), [None, Some(false)]);
+}
+
+#[test]
 fn a_commit_checks_every_key_that_was_used_and_no_other() {
     let (mut store, eval) = (Store::default(), script("EVAL - 3 a b c"));
     store.run("SET b 1");
@@ -184,7 +240,7 @@ fn a_commit_checks_every_key_that_was_used_and_no_other() {
 }
 
 #[test]
-fn a_script_reaches_only_its_declared_keys() {
+fn a_script_reaches_only_the_tags_of_its_declared_keys() {
     let (mut overlay, eval) = (Store::default().overlay(), script("EVAL_RO - 1 a"));
     let mut host = host(&eval, &mut overlay);
     for (line, expected) in [

@@ -4,14 +4,15 @@ use super::login::Permit;
 use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
-use resp::{Class, Keyspace, Part, Pattern, Reply};
+use resp::{Keyspace, Part, Pattern, Reply, key};
 use wire::cache::redis::{self, DATABASES};
-use wire::limits::NAME_BYTES_MAX;
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
 /// The maximum memory of the keys that `KEYS` returns, in bytes.
 const KEYS_BYTES_MAX: usize = 64 << 20;
+/// The number of entries that are read together to find their long keys. Each can have 1 MiB.
+const ENTRIES_AT_ONCE: usize = 16;
 /// The key prefix that all Redis databases share.
 const ALL_DATABASES: &[u8] = b"redis";
 
@@ -64,8 +65,7 @@ pub async fn delete(
             Ok(Some(keys)) => {
                 let keys = keys.into_iter().filter(|key| selects(key));
                 let parts: Vec<_> = keys.map(|key| Part::delete(key.into())).collect();
-                let members = (0..parts.len()).map(|at| (at, false)).collect();
-                store.run(Class::Apply, &parts, members, 0).await.expect("it reads nothing")
+                store.run_each(&parts).await
             }
             Err(error) => vec![error],
         };
@@ -79,7 +79,7 @@ async fn keys(store: &Store, prefix: &[u8], pattern: &Pattern) -> Result<Reply, 
     let mut rest = Some(list(store, &narrowed(prefix, pattern)).await?);
     let (mut found, mut bytes) = (Vec::new(), 0);
     while let Some(keys) = next_page(&mut rest).await? {
-        for key in matching(keys, prefix, pattern) {
+        for key in matching(store, keys, prefix, pattern).await? {
             bytes += key.len() + size_of::<Reply>();
             found.push(Reply::bulk(key));
         }
@@ -111,7 +111,7 @@ async fn scan(
             rest = start(at).await?;
             continue;
         }
-        found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
+        found.extend(matching(store, keys, prefix, pattern).await?.into_iter().map(Reply::bulk));
         if found.len() >= count {
             break;
         }
@@ -133,9 +133,33 @@ async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Repl
 
 /// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal start of the pattern.
 fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
-    prefix.iter().copied().chain(pattern.prefix()).take(NAME_BYTES_MAX).collect()
+    prefix.iter().copied().chain(pattern.prefix().take(key::KEPT_BYTES)).collect()
 }
 
-fn matching(keys: Vec<Vec<u8>>, prefix: &[u8], pattern: &Pattern) -> impl Iterator<Item = Vec<u8>> {
-    keys.into_iter().map(|mut key| key.split_off(prefix.len())).filter(|key| pattern.matches(key))
+/// Converts listed cache keys to Redis keys, and returns those that match `pattern`.
+async fn matching(
+    store: &Store,
+    names: Vec<Vec<u8>>,
+    prefix: &[u8],
+    pattern: &Pattern,
+) -> Result<Vec<Vec<u8>>, Reply> {
+    let (mut keys, mut reads) = (Vec::new(), Vec::new());
+    for mut name in names {
+        match key::may_be_abbreviated(&name) {
+            true => reads.push(Part::get(name.into())),
+            false => keys.push(name.split_off(prefix.len())),
+        }
+    }
+    keys.retain(|key| pattern.matches(key));
+    for reads in reads.chunks(ENTRIES_AT_ONCE) {
+        for (read, reply) in reads.iter().zip(store.run_each(reads).await) {
+            let key = match &reply {
+                Reply::Bulk(entry) => key::of_entry(prefix, &read.keys()[0], entry),
+                Reply::Null => continue,
+                _ => return Err(reply),
+            };
+            keys.extend(pattern.matches(key).then(|| key.to_vec()));
+        }
+    }
+    Ok(keys)
 }

@@ -6,7 +6,7 @@
 
 use super::clients::Registration;
 use super::failure;
-use super::scheduler::Owner;
+use super::workers::Owner;
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
 use engine::audit::Outcome;
 use resp::{Part, Reply};

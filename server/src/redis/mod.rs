@@ -7,11 +7,11 @@
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `login` | credentials and permissions |
 //! | `store`, `batch` | reads and blind writes, and the requests that connections share for them |
-//! | `transactions` | commands that read and then write, queued by hash tag |
+//! | `transactions`, `job`, `attempt` | commands that read and then write, queued by hash tag |
 //! | `spread` | the transactions of a command on several hash tags |
 //! | `pipeline` | consecutive scripts of one connection |
 //! | `scripts` | loaded scripts |
-//! | `workers`, `scheduler` | the Lua threads, and the order in which they take tasks |
+//! | `workers` | the Lua threads, and the order in which they take tasks |
 //! | `keyspace`, `cursor` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
 //! | `deadline`, `failure` | time limits, and the replies for failed requests |
 //! | `clients`, `info` | `CLIENT`, `INFO` and `CONFIG` |
@@ -23,6 +23,7 @@
 //! - A write is sent again only after a shard has said that it had no effect.
 //! - A misbehaving connection is closed, and affects nothing else.
 
+mod attempt;
 mod batch;
 mod clients;
 mod cursor;
@@ -30,6 +31,7 @@ mod deadline;
 mod failure;
 mod health;
 mod info;
+mod job;
 mod keyspace;
 mod link;
 mod login;
@@ -40,7 +42,6 @@ mod session;
 mod spread;
 mod store;
 mod transactions;
-mod scheduler;
 mod workers;
 
 use crate::budget::Budget;

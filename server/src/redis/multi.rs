@@ -1,11 +1,12 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 
+use super::job::{Done, Job, Watched};
 use super::login::Permit;
 use super::store::Store;
-use super::transactions::{self, Done, Job, KEYS_MAX, Watched};
+use super::transactions;
 use super::{failure, scripts, spread};
 use bytes::Bytes;
-use resp::{Class, Command, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
+use resp::{Class, Command, Key, Overlay, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
 use std::rc::Rc;
 use wire::auth::rules;
 
@@ -153,25 +154,25 @@ pub async fn job(
 pub async fn watch(
     store: &Store,
     permit: &Permit,
-    keys: Vec<Bytes>,
+    keys: Vec<Key>,
     watched: &mut Vec<Watched>,
 ) -> Result<Reply, Reply> {
     let delegate = store.delegate().await?;
     let (layout, before) = (delegate.layout(), watched.len());
-    let shard = layout.shard(watched.first().map_or(&keys[0], |it| &it.key));
+    let shard = layout.shard(watched.first().map_or(keys[0].name(), |it| &it.key));
     if keys.iter().any(|key| layout.shard(key) != shard) {
         return Err(errors::CROSSSLOT);
     }
-    if before + keys.len() > KEYS_MAX {
+    if before + keys.len() > Overlay::KEYS_MAX {
         return Err(errors::GROUP_TOO_LARGE);
     }
     keys.iter().try_for_each(|key| permit.key(rules::CACHE_READ, key))?;
     let mut rest = &keys[..];
     while !rest.is_empty() {
-        let ticket = store.fetch(delegate, rest.iter(), true);
+        let ticket = store.fetch(delegate, rest.iter().map(Key::name), true);
         let snapshot =
             ticket.result().await.as_ref().map_err(|error| failure::of(error.clone()))?;
-        for (key, entry) in rest.iter().zip(&snapshot.entries) {
+        for (key, entry) in rest.iter().map(Key::name).zip(&snapshot.entries) {
             if watched.iter().all(|it| it.key != key) {
                 watched.push(Watched {
                     key: key.clone(),

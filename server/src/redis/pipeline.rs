@@ -5,10 +5,11 @@
 //! Scripts with the same hash tag run in order, as one transaction (a `Job`). Jobs with different tags have no key in
 //! common, so they run concurrently.
 
+use super::job::Job;
 use super::login::Permit;
 use super::scripts;
 use super::store::Store;
-use super::transactions::{self, Job};
+use super::transactions;
 use resp::{Part, Reply, errors};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -59,6 +60,12 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Opti
 
 /// True if the error means that a job exceeded a limit and had no effect, so its scripts may succeed individually.
 fn is_over_limit(error: &Reply) -> bool {
-    [errors::REPLY_TOO_LARGE, errors::TRANSACTION_TOO_SLOW, errors::GROUP_TOO_LARGE, errors::OOM]
-        .contains(error)
+    [
+        errors::REPLY_TOO_LARGE,
+        errors::TRANSACTION_TOO_SLOW,
+        errors::GROUP_TOO_LARGE,
+        errors::ENTRY_TOO_LARGE,
+        errors::OOM,
+    ]
+    .contains(error)
 }

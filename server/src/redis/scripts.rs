@@ -2,16 +2,17 @@
 //!
 //! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches the scripts that it has seen.
 
-use super::keyspace;
 use super::login::Permit;
 use super::store::Store;
 use super::workers::{Worker, Workers};
+use super::{deadline, keyspace};
 use crate::config::MemoryBudget;
 use bytes::Bytes;
-use lua::{Outcome, Sandbox, Script};
-use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost};
+use lua::{Outcome, Program, Sandbox, Script};
+use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost, errors};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 use wire::cache::redis::SCRIPTS;
 
 /// The maximum size of the node's script cache, in bytes. When the cache is full, all scripts are evicted.
@@ -41,12 +42,17 @@ impl Scripts {
     pub fn remember(&self, source: &[u8]) -> Script {
         // Copy the source, so that the cache does not keep a connection's input buffer alive.
         let (script, mut cache) = (Script::new(Bytes::copy_from_slice(source)), lock(&self.cache));
+        if let Some(known) =
+            cache.by_digest.get(script.sha().as_bytes()).filter(|it| it.source() == source)
+        {
+            return known.clone();
+        }
         if cache.bytes > CACHE_BYTES_MAX {
             *cache = Cache::default();
         }
-        if cache.by_digest.insert(script.sha().into(), script.clone()).is_none() {
-            cache.bytes += source.len() + ENTRY_BYTES;
-        }
+        cache.by_digest.insert(script.sha().into(), script.clone());
+        cache.bytes +=
+            source.len() + ENTRY_BYTES + script.simple().map_or(0, Program::memory_bytes);
         script
     }
 }
@@ -87,7 +93,8 @@ pub async fn command(
             let script = Script::new(source.clone());
             let digest = script.sha().to_owned();
             let compile = move |worker: &mut Worker<'_>| worker.run(|lua| lua.compile(&script)).0;
-            store.scripts.workers.run(permit.owner(), compile).await??;
+            let compiled = store.scripts.workers.run(permit.owner(), compile);
+            deadline::within(Instant::now(), compiled).await.ok_or(errors::OVERDUE)???;
             store.scripts.remember(&source);
             let stored = store.run_one(Part::set(key(digest.as_bytes()), source)).await;
             if stored.is_error() { Err(stored) } else { Ok(Reply::bulk(digest)) }
@@ -107,31 +114,47 @@ pub async fn command(
     }
 }
 
-/// Runs a script on `overlay`, the transaction's local copy of its keys. If the script exceeds a sandbox limit, its
-/// changes to the overlay are undone.
-pub fn run(
-    sandbox: &mut Sandbox,
-    script: &Script,
-    eval: &Eval,
-    overlay: &mut Overlay,
-    permit: &Permit,
-) -> Reply {
-    struct Host<'a>(ScriptHost<'a>);
-    impl lua::Host for Host<'_> {
-        fn call(&mut self, command: &[Bytes]) -> Reply {
-            self.0.call(command)
+/// One call of a script.
+pub struct Call<'a> {
+    pub script: &'a Script,
+    pub eval: &'a Eval,
+    pub permit: &'a Permit,
+}
+
+impl Call<'_> {
+    /// Runs the script in Lua. If it exceeds a sandbox limit, its changes to the overlay are undone.
+    pub fn run(&self, sandbox: &mut Sandbox, overlay: &mut Overlay) -> Reply {
+        let (before, Eval { keys, args, .. }) = (overlay.clone(), self.eval);
+        match self
+            .with_host(overlay, |host| sandbox.run(self.script, keys, args, Protocol::Resp3, host))
+        {
+            Outcome::Finished(reply) => reply,
+            Outcome::Aborted(reply) => {
+                overlay.roll_back(before);
+                reply
+            }
         }
     }
-    let (before, context) = (overlay.clone(), super::context(eval.database));
-    let is_read_only = eval.is_read_only || script.is_read_only();
-    let permit = &|part: &Part| permit.part(part);
-    let mut host = Host(ScriptHost { eval, context, is_read_only, overlay, permit });
-    match sandbox.run(script, &eval.keys, &eval.args, Protocol::Resp3, &mut host) {
-        Outcome::Finished(reply) => reply,
-        Outcome::Aborted(reply) => {
-            *overlay = before;
-            reply
-        }
+
+    /// Runs a simple script on this thread. After `None`, the caller must undo its changes, and use [`Call::run`].
+    pub fn run_simple(&self, overlay: &mut Overlay) -> Option<Reply> {
+        let program = self.script.simple()?;
+        self.with_host(overlay, |host| program.run(&self.eval.keys, &self.eval.args, host))
+    }
+
+    fn with_host<T>(&self, overlay: &mut Overlay, run: impl FnOnce(&mut dyn lua::Host) -> T) -> T {
+        let (eval, context) = (self.eval, super::context(self.eval.database));
+        let is_read_only = eval.is_read_only || self.script.is_read_only();
+        let permit = &|part: &Part| self.permit.part(part);
+        run(&mut Host(ScriptHost { eval, context, is_read_only, overlay, permit }))
+    }
+}
+
+struct Host<'a>(ScriptHost<'a>);
+
+impl lua::Host for Host<'_> {
+    fn call(&mut self, command: &[Bytes]) -> Reply {
+        self.0.call(command)
     }
 }
 

@@ -7,11 +7,11 @@
 use super::batch::Size;
 use super::clients::{self, Registration, Replies};
 use super::deadline::Breaker;
+use super::job::Watched;
 use super::link::{FREE_BYTES, Link};
 use super::login::Login;
 use super::multi::{self, Multi, READ_BYTES_MAX, Step};
 use super::store::{Store, size_of_parts};
-use super::transactions::Watched;
 use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, pipeline, scripts};
 use crate::gateway::Tenants;
 use crate::http::Stream;

@@ -4,10 +4,11 @@
 //! command, before any other has written.
 
 use super::failure;
+use super::job::Job;
 use super::login::Permit;
 use super::multi::{READ_BYTES_MAX, job};
 use super::store::Store;
-use super::transactions::{self, Job};
+use super::transactions;
 use resp::{Part, Reply, errors};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -98,7 +98,7 @@ impl Store {
             };
             if class == Class::Read {
                 let fetch = |chunk: &Chunk| {
-                    let keys = chunk.members.iter().map(|(at, _)| &parts[*at].keys()[0]);
+                    let keys = chunk.members.iter().map(|(at, _)| parts[*at].keys()[0].name());
                     self.fetch(delegate, keys, is_first)
                 };
                 for (chunk, ticket) in
@@ -132,9 +132,13 @@ impl Store {
 
     /// Runs a single read or blind write, and returns its reply.
     pub async fn run_one(&self, part: Part) -> Reply {
-        let parts = [part];
-        let replies = self.run(Class::of(&parts), &parts, vec![(0, false)], usize::MAX).await;
-        replies.and_then(|mut it| it.pop()).expect("there is no limit")
+        self.run_each(&[part]).await.remove(0)
+    }
+
+    /// Runs reads, or blind writes, that need not be atomic together. Returns one reply per part.
+    pub async fn run_each(&self, parts: &[Part]) -> Vec<Reply> {
+        let members = (0..parts.len()).map(|at| (at, false)).collect();
+        self.run(Class::of(parts), parts, members, usize::MAX).await.expect("there is no limit")
     }
 
     /// Sends cache operations whose keys are all in one shard. The operations must fit in one request.

@@ -17,7 +17,9 @@ const EXTENSIONS_MAX: u64 = 3;
 /// One in this many lock holders deliberately stalls until its lock's TTL has passed.
 const STALLS_ONE_IN: u64 = 60;
 
+/// Its empty block makes this script run on a Lua thread, whereas `RELEASE` needs none.
 const EXTEND: &str = "
+    do end
     if redis.call('get', KEYS[1]) ~= ARGV[1] or redis.call('pttl', KEYS[1]) < 0 then return 0 end
     return redis.call('pexpire', KEYS[1], ARGV[2])";
 const RELEASE: &str = "

@@ -77,5 +77,5 @@ fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
         Some(Err(error)) => return Err(error),
         _ => return Err(Reply::error("ERR The command has no key arguments")),
     };
-    Ok(Reply::Array(keys.iter().map(|key| Reply::Bulk(key.slice(cx.prefix().len()..))).collect()))
+    Ok(Reply::Array(keys.iter().map(|key| Reply::Bulk(key.original(cx.prefix()))).collect()))
 }

@@ -8,10 +8,9 @@ mod table;
 
 pub use table::{Flag, Spec};
 
-use crate::{Data, Pattern, Protocol, Reply, errors};
+use crate::{Data, Key, Pattern, Protocol, Reply, errors};
 use bytes::Bytes;
 use wire::cache::{ops, redis};
-use wire::limits::NAME_BYTES_MAX;
 
 /// A command with valid arguments.
 #[derive(Clone, PartialEq, Debug)]
@@ -36,8 +35,8 @@ pub enum Command {
     Exec,
     /// `DISCARD`.
     Discard,
-    /// `WATCH`, with its keys, each including the database prefix.
-    Watch(Vec<Bytes>),
+    /// `WATCH`, with its keys.
+    Watch(Vec<Key>),
     /// `UNWATCH`.
     Unwatch,
     /// `HELLO`.
@@ -112,17 +111,12 @@ impl Context {
         self.now_us / 1000
     }
 
-    /// Converts a Redis key to its cache key by adding the database prefix.
     #[inline]
-    fn key(self, key: &[u8]) -> Result<Bytes, Reply> {
-        let most = NAME_BYTES_MAX - self.prefix().len();
-        if key.len() > most {
-            return Err(Reply::error(format!("ERR a key has at most {most} bytes")));
-        }
-        Ok([self.prefix(), key].concat().into())
+    fn key(self, key: &[u8]) -> Result<Key, Reply> {
+        Key::new(self.prefix(), key)
     }
 
-    fn keys<'a>(self, keys: impl IntoIterator<Item = &'a Bytes>) -> Result<Vec<Bytes>, Reply> {
+    fn keys<'a>(self, keys: impl IntoIterator<Item = &'a Bytes>) -> Result<Vec<Key>, Reply> {
         keys.into_iter().map(|key| self.key(key)).collect()
     }
 }

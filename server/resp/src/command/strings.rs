@@ -34,7 +34,7 @@ pub(super) fn read(cx: Context, keys: &[Bytes], read: Read, combine: Combine) ->
 
 /// Builds a command that applies `op` to a key, and replies with the result as an integer.
 pub(super) fn op(cx: Context, key: &[u8], op: Op<Bytes>) -> Parsed {
-    one(Part::Op(cx.key(key)?, op, Shape::Integer))
+    one(Part::write(cx.key(key)?, op, Shape::Integer)?)
 }
 
 pub(super) fn edit(cx: Context, key: &[u8], edit: Edit) -> Parsed {
@@ -70,7 +70,7 @@ fn pairs<'a>(args: &'a [Bytes], name: &str) -> Result<&'a [[Bytes; 2]], Reply> {
 
 pub(super) fn set_all(args: &[Bytes], cx: Context) -> Parsed {
     each(pairs(args, "mset")?, Combine::Last, |[key, value]| {
-        Ok(Part::Op(cx.key(key)?, Op::Put(value.clone(), Ttl::None, When::Always), Shape::Ok))
+        Part::write(cx.key(key)?, Op::Put(value.clone(), Ttl::None, When::Always), Shape::Ok)
     })
 }
 
@@ -82,7 +82,7 @@ pub(super) fn set_all_if_absent(args: &[Bytes], cx: Context) -> Parsed {
 
 pub(super) fn set_with_ttl(args: &[Bytes], cx: Context, unit: Unit, name: &str) -> Parsed {
     let ttl = Ttl::Ms(unit.positive_ttl_ms(&args[1], cx, name)?);
-    one(Part::Op(cx.key(&args[0])?, Op::Put(args[2].clone(), ttl, When::Always), Shape::Ok))
+    one(Part::write(cx.key(&args[0])?, Op::Put(args[2].clone(), ttl, When::Always), Shape::Ok)?)
 }
 
 /// The expiry option of `SET` or `GETEX`.
@@ -151,7 +151,7 @@ pub(super) fn set(args: &[Bytes], cx: Context) -> Parsed {
     };
     let put = Op::Put(args[1].clone(), ttl, when);
     if condition == Condition::Always && !returns_old {
-        return one(Part::Op(cx.key(&args[0])?, put, Shape::Ok));
+        return one(Part::write(cx.key(&args[0])?, put, Shape::Ok)?);
     }
     edit(cx, &args[0], Edit::Apply(condition, put, (!returns_old).then_some(Shape::Ok)))
 }

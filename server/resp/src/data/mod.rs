@@ -1,6 +1,7 @@
 //! Redis commands on keys: splitting a command into parts, running the parts, and combining their replies.
 
 mod float;
+pub mod key;
 mod overlay;
 mod part;
 mod script;

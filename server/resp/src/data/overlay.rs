@@ -5,10 +5,14 @@
 //! succeeds only if the transactions would have given the same replies at the moment of the commit.
 //!
 //! For an absent key under `WATCH`, the check is stricter: the key must not have existed at any time since the fetch.
+//!
+//! A script can use a key that was not fetched. The overlay then *assumes* that the key is absent. Before it replies or commits,
+//! the caller must fetch all used keys together, and run again on those entries unless they [confirm](Overlay::confirms) the run.
 
+use crate::{Key, Reply, errors};
 use bytes::Bytes;
 use wire::cache::ops::{Entry, NO_EXPIRY, Op, Outcome, Ttl, When};
-use wire::limits::APPLY_TTL_MS_MAX;
+use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, APPLY_TTL_MS_MAX};
 
 /// A key's cache entry, as fetched from its shard.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -35,11 +39,13 @@ impl Stored {
 #[derive(Clone, Default, Debug)]
 pub struct Overlay(Vec<Slot>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 struct Slot {
     key: Bytes,
     entry: Stored,
-    is_used: bool,
+    is_assumed: bool,
+    /// The number of keys that were used before this one, or `None` if it is unused.
+    first_use: Option<usize>,
     is_watched: bool,
     is_changed: bool,
     has_new_value: bool,
@@ -49,15 +55,75 @@ struct Slot {
 impl FromIterator<(Bytes, Stored)> for Overlay {
     /// Builds an overlay from fetched entries, whose keys must be distinct.
     fn from_iter<I: IntoIterator<Item = (Bytes, Stored)>>(entries: I) -> Overlay {
-        let slot = |(key, entry)| {
-            let (is_used, is_watched, is_changed, has_new_value, has_new_ttl) = Default::default();
-            Slot { key, entry, is_used, is_watched, is_changed, has_new_value, has_new_ttl }
-        };
+        let slot = |(key, entry)| Slot { key, entry, ..Slot::default() };
         Overlay(entries.into_iter().map(slot).collect())
     }
 }
 
 impl Overlay {
+    /// The maximum number of keys in one commit. Each key needs two operations: a version check and a write.
+    pub const KEYS_MAX: usize = APPLY_OPS_MAX / 2;
+
+    /// The number of keys that are assumed to be absent.
+    pub fn assumptions(&self) -> usize {
+        self.0.iter().rev().take_while(|slot| slot.is_assumed).count()
+    }
+
+    /// All keys: the used ones in the order of their first use, and then the others.
+    pub fn keys_by_use(&self) -> impl Iterator<Item = &Bytes> {
+        let mut slots = Vec::from_iter(&self.0);
+        slots.sort_by_key(|slot| slot.first_use.unwrap_or(usize::MAX));
+        slots.into_iter().map(|slot| &slot.key)
+    }
+
+    /// Whether these newly fetched entries are as `earlier` found them, for every key that it used. Returns `None` if none
+    /// differs, but some were not fetched.
+    pub fn confirms(&self, earlier: &Overlay) -> Option<bool> {
+        let mut verdict = Some(true);
+        for used in earlier.used() {
+            match self.0.iter().find(|slot| slot.key == used.key) {
+                Some(slot) if slot.entry.version != used.entry.version => return Some(false),
+                Some(_) => {}
+                None => verdict = None,
+            }
+        }
+        verdict
+    }
+
+    /// Discards all writes if their values exceed one commit, and then returns true. Only the versions stay valid.
+    pub fn free_if_oversized(&mut self) -> bool {
+        let written = self.0.iter().filter(|slot| slot.has_new_value);
+        let is_oversized =
+            written.map(|slot| slot.entry.value.len()).sum::<usize>() > APPLY_BYTES_MAX;
+        for slot in self.0.iter_mut().filter(|_| is_oversized) {
+            (slot.entry.value, slot.is_changed) = (Bytes::new(), false);
+        }
+        is_oversized
+    }
+
+    /// Undoes the writes since `before`, a clone of this overlay. The keys stay used, because the reason for the undo may
+    /// depend on them.
+    pub fn roll_back(&mut self, before: Overlay) {
+        let mut before = before.0.into_iter();
+        for slot in &mut self.0 {
+            let earlier = before.next().unwrap_or_else(|| Slot::assumed(&slot.key));
+            *slot = Slot { first_use: slot.first_use, ..earlier };
+        }
+    }
+
+    /// Adds a key as absent, unless the overlay has it. It accepts one more than fit into a commit, so that the caller notices
+    /// the excess even if a script ignores the error.
+    pub(crate) fn assume(&mut self, key: &Key) -> Result<(), Reply> {
+        if self.0.iter().all(|slot| slot.key != key.name()) {
+            if self.assumptions() > Overlay::KEYS_MAX {
+                return Err(errors::GROUP_TOO_LARGE);
+            }
+            self.0.push(Slot::assumed(key.name()));
+            self.slot(key);
+        }
+        Ok(())
+    }
+
     /// Checks a key for `WATCH`, and marks it as watched for the commit. Returns true if the fetched entry has
     /// `version`, and no earlier transaction on this overlay has changed the entry.
     pub fn is_unchanged(&mut self, key: &[u8], version: u64) -> bool {
@@ -74,8 +140,7 @@ impl Overlay {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();
         }
-        let used = self.0.iter().filter(|slot| slot.is_used);
-        let checks = used.map(|slot| match slot.entry.version {
+        let checks = self.used().map(|slot| match slot.entry.version {
             0 if slot.is_watched => (&slot.key, Op::AbsentSince(mark)),
             version => (&slot.key, Op::Check(version)),
         });
@@ -83,11 +148,15 @@ impl Overlay {
         checks.chain(changed.map(|slot| (&slot.key, slot.write()))).collect()
     }
 
-    pub(super) fn get(&mut self, key: &[u8]) -> Stored {
+    pub(super) fn entry(&mut self, key: &Key) -> Stored {
         self.slot(key).entry.clone()
     }
 
-    pub(super) fn put(&mut self, key: &[u8], value: Bytes, ttl: Ttl) {
+    pub(super) fn get(&mut self, key: &Key) -> Stored {
+        key.without_header(self.entry(key))
+    }
+
+    pub(super) fn put(&mut self, key: &Key, value: Bytes, ttl: Ttl) {
         assert_eq!(
             self.apply(key, Op::Put(value, ttl, When::Always)),
             Ok(1),
@@ -95,13 +164,16 @@ impl Overlay {
         );
     }
 
-    pub(super) fn apply(&mut self, key: &[u8], op: Op<Bytes>) -> Outcome {
+    pub(super) fn apply(&mut self, key: &Key, op: Op<Bytes>) -> Outcome {
         let slot = self.slot(key);
-        let mut entry = Entry::stored(slot.entry.value.len(), slot.entry.left_ms);
-        let outcome = entry.apply(&slot.entry.value, op.as_ref());
-        if entry.kept < slot.entry.value.len() || !entry.tail.is_empty() || !slot.entry.exists() {
-            slot.has_new_value |= entry.is_changed;
-            slot.entry.value = [&slot.entry.value[..entry.kept], &entry.tail].concat().into();
+        let Stored { value, left_ms, .. } = key.without_header(slot.entry.clone());
+        let mut entry = Entry::stored(value.len(), left_ms);
+        let outcome = entry.apply(&value, op.as_ref());
+        if !entry.exists() {
+            slot.entry.value = Bytes::new();
+        } else if entry.kept < value.len() || !entry.tail.is_empty() || left_ms == 0 {
+            slot.has_new_value = true;
+            slot.entry.value = [key.header(), &value[..entry.kept], &entry.tail].concat().into();
         }
         slot.entry.left_ms = entry.left_ms;
         slot.is_changed |= entry.is_changed;
@@ -109,14 +181,24 @@ impl Overlay {
         outcome
     }
 
+    fn used(&self) -> impl Iterator<Item = &Slot> {
+        self.0.iter().filter(|slot| slot.first_use.is_some())
+    }
+
+    /// Finds a key, and marks it as used.
     fn slot(&mut self, key: &[u8]) -> &mut Slot {
+        let used = self.used().count();
         let slot = self.0.iter_mut().find(|slot| slot.key == key).expect("every key was fetched");
-        slot.is_used = true;
+        slot.first_use.get_or_insert(used);
         slot
     }
 }
 
 impl Slot {
+    fn assumed(key: &Bytes) -> Slot {
+        Slot { key: key.clone(), is_assumed: true, ..Slot::default() }
+    }
+
     /// Returns the operation that stores `self.entry` in the shard, or deletes it there. The operation includes the
     /// value only if the value has changed.
     fn write(&self) -> Op<&[u8]> {

@@ -1,25 +1,25 @@
 //! Command parts: the units into which a Redis command is divided. Each part runs atomically.
 
 use super::{Eval, Number, Overlay, Stored};
-use crate::{Reply, errors};
+use crate::{Key, Reply, errors};
 use bytes::Bytes;
 use wire::auth::{Verb, Verbs, rules};
 use wire::cache::ops::{NO_EXPIRY, Op, Outcome, Ttl, When};
 use wire::limits::VALUE_BYTES_MAX;
 
-/// An atomic part of a Redis command. Its keys are in stored form: each starts with its database's prefix.
+/// An atomic part of a Redis command.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Part {
     /// A read of one key.
-    Read(Bytes, Read),
-    /// An operation on one key, and the form of its reply.
-    Op(Bytes, Op<Bytes>, Shape),
+    Read(Key, Read),
+    /// An operation on one key, and the form of its reply. The value of a put includes the key's header.
+    Op(Key, Op<Bytes>, Shape),
     /// A write of one key that must first read the key's current value.
-    Edit(Bytes, Edit),
+    Edit(Key, Edit),
     /// `RENAME`, or `RENAMENX` if the flag is set.
-    Rename([Bytes; 2], bool),
+    Rename([Key; 2], bool),
     /// `MSETNX`: the keys, and their values.
-    SetAllIfAbsent(Vec<Bytes>, Vec<Bytes>),
+    SetAllIfAbsent(Vec<Key>, Vec<Bytes>),
     /// A script.
     Script(Box<Eval>),
 }
@@ -83,23 +83,42 @@ pub enum Condition {
 }
 
 impl Part {
-    /// Creates a `GET` of `key`, which must include its database's prefix.
-    pub fn get(key: Bytes) -> Part {
-        Part::Read(key, Read::Value)
+    /// Creates a `GET` of the cache key `name`.
+    pub fn get(name: Bytes) -> Part {
+        Part::Read(Key::named(name), Read::Value)
     }
 
-    /// Creates a `SET` of `key`, which must include its database's prefix.
-    pub fn set(key: Bytes, value: Bytes) -> Part {
-        Part::Op(key, Op::Put(value, Ttl::None, When::Always), Shape::Ok)
+    /// Creates a `SET` of the cache key `name`.
+    pub fn set(name: Bytes, value: Bytes) -> Part {
+        Part::Op(Key::named(name), Op::Put(value, Ttl::None, When::Always), Shape::Ok)
     }
 
-    /// Creates a `DEL` of `key`, which must include its database's prefix.
-    pub fn delete(key: Bytes) -> Part {
-        Part::Op(key, Op::Delete, Shape::Integer)
+    /// Creates a `DEL` of the cache key `name`.
+    pub fn delete(name: Bytes) -> Part {
+        Part::Op(Key::named(name), Op::Delete, Shape::Integer)
     }
 
-    /// The keys that this part may use. Only a script can have none.
-    pub fn keys(&self) -> &[Bytes] {
+    /// Creates a write. It needs a prior read only if it changes a value that follows a header.
+    #[inline]
+    pub(crate) fn write(key: Key, op: Op<Bytes>, shape: Shape) -> Result<Part, Reply> {
+        Ok(match op {
+            _ if key.header().is_empty() => Part::Op(key, op, shape),
+            Op::Put(value, ..) if key.header().len() + value.len() > VALUE_BYTES_MAX => {
+                return Err(errors::ENTRY_TOO_LARGE);
+            }
+            Op::Put(value, ttl, when) => {
+                let entry = [key.header(), &value].concat().into();
+                Part::Op(key, Op::Put(entry, ttl, when), shape)
+            }
+            Op::Add(_) | Op::Append(_) => {
+                Part::Edit(key, Edit::Apply(Condition::Always, op, Some(shape)))
+            }
+            _ => Part::Op(key, op, shape),
+        })
+    }
+
+    /// The keys that this part declares. Only a script can have none.
+    pub fn keys(&self) -> &[Key] {
         match self {
             Part::Read(key, _) | Part::Op(key, ..) | Part::Edit(key, _) => {
                 std::slice::from_ref(key)
@@ -140,10 +159,10 @@ impl Part {
 
     /// Returns this part as a key and a cache operation, if a shard can apply it without a prior read.
     #[inline]
-    pub fn op(&self) -> Option<(&Bytes, Op<&[u8]>)> {
+    pub fn op(&self) -> Option<(&Key, Op<&[u8]>)> {
         match self {
             Part::Op(key, op, _) => Some((key, op.as_ref())),
-            Part::Read(key, Read::Length) => Some((key, Op::Length)),
+            Part::Read(key, Read::Length) if key.header().is_empty() => Some((key, Op::Length)),
             Part::Read(key, Read::Ttl(_)) => Some((key, Op::Ttl)),
             _ => None,
         }
@@ -165,13 +184,14 @@ impl Part {
     #[inline]
     pub fn read(&self, entry: Stored) -> Reply {
         let Part::Read(key, read) = self else { panic!("only a read runs without an overlay") };
+        let entry = key.without_header(entry);
         match *read {
             Read::Value => entry.into_value().map_or(Reply::Null, Reply::Bulk),
             Read::Range(from, to) => Reply::Bulk(range(&entry.value, from, to)),
             Read::Length => Reply::Integer(entry.value.len() as i64),
-            Read::Size => entry
-                .into_value()
-                .map_or(Reply::Null, |value| Reply::Integer((key.len() + value.len()) as i64)),
+            Read::Size => entry.into_value().map_or(Reply::Null, |value| {
+                Reply::Integer((key.len() + key.header().len() + value.len()) as i64)
+            }),
             Read::Ttl(shape) => shape.reply(Ok(entry.left_ms)),
         }
     }
@@ -182,8 +202,10 @@ impl Part {
     /// If this is a script, which needs an interpreter and a [`ScriptHost`](crate::ScriptHost).
     pub fn run(&self, overlay: &mut Overlay) -> Reply {
         match self {
-            Part::Read(key, _) => self.read(overlay.get(key)),
-            Part::Op(key, op, shape) => shape.reply(overlay.apply(key, op.clone())),
+            Part::Read(key, _) => self.read(overlay.entry(key)),
+            Part::Op(key, op, shape) => {
+                shape.reply(overlay.apply(&Key::named(key.name().clone()), op.clone()))
+            }
             Part::Edit(key, edit) => edit.run(key, overlay).unwrap_or_else(|error| error),
             Part::Rename([from, to], if_absent) => rename(overlay, from, to, *if_absent),
             Part::SetAllIfAbsent(keys, values) => {
@@ -219,7 +241,7 @@ impl Shape {
 }
 
 impl Edit {
-    fn run(&self, key: &[u8], overlay: &mut Overlay) -> Result<Reply, Reply> {
+    fn run(&self, key: &Key, overlay: &mut Overlay) -> Result<Reply, Reply> {
         let before = overlay.get(key).into_value();
         match self {
             Edit::Apply(condition, op, shape) => {
@@ -265,14 +287,15 @@ fn range(value: &Bytes, from: i64, to: i64) -> Bytes {
     value.slice(start as usize..=end as usize)
 }
 
-fn rename(overlay: &mut Overlay, from: &[u8], to: &[u8], if_absent: bool) -> Reply {
+fn rename(overlay: &mut Overlay, from: &Key, to: &Key, if_absent: bool) -> Reply {
     let source = overlay.get(from);
     if !source.exists() {
         return Reply::error("ERR no such key");
     }
     let ttl = if source.left_ms == NO_EXPIRY { Ttl::None } else { Ttl::Ms(source.left_ms) };
     let when = if if_absent { When::Absent } else { When::Always };
-    let is_moved = from != to && overlay.apply(to, Op::Put(source.value, ttl, when)) == Ok(1);
+    let is_moved =
+        from.name() != to.name() && overlay.apply(to, Op::Put(source.value, ttl, when)) == Ok(1);
     if is_moved {
         assert_eq!(overlay.apply(from, Op::Delete), Ok(1), "the source exists");
     }

@@ -1,5 +1,6 @@
 //! The parsed form of a command that runs a script.
 
+use crate::Key;
 use bytes::Bytes;
 
 /// A parsed `EVAL` command, or one of its variants.
@@ -16,8 +17,8 @@ pub struct Eval {
     pub database: u8,
     /// The declared keys, as the script sees them.
     pub keys: Vec<Bytes>,
-    /// The declared keys with the database prefix added, without duplicates.
-    pub stored_keys: Vec<Bytes>,
+    /// The declared keys in their stored form, without duplicates.
+    pub stored_keys: Vec<Key>,
     /// The arguments after the keys, which the script sees as `ARGV`.
     pub args: Vec<Bytes>,
 }

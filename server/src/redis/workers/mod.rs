@@ -1,9 +1,14 @@
 //! The threads that run Lua.
 
-use super::scheduler::{Owner, Scheduler};
+mod scheduler;
+
+pub use scheduler::Owner;
+
 use crate::config::MemoryBudget;
 use lua::{Limits, Sandbox};
+use node::host::collation;
 use resp::Reply;
+use scheduler::Scheduler;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,6 +42,10 @@ pub struct Worker<'a> {
 }
 
 impl Worker<'_> {
+    pub fn set_seed(&mut self, seed: u32) {
+        self.sandbox.set_seed(seed);
+    }
+
     /// Calls `work`, which runs or compiles one script. If the script outgrows this thread's memory, waits for the
     /// overdraft and calls `work` again. Also returns the time lost before that second call.
     pub fn run<T>(&mut self, mut work: impl FnMut(&mut Sandbox) -> T) -> (T, Duration) {
@@ -65,7 +74,7 @@ impl Workers {
         Workers { threads_max, limits, overdraft, state, has_task: Condvar::new() }
     }
 
-    /// Queues a task for the Lua threads, and waits for its result.
+    /// Queues a task for the Lua threads, and waits for its result. The task is skipped if the caller stops waiting first.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         owner: Owner,
@@ -73,7 +82,9 @@ impl Workers {
     ) -> Result<T, Reply> {
         let (tell, told) = async_channel::bounded(1);
         let task = move |worker: &mut Worker<'_>| {
-            let _connection_closed = tell.try_send(task(worker));
+            if !tell.is_closed() {
+                let _connection_closed = tell.try_send(task(worker));
+            }
         };
         self.submit(owner, Box::new(task))
             .map_err(|why| format!("TRYAGAIN cannot start a thread for scripts: {why}"))
@@ -102,7 +113,8 @@ impl Workers {
 
     fn serve(&self) {
         let sandbox = Sandbox::new(self.limits).expect("Lua's libraries load");
-        let mut worker = Worker { sandbox, pool: self };
+        let mut worker =
+            Worker { sandbox: sandbox.on_deadline(collation::interrupt_after), pool: self };
         let mut state = self.state();
         loop {
             let Some((owner, task)) = state.scheduler.take() else {
@@ -138,6 +150,22 @@ mod tests {
             std::thread::sleep(Duration::from_millis(100));
             Reply::Integer(inside.is_ok().into())
         }
+    }
+
+    #[test]
+    fn a_comparison_of_strings_is_interrupted_only_after_the_deadline() {
+        let script = Script::new(r"local s = ('\0'):rep(1e4) return s .. 'a' < s .. 'b'".into());
+        let run = |notify| {
+            let limits = Limits { time: Duration::from_secs(120), ..Limits::default() };
+            let mut lua = Sandbox::new(limits).unwrap().on_deadline(notify);
+            lua.run(&script, &[], &[], Protocol::Resp3, &mut Exclusive(Arc::default()))
+        };
+        assert_eq!(run(collation::interrupt_after), Outcome::Finished(Reply::Integer(1)));
+        // The sandbox does not know of this earlier deadline, so it lets the interrupted result through.
+        assert_eq!(
+            run(|_| collation::interrupt_after(Instant::now())),
+            Outcome::Finished(Reply::Null)
+        );
     }
 
     #[test]
