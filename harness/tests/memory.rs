@@ -48,10 +48,10 @@ fn peak_mib(pid: u32, work: impl FnOnce() + Send) -> u64 {
 
 /// Starts a stopped node, and returns its highest memory use until it is ready, in MiB.
 fn restart_peak_mib(cluster: &mut Cluster, node: u32) -> u64 {
-    cluster.spawn(node, &[]).unwrap();
+    cluster.spawn(node, &[]).expect("the node starts");
     // On a busy host, this much data takes longer than `wait_ready` allows.
     let deadline = Instant::now() + Duration::from_secs(240);
-    peak_mib(cluster.pid(node).unwrap(), || {
+    peak_mib(cluster.pid(node).expect("it runs"), || {
         while let Err(error) = cluster.wait_ready(node) {
             assert!(Instant::now() < deadline, "{error}");
             std::thread::sleep(Duration::from_millis(100));
