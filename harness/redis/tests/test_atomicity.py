@@ -226,6 +226,16 @@ def test_a_transaction_may_read_and_write_many_hash_tags_but_not_too_many_keys_o
     assert run("")[1::2] == [b"%d" % n for n in range(1000)]
 
 
+def test_a_transaction_on_few_keys_of_one_tag_may_have_thousands_of_commands(raw):
+    def run(commands):
+        return raw.pipeline(("MULTI",), *commands, ("EXEC",))[-1]
+
+    assert run([("INCR", f"{{t}}{n % 2}") for n in range(3000)]) == [n // 2 + 1 for n in range(3000)]
+    assert run([("GET", "{t}0")] * 300) == [b"1500"] * 300
+    assert "atomically" in run([("INCR", f"{{t}}{n}") for n in range(300)])
+    assert raw.pipeline(("GET", "{t}0"), ("DBSIZE",)) == [b"1500", 2]
+
+
 def test_a_failed_watch_fails_the_next_transaction(raw):
     transaction = [("MULTI",), ("SET", "key", 1), ("EXEC",)]
     for keys in [(key_in(0), key_in(1)), ("k" * 5000,)]:

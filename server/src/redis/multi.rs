@@ -9,6 +9,7 @@ use bytes::Bytes;
 use resp::{Class, Command, Key, Overlay, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
 use std::rc::Rc;
 use wire::auth::rules;
+use wire::limits::APPLY_OPS_MAX;
 
 /// The maximum memory of the commands that `MULTI` queues, in bytes.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -116,7 +117,10 @@ pub async fn run_together(
     watched: Vec<Watched>,
 ) -> Done {
     let class = Class::of(&parts);
-    if !watched.is_empty() {
+    // A request has one operation for each part, but a transaction's commit has at most two for each key.
+    let is_long_group = parts.len() > APPLY_OPS_MAX
+        && parts.iter().all(|it| it.has_one_tag() && it.tag() == parts[0].tag());
+    if !watched.is_empty() || is_long_group {
         let job = job(store, permit, parts, watched).await?;
         return transactions::submit(store, job).result().await;
     }
