@@ -32,6 +32,12 @@ impl Wal {
         u64::from(self.segments_min().max(self.segments.allocated())) * self.segments.bytes()
     }
 
+    /// The size of the segments that the WAL may soon create without asking for room, in bytes.
+    pub fn bytes_due(&self) -> u64 {
+        let soon = (self.segments_min() + 1).min(self.segments_max);
+        u64::from(soon.saturating_sub(self.segments.allocated())) * self.segments.bytes()
+    }
+
     /// The lowest limit that leaves the reserved segments unused.
     fn segments_min(&self) -> u32 {
         let needed = self.segments.live_with(self.pending.len()) + SEGMENTS_RESERVED;

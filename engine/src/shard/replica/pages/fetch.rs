@@ -205,6 +205,14 @@ impl Replica {
         if !pages.lacks(page) {
             return pages.fetches.on_arrival(page, step.now);
         }
+        // Several pages are requested at once, so the disk may have filled since. The request then times out.
+        let bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
+        if self.snapshots.arriving().is_some()
+            && !file.is_empty()
+            && !step.shared.rooms.fits_on_disk(bytes)
+        {
+            return;
+        }
         if file.is_empty() {
             pages.fetches.on_arrival(page, step.now);
         } else {
