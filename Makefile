@@ -275,10 +275,10 @@ console-pictures: ### Take the pictures of docs/operate/console.md anew (needs c
 ##@ Search for faults
 
 SIMULATE = $(CARGO) run --release -p simulator --
-MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight)
+MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight) $(if $(REDIS),--redis)
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; VERBOSE=1)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; REDIS=1: the Redis port; VERBOSE=1)
 	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
 
 .PHONY: sims
@@ -301,8 +301,8 @@ mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=si
 
 .PHONY: chaos
 chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)
-	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/3-nodes.json"
-	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/5-nodes.json"
+	$(BENCH) chaos --nodes 3 --minutes 6 --resp-layout single --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/3-nodes.json"
+	$(BENCH) chaos --nodes 5 --minutes 6 --resp-layout spread --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/5-nodes.json"
 	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/kills.json"
 
 .PHONY: soak

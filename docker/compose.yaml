@@ -12,7 +12,8 @@
 #
 #   docker cp "$(docker compose ps -q tercet1)":/var/lib/tercet-security/admin.tercet .
 #
-# Node N has HTTP at 127.0.0.1:748N, and the Redis protocol at 127.0.0.1:738N.
+# Node N has HTTP at 127.0.0.1:748N, and the Redis protocol at 127.0.0.1:738N. For Redis's own transactions and pipelines,
+# put TERCET_RESP_LAYOUT=single into .env before the first start.
 #
 # A native client that begins at 127.0.0.1:740N is told where everything is, and goes on to the nodes' own addresses. So these
 # are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine, use HTTP or the Redis protocol,
@@ -49,6 +50,7 @@ x-environment: &environment
   TERCET_NON_VOTING:
   TERCET_HTTP_CONNECTIONS:
   TERCET_RESP_CONNECTIONS:
+  TERCET_RESP_LAYOUT:
   TERCET_CORS_ORIGINS:
   TERCET_SECURITY:
   TERCET_NODE_SECRET:

@@ -32,6 +32,7 @@
 //! | 19 | provisional grants, cancelled acquires, records of a session's keyed acquires, acks only by the consumer's principal; the setters of quotas; several voters in a zone, redirected moves; snapshots of version 17 |
 //! | 20 | budgets that shards lend, namespaces that never evict without a budget, shortages of memory and disk, paused splits; snapshots of version 18 |
 //! | 21 | log entries that hold several calls |
+//! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
 //!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
 //! the level with `--level-max` until the new build has proved itself.
@@ -64,7 +65,7 @@ impl Level {
     /// own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level(21);
+    pub const NEWEST: Level = Level(22);
     /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
     /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
@@ -152,6 +153,9 @@ impl Level {
 
     /// From this level on, a leader logs calls in [runs](crate::entry::run).
     pub const RUNS: Level = Level(21);
+
+    /// From this level on, the Redis databases can change their layout, and large atomic groups are staged under holds.
+    pub const LAYOUTS: Level = Level(22);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

@@ -361,6 +361,14 @@ pub const META_REPEATED_BYTES_PER_SECOND: usize = 8 << 10;
 
 // A client's output buffer must fit all the replies that the client can request within its flow-control credit. A
 // client that respects its credit is then never disconnected for a full buffer.
+
+/// The maximum number of holds in one shard.
+pub const HOLDS_MAX: usize = 64;
+/// The maximum number of a hold's staged lists that one entry applies.
+pub const STAGED_LISTS_PER_ENTRY_MAX: usize = 8;
+/// The size of staged lists after which an entry applies no further one, in bytes.
+pub const STAGED_BYTES_PER_ENTRY_MAX: usize = 1 << 20;
+
 const _: () = assert!(
     CLIENT_FULL_BYTES
         + ANSWERS_CLIENT_BYTES_MAX

@@ -12,6 +12,7 @@ from harness.compat.tools.nodes import SMALL, TIMEOUT, Build, build, wait_for
 
 # With the default timeouts, unoptimized nodes on a busy machine hold elections that no test asked for.
 PATIENT = "--election-timeout-min-ms 600 --election-timeout-max-ms 1200"
+LAYOUTS = ["single", "spread"]
 
 
 def port_of(address: str) -> int:
@@ -54,7 +55,7 @@ class Node:
             return response.status, response.read()
 
     def is_ready(self) -> bool:
-        """Whether it serves, at its highest feature level."""
+        """Whether it serves, at its highest feature level and in the cluster's layout."""
         self.check_alive()
         try:
             if self.request("GET", "/readyz")[0] != 200:
@@ -62,7 +63,7 @@ class Node:
         except OSError:
             return False
         status = json.loads(self.request("GET", "/status")[1])
-        return bool(status["level"] == status["level_max"])
+        return bool(status["level"] == status["level_max"] and status["resp_layout"]["serving"] == self.cluster.layout)
 
 
 def token_of(connection_string: str) -> str:
@@ -72,7 +73,8 @@ def token_of(connection_string: str) -> str:
 class Cluster:
     """Three running nodes. A secure cluster requires TLS and a credential."""
 
-    def __init__(self, programs: Build, flags: str, secure: bool) -> None:
+    def __init__(self, programs: Build, flags: str, secure: bool, layout: str) -> None:
+        self.layout = layout
         self.build, self.admin_token, self.ca = programs, "", programs.scratch / "ca.pem"
         addresses = programs.servers = [programs.address() for _ in range(3)]
         flags += " --peers " + ",".join(f"{n}={address}" for n, address in enumerate(addresses, 1))
@@ -98,7 +100,9 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def running(shards: int, flags: str = "", secure: bool = False, programs: Path | None = None) -> Iterator[Cluster]:
+def running(
+    shards: int, flags: str = "", secure: bool = False, programs: Path | None = None, layout: str = "spread"
+) -> Iterator[Cluster]:
     """A new cluster of the programs in a directory, by default `$TERCET_BIN`. It ends with the block."""
     with build(programs) as built:
-        yield Cluster(built, f"--shards {shards} {flags}", secure)
+        yield Cluster(built, f"--shards {shards} --resp-layout {layout} {flags}", secure, layout)

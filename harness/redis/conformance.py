@@ -44,14 +44,14 @@ def write_scope(tools: Path, valkey: Path) -> None:
             print(f"{suite.name}: {len(cases)} cases in scope")
 
 
-def measure(tools: Path, programs: Path, shards: int, known: dict[str, str]) -> dict[str, str]:
+def measure(tools: Path, programs: Path, shards: int, layout: str, known: dict[str, str]) -> dict[str, str]:
     """Runs the suites on a new cluster. Returns the failures, and prints those that are not `known`."""
     failures: dict[str, str] = {}
-    with running(shards, programs=programs) as cluster:
+    with running(shards, programs=programs, layout=layout) as cluster:
         for suite in SUITES:
             scope = suite.scope()
             failed = suite.failures(tools, cluster.nodes[0].port, scope)
-            print(f"\n{suite.name}, {shards} shard(s): {len(scope) - len(failed)} of {len(scope)} cases pass")
+            print(f"\n{suite.name}, {layout}, {shards} shard(s): {len(scope) - len(failed)} of {len(scope)} cases pass")
             for case in scope:
                 if case in failed and case not in known:
                     print(f"  FAILS {case}\n        {failed[case]}")
@@ -64,13 +64,15 @@ def measure(tools: Path, programs: Path, shards: int, known: dict[str, str]) -> 
 
 
 def check(tools: Path, programs: Path, shards: int) -> None:
-    failures = measure(tools, programs, 1, {})
+    single = measure(tools, programs, shards, "single", {})
+    print("\nThe cases whose outcome differs in the spread layout:")
+    spread = measure(tools, programs, 1, "spread", single)
     if shards > 1:
-        print(f"\nThe cases whose outcome differs with {shards} shards:")
-        measure(tools, programs, shards, failures)
-    passed = {suite: sum(case not in failures for case in suite.scope()) for suite in SUITES}
-    if short := [f"{it.name} passes {n} cases and needs {it.required}" for it, n in passed.items() if n < it.required]:
-        sys.exit(f"\nFAILED with one shard: {'; '.join(short)}")
+        measure(tools, programs, shards, "spread", single)
+    for where, failures in [("in the single layout", single), ("with one shard", spread)]:
+        passed = {suite: sum(case not in failures for case in suite.scope()) for suite in SUITES}
+        if short := [f"{it.name} passes {n} and needs {it.required}" for it, n in passed.items() if n < it.required]:
+            sys.exit(f"\nFAILED {where}: {'; '.join(short)}")
 
 
 def main() -> None:
@@ -78,7 +80,7 @@ def main() -> None:
     parser.add_argument("mode", choices=["suites", "scope"])
     parser.add_argument("tools", type=Path, help="the directory with the installed suites")
     parser.add_argument("subject", type=Path, help="the directory with tercetd, or for scope, valkey-server")
-    parser.add_argument("--shards", type=int, default=3, help="the shards of the second run; 1 omits that run")
+    parser.add_argument("--shards", type=int, default=3, help="the number of shards; spread also runs with one")
     arguments = parser.parse_args()
     routes = Path("/proc/net/route").read_text().splitlines()[1:]
     if routes:

@@ -18,4 +18,4 @@ pub mod cli;
 pub mod report;
 pub mod soak;
 
-pub use ::load::{checks, cluster, crowds, floor, load, scenario, traces, zipf};
+pub use ::load::{checks, cluster, crowds, floor, load, scenario, scripts, traces, zipf};

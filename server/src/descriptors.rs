@@ -73,10 +73,10 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// The number of ports that are served through gateways: 1 for HTTP, or 2 with the Redis port. Each port has its
-    /// own gateways on every gateway thread.
+    /// The number of sets of gateways for each gateway thread: one for HTTP, and two for the Redis port, which also runs on a
+    /// data thread.
     fn fronts(self) -> u64 {
-        1 + u64::from(self.resp > 0)
+        1 + 2 * u64::from(self.resp > 0)
     }
 
     /// The number of descriptors for one gateway, which may connect to every engine of the cluster.

@@ -118,3 +118,17 @@ choice! {
         2 Kept level 11,
     }
 }
+
+choice! {
+    /// A step of an atomic group that is staged under a hold. A step without writes has one result, the hold's id.
+    HoldStep {
+        /// Takes the hold. Its id is the shard's watermark at that moment.
+        0 Begin level 22,
+        /// Stores writes for the commit, and renews the hold. Each result is 1 if its key exists, and otherwise 0.
+        1 Stage level 22,
+        /// Applies the staged writes. The hold ends once all are applied, so they become visible together.
+        2 Commit level 22,
+        /// Discards the staged writes, and ends the hold.
+        3 Abort level 22,
+    }
+}

@@ -60,6 +60,12 @@ pub const READ_KEYS_MAX: usize = 64;
 pub const APPLY_OPS_MAX: usize = 256;
 /// The maximum size of the encoded operations of a `CacheApply`, in bytes. It has room for one put of the largest value.
 pub const APPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 768;
+/// The time after its last step at which a `CacheHold` ends without effect, in milliseconds.
+pub const HOLD_IDLE_MS: u32 = 2_000;
+/// The time after its first step at which a `CacheHold` ends without effect, in milliseconds.
+pub const HOLD_TOTAL_MS: u32 = 60_000;
+/// The maximum size of the writes that a shard's holds have staged, in bytes. It has room for 64 MiB of commands.
+pub const STAGED_BYTES_MAX: usize = 72 << 20;
 /// The maximum TTL in a `CacheApply`, in milliseconds (100 years).
 pub const APPLY_TTL_MS_MAX: u64 = 3_155_760_000_000;
 /// The maximum number of messages in one send.

@@ -1,8 +1,9 @@
-//! The arguments of `tercet cluster config` and `tercet cluster split`.
+//! The arguments of `tercet cluster config`, `split` and `resp-layout`.
 
 use clap::{Args as Group, Subcommand, ValueEnum};
 use client::text::parse_duration;
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 
 #[derive(Subcommand, Debug)]
 pub enum Config {
@@ -59,7 +60,7 @@ pub enum Setting {
 /// Clients of releases without splits cannot follow one. If any are connected, the command names
 /// them and changes nothing.
 ///
-/// The command warns if Redis databases contain keys: after a split, WATCH, MSETNX, RENAME and
+/// The command warns if Redis databases in the spread layout contain keys: after a split, WATCH, MSETNX, RENAME and
 /// scripts can fail with CROSSSLOT for keys without a common {tag}. On a terminal, it then asks
 /// whether to continue.
 #[derive(Group, Debug)]
@@ -89,6 +90,33 @@ pub struct Split {
     #[arg(long)]
     pub no_wait: bool,
     /// Maximum time to wait for the split and the replica moves that follow it
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    pub timeout: Duration,
+}
+
+/// Show the layout of the Redis databases, or convert them to another
+///
+/// In the single layout, each database is in one shard, so transactions and scripts are atomic for
+/// any keys. In the spread layout, a database uses all shards, and they are atomic only for keys
+/// with a common {tag}.
+///
+/// A conversion renames every key, and keeps its value and TTL. Redis commands fail with TRYAGAIN
+/// meanwhile. It first checks memory, names and permissions, and changes nothing if a check fails.
+/// The cluster continues if this command is interrupted.
+#[derive(Group, Debug)]
+#[command(
+    after_help = "Examples:\n  tercet cluster resp-layout\n  tercet cluster resp-layout single"
+)]
+pub struct RespLayout {
+    /// Layout to convert to: single or spread
+    pub layout: Option<KeyLayout>,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "layout")]
+    pub yes: bool,
+    /// Return once the conversion has been requested
+    #[arg(long, requires = "layout")]
+    pub no_wait: bool,
+    /// Maximum time to wait for the conversion
     #[arg(long, default_value = "1h", value_parser = parse_duration)]
     pub timeout: Duration,
 }

@@ -471,6 +471,7 @@ pub enum Cluster {
         tercet cluster plan --json | jq -r '.next[].step'")]
     Plan,
     Split(growth::Split),
+    RespLayout(growth::RespLayout),
     /// Read and change the cluster's settings while it serves
     #[command(subcommand)]
     Config(growth::Config),

@@ -94,6 +94,9 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         text += &format!(", {eviction} within {} bytes per shard", policy.bytes_max);
     } else if on_full == OnFull::Refuse {
         text += ", no eviction";
+    } else if wire::cache::redis::is_database(namespace) {
+        // Unlike other namespaces, a Redis database does not evict by default.
+        text += &format!(", {eviction}");
     }
     (document, text)
 }

@@ -13,6 +13,7 @@ mod encryption;
 mod join;
 mod plan;
 mod remove;
+mod resp_layout;
 mod rotation;
 mod split;
 pub mod table;
@@ -55,6 +56,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::Status => return tool.status(),
         Cluster::Plan => tool.plan()?,
         Cluster::Split(split) => tool.split(common, split)?,
+        Cluster::RespLayout(command) => tool.resp_layout(command)?,
         Cluster::Config(config) => tool.config(config)?,
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?

@@ -7,7 +7,7 @@ use crate::output::{Failure, exit};
 use client::admin::Planned;
 use client::survey::OldClient;
 use serde_json::{Value, json};
-use wire::cache::redis;
+use wire::cache::redis::{self, KeyLayout};
 use wire::text::Readable;
 
 impl Tool<'_> {
@@ -27,7 +27,9 @@ impl Tool<'_> {
             }
             self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))?;
         }
-        let warning = (target > state.target_shards).then(|| redis_warning(common)).flatten();
+        let is_spread = growth.resp_layout.is_none_or(|it| it.serving != Some(KeyLayout::Single));
+        let warning =
+            (target > state.target_shards && is_spread).then(|| redis_warning(common)).flatten();
         let outcome = |shards: u32, is_settled: bool, text: String| {
             let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
             let document = json!({
@@ -119,7 +121,7 @@ fn redis_warning(common: &Common) -> Option<String> {
     let used = namespaces.iter().filter(|it| it.bytes > 0 && redis::is_database(&it.name));
     let names = Vec::from_iter(used.map(|it| String::from_utf8_lossy(&it.name))).join(", ");
     (!names.is_empty()).then(|| format!(
-        "Redis databases contain keys ({names}). After the split, WATCH, MSETNX, RENAME and scripts can fail with CROSSSLOT. Give the keys that they use together a common {{tag}}"
+        "Redis databases contain keys ({names}). After the split, WATCH, MSETNX, RENAME and scripts can fail with CROSSSLOT. Give the keys that they use together a common {{tag}}, or first run `tercet cluster resp-layout single`"
     ))
 }
 

@@ -6,7 +6,7 @@
 //! creates a new cluster from the file, whose format [`wire::backup`] describes.
 //!
 //! A shard is read again if its leader changes or its connection breaks. The backup starts over if a
-//! shard has split before it was read. The file gets its final
+//! shard has split before it was read, or the Redis databases were converted meanwhile. The file gets its final
 //! name only after it is complete, synced to disk and verified.
 
 use super::{Open, Tried, attempt, with_retries};
@@ -19,11 +19,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use wire::Code;
 pub use wire::backup::{BackupError, Head};
 use wire::backup::{Parser, Part, Section, Writer, version_of_snapshot};
+use wire::cache::redis::Epoch;
 use wire::layout::Layout;
 use wire::message::Error as Refusal;
-use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
+use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady, CacheUsage, Value};
 
 /// The size of one read from a backup file, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -225,8 +227,9 @@ fn read_into(
     getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
     let (cluster, shards) = (topology.cluster, topology.shards);
     let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
+    let (writer, epoch) = (None, Epoch::FIRST);
     let mut backup =
-        Backup { transport, addresses, id, timeout, head, out, writer: None, on_progress };
+        Backup { transport, addresses, id, timeout, head, epoch, out, writer, on_progress };
     let mut group = 0;
     while group <= backup.head.shards {
         group = backup.group(group)?;
@@ -276,6 +279,8 @@ struct Backup<'a> {
     id: [u8; 16],
     timeout: Duration,
     head: Head,
+    /// The epoch of the Redis databases before the first snapshot.
+    epoch: Epoch,
     out: &'a mut dyn Sink,
     /// The writer's state after the last complete section, or `None` before the first.
     writer: Option<Writer>,
@@ -286,9 +291,9 @@ struct Backup<'a> {
 enum ReadError {
     /// A transient failure: read the group again.
     Again(String),
-    /// The shard has split since the backup's header was written, so the backup would miss the new shard and must start
+    /// Data has moved between shards since the backup's header was written, so the backup would miss some and must start
     /// over. The value is the new shard count.
-    Split(u32),
+    Moved(u32),
     Final(Failure),
 }
 
@@ -300,7 +305,7 @@ impl<E: Into<Failure>> From<E> for ReadError {
 
 impl Backup<'_> {
     /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the group to read next:
-    /// `group + 1`, or 0 if a shard split forces the backup to start over.
+    /// `group + 1`, or 0 if the backup must start over.
     fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
@@ -308,7 +313,7 @@ impl Backup<'_> {
         loop {
             let last = match self.try_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(group + 1),
-                Err(ReadError::Split(shards)) => {
+                Err(ReadError::Moved(shards)) => {
                     (self.head.shards, self.writer) = (shards, None);
                     return Ok(0);
                 }
@@ -330,6 +335,9 @@ impl Backup<'_> {
         subject: &str,
         progress_at: &mut Instant,
     ) -> Result<(), ReadError> {
+        if group == 0 {
+            self.epoch = self.first_epoch(subject)?;
+        }
         let begin = BackupBegin { backup: self.id, group };
         let (kind, answer) = (BackupBegin::KIND, BackupReady::KIND);
         let (mut node, body) = with_retries(&self.addresses, subject, self.timeout, |address| {
@@ -345,6 +353,7 @@ impl Backup<'_> {
         let BackupReady { index, term, total, cache_bytes_max } = ready;
         *progress_at = Instant::now();
         self.check_layout(&mut node, group)?;
+        self.check_epoch(&mut node, group)?;
         let (mut bytes, mut first) = (Vec::new(), None);
         let writer = match self.writer {
             Some(writer) => writer,
@@ -387,7 +396,7 @@ impl Backup<'_> {
     ///
     /// If `group` is the meta shard, the backup's header has not been written yet, so this only updates the shard count
     /// in `self.head`. If `group` is a data shard that has split, its snapshot lacks the data that moved to the new
-    /// shard, so this returns `ReadError::Split`. A split after a shard's snapshot is harmless, because the snapshot
+    /// shard, so this returns `ReadError::Moved`. A split after a shard's snapshot is harmless, because the snapshot
     /// has the data of both halves.
     fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
@@ -403,9 +412,44 @@ impl Backup<'_> {
         match group.checked_sub(1) {
             None => self.head.shards = now.count(),
             Some(shard) if planned.range(shard) == now.range(shard) => {}
-            Some(_) => return Err(ReadError::Split(now.count())),
+            Some(_) => return Err(ReadError::Moved(now.count())),
         }
         Ok(())
+    }
+
+    /// Reads the epoch of the Redis databases from shard 0.
+    fn first_epoch(&self, subject: &str) -> Result<Epoch, ReadError> {
+        let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
+        let read = with_retries(&self.addresses, subject, self.timeout, |address| {
+            match attempt(self.transport, address, subject, 1, CacheUsage::KIND, Value::KIND, ask) {
+                Tried::Unanswered(why) => Tried::NotYet(why),
+                tried => tried,
+            }
+        });
+        match read {
+            Ok((_, body)) => serving_epoch(&body),
+            Err(why) if why.code().is_some_and(has_no_epochs) => Ok(Epoch::FIRST),
+            Err(why) => Err(why.into()),
+        }
+    }
+
+    /// Checks that no conversion of the Redis databases has moved keys into or out of a shard before its snapshot.
+    fn check_epoch(&self, node: &mut Open, group: u32) -> Result<(), ReadError> {
+        let Some(shard) = group.checked_sub(1) else { return Ok(()) };
+        let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
+        let answer = node.channel.ask_shard(shard, CacheUsage::KIND, ADMIN_ANSWER_MAX, ask);
+        let epoch = match answer.map_err(|why| ReadError::Again(why.to_string()))? {
+            (Value::KIND, body) => serving_epoch(&body)?,
+            (_, body) => {
+                match Refusal::decode(&body).map_err(|e| ReadError::Again(e.to_string()))? {
+                    refusal if Code::from_number(refusal.code).is_some_and(has_no_epochs) => {
+                        Epoch::FIRST
+                    }
+                    refusal => return Err(ReadError::Again(text_of(&refusal))),
+                }
+            }
+        };
+        if epoch == self.epoch { Ok(()) } else { Err(ReadError::Moved(self.head.shards)) }
     }
 
     fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, ReadError> {
@@ -421,6 +465,19 @@ impl Backup<'_> {
             Err(why) => Err(ReadError::Again(why.to_string())),
         }
     }
+}
+
+/// True if a node's refusal means that its cluster cannot have converted the Redis databases.
+fn has_no_epochs(code: Code) -> bool {
+    matches!(code, Code::UnknownKind | Code::LevelTooLow)
+}
+
+/// Decodes the reply to [`CacheUsage`], and fails during a conversion.
+fn serving_epoch(body: &[u8]) -> Result<Epoch, ReadError> {
+    let epoch = Epoch(Value::decode(body).map_err(|e| ReadError::Again(e.to_string()))?.version);
+    let converting =
+        || ReadError::Again("the Redis databases are being converted to another layout".into());
+    epoch.is_serving().then_some(epoch).ok_or_else(converting)
 }
 
 /// The destination of a backup's bytes.
@@ -441,7 +498,7 @@ impl Sink for Stream<'_> {
     fn truncate(&mut self, bytes: u64) -> Result<(), Failure> {
         let why = || {
             io::Error::other(
-                "a shard had to be read again, after a split, a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
+                "a shard had to be read again, after a split, a conversion, a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
             )
         };
         if bytes == self.bytes { Ok(()) } else { Err(Failure::Stream(why())) }

@@ -6,12 +6,16 @@ use crate::runtime::error::Error;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
-use wire::Call;
 use wire::bytes::Reader;
+use wire::cache::redis::Epoch;
 use wire::cache::{self, ops};
 use wire::layout::Layout;
-use wire::message::{CacheApply, CacheFetch, CacheWatch};
+use wire::message::{
+    CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheLines, CacheRequest, CacheRows,
+    CacheWatch, QueueRows, Value,
+};
 use wire::queues::{Receipt, Row};
+use wire::{Call, Request};
 
 /// Cache entries that were read from one shard at the same moment. Returned by [`Delegate::fetch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,9 +43,58 @@ impl Delegate {
         self.handle.layout()
     }
 
+    /// Sends a cache request whose reply has rows or a value. Returns the reply's cursor or version, and those bytes. `shard`
+    /// is the target of a request that has no name.
+    pub fn request(&self, shard: Option<u32>, request: CacheRequest<'_>) -> Pending<(u64, Bytes)> {
+        let (op, subject) = (Op::new(Request::Cache(request)), Request::Cache(request));
+        let invalid = |what: &str| {
+            Pending::failed(Error::Invalid { subject: subject.to_string(), what: what.into() })
+        };
+        let replies = [QueueRows::KIND, CacheLines::KIND, CacheRows::KIND, Value::KIND];
+        match shard {
+            _ if !replies.contains(&op.facts().answer) => invalid("its reply has no rows or value"),
+            None => self.handle.call(op, Duration::ZERO, None, |_, it| rows(it)),
+            Some(shard) if shard >= self.handle.shards() => invalid("there is no such shard"),
+            Some(shard) => self.handle.call_shard(op, shard, Duration::ZERO, |_, it| rows(it)),
+        }
+    }
+
     /// Applies encoded [operations](ops) in the shard of `name`, and returns the result of each.
     pub fn apply(&self, name: &[u8], ops: &[u8]) -> Pending<Vec<ops::Outcome>> {
-        let op = Op::new(CacheApply { call: Call::NONE, name, ops });
+        self.outcomes(Op::new(CacheApply { call: Call::NONE, name, ops }))
+    }
+
+    /// Like [`Delegate::apply`], in an epoch of the Redis databases, and with encoded [conditions](ops::IfValue). Needs
+    /// feature level 22.
+    pub fn apply_in(
+        &self,
+        epoch: Epoch,
+        name: &[u8],
+        ops: &[u8],
+        conditions: &[u8],
+    ) -> Pending<Vec<ops::Outcome>> {
+        self.outcomes(Op::new(CacheExecute {
+            call: Call::NONE,
+            epoch: epoch.0,
+            after: 0,
+            name,
+            ops,
+            conditions,
+        }))
+    }
+
+    /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains the others, each
+    /// encoded by [`cache::put_key`].
+    pub fn fetch(&self, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
+        self.snapshot(Op::new(CacheFetch { key, more }))
+    }
+
+    /// Like [`Delegate::fetch`], in an epoch of the Redis databases. Needs feature level 22.
+    pub fn fetch_in(&self, epoch: Epoch, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
+        self.snapshot(Op::new(CacheFetchIn { epoch: epoch.0, hold: 0, key, more }))
+    }
+
+    fn outcomes(&self, op: Op) -> Pending<Vec<ops::Outcome>> {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| {
             let (_, rows) = rows(outcome)?;
             let results = Receipt::each(&rows).map(|it| ops::from_receipt(it.ok()?));
@@ -49,10 +102,8 @@ impl Delegate {
         })
     }
 
-    /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains the others, each
-    /// encoded by [`cache::put_key`].
-    pub fn fetch(&self, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
-        self.handle.call(Op::new(CacheFetch { key, more }), Duration::ZERO, None, |_, outcome| {
+    fn snapshot(&self, op: Op) -> Pending<Snapshot> {
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| {
             let (mark, rows) = rows(outcome)?;
             let (mut from, mut entries) = (Reader::new(&rows), Vec::new());
             while !from.is_empty() {
@@ -93,7 +144,9 @@ impl Delegate {
 }
 
 fn rows(outcome: Outcome) -> Result<(u64, Bytes), Error> {
-    let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
+    let (OwnedReply::Rows { cursor, rows } | OwnedReply::Value { version: cursor, value: rows }) =
+        outcome?.reply
+    else {
         unreachable!("the core has checked the reply's kind")
     };
     Ok((cursor, rows))

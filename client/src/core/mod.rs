@@ -314,6 +314,12 @@ impl<A: ShardRequest> Core<A> {
         self.map.as_ref()
     }
 
+    /// Returns the latest known mapping of names to shards.
+    #[inline]
+    pub fn shard_layout(&self) -> Layout {
+        self.layout
+    }
+
     /// Returns the current id of the session with this key.
     pub fn session_id(&self, session: SessionKey) -> SessionId {
         self.sessions[session.0 as usize].id

@@ -12,7 +12,7 @@ use crate::core::{CallId, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{APPLY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use wire::message::{CacheApply, QueueSend, QueueSendKeyed};
+use wire::message::{CacheApply, CacheExecute, CacheHold, QueueSend, QueueSendKeyed};
 
 impl Handle {
     /// Makes a call. `wait` is the request's own wait time, which is added to the deadline.
@@ -160,8 +160,10 @@ fn check_fully(op: &Op) -> Result<(), Error> {
         // Do not check the size of a queue send. Its value includes metadata, so a valid message of the maximum size
         // would exceed `VALUE_BYTES_MAX`. `Topic` validates its messages itself.
         QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
-        CacheApply::KIND if payload <= APPLY_BYTES_MAX => Ok(()),
-        CacheApply::KIND => invalid(format!(
+        CacheApply::KIND | CacheExecute::KIND | CacheHold::KIND if payload <= APPLY_BYTES_MAX => {
+            Ok(())
+        }
+        CacheApply::KIND | CacheExecute::KIND | CacheHold::KIND => invalid(format!(
             "a list of operations must have at most {APPLY_BYTES_MAX} bytes; got {payload}"
         )),
         _ if payload > VALUE_BYTES_MAX => invalid(format!(

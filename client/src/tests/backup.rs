@@ -115,6 +115,28 @@ fn a_backup_survives_a_leader_change() {
 }
 
 #[test]
+fn a_backup_waits_for_a_conversion_and_then_starts_over() {
+    use wire::cache::redis::{Epoch, KeyLayout::Single, Phase};
+    let (fake, temp, mut groups) = (three_nodes(), Temp::new(), Vec::new());
+    let (memory, moving, mut steps) =
+        (Arc::clone(&fake.memory), Epoch::FIRST.next(Phase::Moving, Single), 0);
+    memory.lock().unwrap().resp_epoch = Some(Epoch::FIRST);
+    fake.rule(move |seen| {
+        // The conversion lasts for the third and the fourth look at the epoch.
+        steps += u32::from(seen.kind == wire::message::CacheUsage::KIND);
+        if steps >= 3 {
+            memory.lock().unwrap().resp_epoch =
+                Some(if steps < 5 { moving } else { moving.next(Phase::Serving, Single) });
+        }
+        Act::Serve
+    });
+    take(&fake.addresses(), &temp.0, TIMEOUT, &mut |it| groups.push(it.group)).unwrap();
+    groups.dedup();
+    assert_eq!(groups, [0, 1, 0, 1, 2]);
+    assert_whole(&temp);
+}
+
+#[test]
 fn a_backup_that_fails_leaves_the_old_file_and_nothing_else() {
     let (fake, temp) = (three_nodes(), Temp::new());
     std::fs::write(&temp.0, "the last one").unwrap();

@@ -79,6 +79,8 @@ pub struct Memory {
     pub access: auth::Access,
     pub nodes: Nodes,
     pub backups: Kept,
+    /// The epoch of the Redis databases, or `None` for a release without epochs.
+    pub resp_epoch: Option<wire::cache::redis::Epoch>,
     pub looks: LockTable,
     /// The open lock watches, each with its connection, request id and request body.
     pub watches: Vec<(TcpStream, u64, Vec<u8>)>,

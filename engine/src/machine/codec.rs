@@ -46,8 +46,10 @@ pub(super) const VERSION_REMOVALS: u32 = 16;
 pub(super) const VERSION_CLAIMS: u32 = 17;
 /// The format version that adds lent budgets and shortages.
 pub(super) const VERSION_LENDING: u32 = 18;
+/// The format version that adds holds, and the epoch of the Redis databases.
+pub(super) const VERSION_HOLDS: u32 = 19;
 /// The snapshot format version at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_LENDING;
+pub(super) const VERSION: u32 = VERSION_HOLDS;
 
 /// The number of skipped slots that count as one row against a slice's work budget.
 const SLOTS_PER_ROW: usize = 16;

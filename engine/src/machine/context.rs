@@ -66,3 +66,14 @@ pub(super) enum Verdict {
     /// The call must wait. The value is its slot in the waiter table.
     Later(u32),
 }
+
+impl Verdict {
+    /// Refuses a call. `Busy` is not remembered, so that a retry can succeed.
+    pub(super) fn refused(code: wire::Code) -> Verdict {
+        if code == wire::Code::Busy {
+            Verdict::NotYet
+        } else {
+            Verdict::Now(Outcome::refused(code))
+        }
+    }
+}

@@ -28,6 +28,7 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
     |m, out| m.cache.put_sorted_namespaces(out),
     |m, out| m.cache.put_sorted_owners(out),
     |m, out| m.registry.put_sorted_records(out),
+    |m, out| m.cache.holds.put_all(out),
 ];
 
 impl Machine {

@@ -8,7 +8,8 @@
 //!
 //! snapshot    magic "TCMM" | version u32 | level u32, from version 3 on | epoch u64 | cluster id 16 | shards u32
 //!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
-//!             | settings and placement (see `growth.rs`), from version 5 on | CRC-32C u32 of all before it
+//!             | settings and placement (see `growth.rs`), from version 5 on
+//!             | the Redis layout (see `resp_layout.rs`), from version 7 on | CRC-32C u32 of all before it
 //! ```
 //!
 //! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are client requests:
@@ -29,10 +30,12 @@ mod growth;
 #[cfg(test)]
 mod growth_tests;
 mod redirects;
+mod resp_layout;
 
 pub use changes::{Configured, Refusal, sum_by_node};
 pub use growth::{write_profile, write_split};
 pub use redirects::{read_node_ids, write_redirect};
+pub use resp_layout::RespLayout;
 
 use super::codec::Corrupt;
 use crate::entry::kind;
@@ -64,7 +67,9 @@ const VERSION_POLICY: u32 = 4;
 /// The snapshot format that adds the settings and the placement.
 const VERSION_GROWTH: u32 = 5;
 /// The snapshot format that adds the pause of a split.
-const VERSION: u32 = 6;
+const VERSION_PAUSE: u32 = 6;
+/// The snapshot format that adds the layout of the Redis databases.
+const VERSION: u32 = 7;
 /// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -103,6 +108,7 @@ pub struct Meta {
     policy: Arc<Policy>,
     settings: Settings,
     growth: Option<Growth>,
+    resp_layout: RespLayout,
 }
 
 impl Default for Meta {
@@ -123,6 +129,7 @@ impl Meta {
             policy: Arc::default(),
             settings: Settings::default(),
             growth: None,
+            resp_layout: RespLayout::default(),
         }
     }
 
@@ -367,7 +374,8 @@ impl Meta {
         let start = out.len();
         out.put(&MAGIC);
         let version = match self.level {
-            level if level >= Level::LENDING => VERSION,
+            level if level >= Level::LAYOUTS => VERSION,
+            level if level >= Level::LENDING => VERSION_PAUSE,
             level if level >= Level::SCALING => VERSION_GROWTH,
             level if level >= Level::PRINCIPALS => VERSION_POLICY,
             level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
@@ -389,6 +397,9 @@ impl Meta {
         }
         if version >= VERSION_GROWTH {
             self.write_growth(out);
+        }
+        if version >= VERSION {
+            self.resp_layout.write(out);
         }
         let sum = wire::crc::sum(&out[start..]);
         out.put_u32(sum);
@@ -443,6 +454,9 @@ impl Meta {
         let mut meta = Meta { cluster, shards, epoch, level, nodes, policy, ..Meta::new() };
         if version >= VERSION_GROWTH {
             meta.read_growth(from)?;
+        }
+        if version >= VERSION {
+            meta.resp_layout = RespLayout::read(from)?;
         }
         Ok(meta)
     }

@@ -117,9 +117,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
-    CacheFetch, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead,
-    CacheState, CacheWatch, LockJournal, LockList, LockListOwned, LockShow, LockValue, LockWatch,
-    NearCacheMode, QueueList, QueueShow,
+    CacheFetch, CacheFetchIn, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces,
+    CacheRead, CacheState, CacheUsage, CacheWatch, LockJournal, LockList, LockListOwned, LockShow,
+    LockValue, LockWatch, NearCacheMode, QueueList, QueueShow,
 };
 use wire::{Code, Detail, Kind};
 
@@ -219,10 +219,7 @@ impl<'a> ReadAsk<'a> {
             CacheRead::KIND => {
                 CacheRead::decode(self.body).ok().and_then(|it| cache::keys_of(&it).ok())
             }
-            CacheFetch::KIND => {
-                CacheFetch::decode(self.body).ok().and_then(|it| cache::fetched_keys(&it))
-            }
-            _ => None,
+            _ => cache::Fetch::of(self).map(|it| it.keys),
         };
         keys.unwrap_or_default()
     }
@@ -346,7 +343,13 @@ impl Machine {
 
     /// The time at which the leader must propose a tick. It is in the past if overdue timers or deferred work remain.
     pub fn next_deadline(&self) -> Option<Elapsed> {
-        self.registry.next_deadline().filter(|_| !self.is_paused())
+        let of_holds = self.cache.holds.next_deadline(self.clock());
+        self.registry
+            .next_deadline()
+            .into_iter()
+            .chain(of_holds)
+            .min()
+            .filter(|_| !self.is_paused())
     }
 
     /// The shard's feature level.
@@ -385,11 +388,14 @@ impl Machine {
             wire::message::CacheNeverEvicting::KIND => {
                 self.cache.serve_read(&self.registry, ask, at)
             }
-            CacheFetch::KIND => match (CacheFetch::decode(ask.body), self.range()) {
-                (Ok(it), Some(range)) => self.cache.read_with_ttls(&self.registry, range, &it, at),
-                (Ok(_), None) => View::Refused(Code::Busy),
-                (Err(_), _) => NOTHING,
+            CacheFetch::KIND | CacheFetchIn::KIND => match (cache::Fetch::of(ask), self.range()) {
+                (Some(it), Some(range)) => self.cache.read_with_ttls(&self.registry, range, it, at),
+                (_, None) => View::Refused(Code::Busy),
+                (None, _) => View::Refused(Code::BadMessage),
             },
+            CacheUsage::KIND => CacheUsage::decode(ask.body).map_or(NOTHING, |it| {
+                self.cache.report_usage(&self.registry, it.databases, at.clock)
+            }),
             QueueShow::KIND | QueueList::KIND => self.queues.answer_read(&self.registry, ask, at),
             LockWatch::KIND => self.locks.watch(&self.registry, ask, at),
             LockValue::KIND => {

@@ -283,6 +283,11 @@ class Opened:
             self.assertEqual(found[f"{copy}-free"]["eviction"], "never")
             self.assertEqual(self.visitor.ask("CacheGet", f"{copy}-free/key")["version"], facts["version"])
 
+    def test_the_redis_databases_keep_their_epoch_and_what_was_staged(self):
+        for copy, facts in self.each("layouts"):
+            self.assertEqual(stored.epoch_of(self.visitor), facts["epoch"])
+            self.assertEqual(stored.fetch(self.visitor, redis_key(copy, "staged"))[2], b"held")
+
     def test_lists_of_operations_keep_their_keys_results_budgets_and_the_permission_to_run_scripts(self):
         for copy, facts in self.each("lists"):
             if not self.is_restored:

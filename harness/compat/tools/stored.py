@@ -319,8 +319,29 @@ def runs(build: Build, copy: str) -> Facts:
     return {"version": one.token("CacheAppend", key, value=b"e")}
 
 
+def epoch_of(session: Session) -> int:
+    return int(session.client.ask("CacheUsage", 0, databases=0)["version"])
+
+
+def layouts(build: Build, copy: str) -> Facts:
+    """Converts the Redis databases there and back while they are empty, and writes a key under a hold."""
+    if copy == COPIES[0]:
+        for layout in ("single", "spread"):
+            build.rows(f"cluster resp-layout {layout}")
+    session, key = Session(build, f"{copy} hold").open(), redis_key(copy, "staged")
+    while (epoch := epoch_of(session)) & 7:
+        time.sleep(0.05)
+    (hold,) = struct.unpack_from("<Q", session.ask("CacheHold", key, epoch=epoch)["rows"])
+    put = struct.pack("<BBQH", 2, 0, NO_EXPIRY, len(key)) + key.encode() + struct.pack("<I", 4) + b"held"
+    stage, commit = 1, 2
+    session.ask("CacheHold", key, epoch=epoch, hold=hold, step=stage, ops=put)
+    session.ask("CacheHold", key, epoch=epoch, hold=hold, step=commit)
+    return {"epoch": epoch}
+
+
 KINDS = {
     growth: 17,
+    layouts: 22,
     sessions: 1,
     locks: 1,
     queues: 1,

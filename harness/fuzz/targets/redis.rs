@@ -6,10 +6,13 @@ use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use resp::{
     Command, Context, Frame, Key, Keyspace, Overlay, Parser, Part, Protocol, Reply, Spec, Stored,
+    hot,
 };
 use std::collections::BTreeSet;
+use wire::cache::redis::KeyLayout;
 
-const CONTEXT: Context = Context { database: 10, now_us: 1_800_000_000_000_000 };
+const CONTEXT: Context =
+    Context { database: 10, layout: KeyLayout::Single, now_us: 1_800_000_000_000_000 };
 
 fuzz_target!(|bytes: &[u8]| {
     // The first two bytes choose where the input is split, and whether the client is unauthenticated.
@@ -20,6 +23,14 @@ fuzz_target!(|bytes: &[u8]| {
     let whole = frames([bytes], is_restricted);
     assert_eq!(frames([front, back], is_restricted), whole, "split at {}", front.len());
     assert_eq!(frames(bytes.chunks(1), is_restricted), whole, "split at every point");
+    let mut words = [&[][..]; hot::WORDS_MAX];
+    if let (Ok((count, _)), false) = (hot::split(bytes, &mut words), is_restricted) {
+        assert!(
+            matches!(&whole[0], Ok(Frame::Command(it)) if *it == words[..count]),
+            "the hot parser differs"
+        );
+        std::hint::black_box(hot::Hot::parse(&words[..count]));
+    }
 
     let mut parts = Vec::new();
     for frame in whole {

@@ -6,6 +6,7 @@
 //! - [`cluster`]: real `tercetd` processes on this machine, and plain connections to them.
 //! - [`floor`]: the speed of the loopback network and of the disk without Tercet.
 //! - [`crowds`]: latency when many clients wait for, hold or release something at once.
+//! - [`scripts`]: the load of a lock library or a rate limiter on a Redis port.
 //! - [`traces`]: the cache's hit rate under a trace of keys.
 //! - [`zipf`]: a skewed distribution of keys.
 //!
@@ -21,5 +22,6 @@ pub mod crowds;
 pub mod floor;
 pub mod load;
 pub mod scenario;
+pub mod scripts;
 pub mod traces;
 pub mod zipf;

@@ -40,6 +40,8 @@ pub enum Detector {
     Splits,
     /// The simulator, with little memory and disk space.
     Tight,
+    /// The simulator, with the Redis port.
+    Redis,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.

@@ -49,6 +49,7 @@ impl Detector {
             Detector::Auth => (Program::Simulator, &["--auth"]),
             Detector::Splits => (Program::Simulator, &["--splits"]),
             Detector::Tight => (Program::Simulator, &["--tight"]),
+            Detector::Redis => (Program::Simulator, &["--redis"]),
             Detector::Members => (Program::EngineTests, &["raft::tests::simulation::"]),
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),

@@ -41,11 +41,10 @@ def test_a_script_never_answers_from_a_wrong_guess_about_an_undeclared_key(raw, 
     assert raw("DBSIZE") == len(values)
 
 
-def test_a_script_with_too_many_undeclared_keys_writes_nothing(raw):
+def test_a_script_may_use_many_undeclared_keys_of_its_tag(raw):
     script = "for n = 1, ARGV[1] do redis.pcall('incr', KEYS[1] .. n) end"
-    for count in (128, 500):
-        assert raw("EVAL", script, 1, "{t}", count).startswith("-ERR the keys that must be handled atomically")
-    assert raw.pipeline(("DBSIZE",), ("EVAL", script, 1, "{t}", 127), ("DBSIZE",)) == [0, None, 127]
+    assert raw.pipeline(*[("EVAL", script, 1, "{t}", count) for count in (127, 128, 500)]) == [None] * 3
+    assert raw("MGET", "{t}127", "{t}128", "{t}500", "{t}501") == [b"3", b"2", b"1", None]
 
 
 def test_a_reading_script_sees_declared_and_undeclared_keys_at_one_moment(cluster, raw):
@@ -213,27 +212,21 @@ def test_scripts_are_sandboxed(client, script):
         client.eval(script, 0)
 
 
-def test_a_transaction_may_read_and_write_many_hash_tags_but_not_too_many_keys_of_one(client):
-    def run(tag):
-        pipeline = client.pipeline()
-        for n in range(1000):
-            pipeline.set(f"{tag}{n}", n).get(f"{tag}{n}")
-        return pipeline.execute()
-
-    with pytest.raises(redis.ResponseError, match="atomically"):
-        run("{t}")
-    assert client.dbsize() == 0
-    assert run("")[1::2] == [b"%d" % n for n in range(1000)]
+@pytest.mark.parametrize("tag", ["", "{t}"])
+def test_a_transaction_may_read_and_write_many_hash_tags_or_many_keys_of_one(client, tag):
+    pipeline = client.pipeline()
+    for n in range(1000):
+        pipeline.set(f"{tag}{n}", n).get(f"{tag}{n}")
+    assert pipeline.execute()[1::2] == [b"%d" % n for n in range(1000)]
 
 
-def test_a_transaction_on_few_keys_of_one_tag_may_have_thousands_of_commands(raw):
+def test_a_transaction_on_one_tag_may_have_thousands_of_commands(raw):
     def run(commands):
         return raw.pipeline(("MULTI",), *commands, ("EXEC",))[-1]
 
     assert run([("INCR", f"{{t}}{n % 2}") for n in range(3000)]) == [n // 2 + 1 for n in range(3000)]
     assert run([("GET", "{t}0")] * 300) == [b"1500"] * 300
-    assert "atomically" in run([("INCR", f"{{t}}{n}") for n in range(300)])
-    assert raw.pipeline(("GET", "{t}0"), ("DBSIZE",)) == [b"1500", 2]
+    assert run([("INCR", f"{{t}}{n}") for n in range(300)]) == [1501, 1501, *[1] * 298]
 
 
 def test_a_failed_watch_fails_the_next_transaction(raw):

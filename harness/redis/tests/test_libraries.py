@@ -20,8 +20,9 @@ import redis.asyncio
 from django.conf import settings
 from django.core.cache import CacheHandler
 
+from docs.examples.raw_client import shard_of
 from harness.compat.tools.nodes import wait_for
-from harness.redis.cluster import port_of, running
+from harness.redis.cluster import LAYOUTS, port_of, running
 from harness.redis.conformance import is_listening
 from harness.redis.tests.support import SHARDS, connect, key_in, repeating
 
@@ -196,6 +197,12 @@ def balance(cluster):
     return f"redis://{address}"
 
 
+@pytest.fixture(scope="module", params=LAYOUTS)
+def shared_cluster(request):
+    with running(SHARDS, layout=request.param) as cluster:
+        yield cluster
+
+
 @pytest.fixture(scope="module")
 def balancer(shared_cluster):
     return balance(shared_cluster)
@@ -256,15 +263,17 @@ class Contenders:
         wait_for(f"{count} turns in the lock", lambda: len(self.acknowledged) >= goal)
 
 
-def test_libraries_locks_and_writes_survive_the_loss_of_a_node():
-    with running(SHARDS) as cluster:
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_libraries_locks_and_writes_survive_the_loss_of_a_node(layout):
+    with running(SHARDS, layout=layout) as cluster:
         url = balance(cluster)
         checks = [library(f"{url}/{database}") for database, library in enumerate(LIBRARIES, 1)]
         for check in checks:
             check()
         held = redis.Redis.from_url(url).lock(key_in(0, "held"), timeout=600)
         assert held.acquire(blocking=False)
-        contenders, victim = Contenders(url, key_in(0, "contended")), leader_of(cluster, shard=0)
+        shard = shard_of(b"redis0/{db0}", SHARDS) if layout == "single" else 0
+        contenders, victim = Contenders(url, key_in(0, "contended")), leader_of(cluster, shard)
 
         with repeating([contenders.take_turn] * 4):
             contenders.wait_for_turns(5)

@@ -36,3 +36,19 @@ def test_config_reports_the_eviction_policy_of_the_selected_database():
         for flags, expected in [("s3fifo", b"allkeys-lfu"), ("lru --budget 1MiB", b"allkeys-lru")]:
             cluster.tool(f"cache namespace set redis0 --eviction {flags}")
             assert (policy(0), policy(1)) == (expected, b"noeviction")
+
+
+def test_info_counts_keys_memory_and_hits(raw):
+    def hits_and_misses():
+        stats = raw.info("stats")
+        return int(stats["keyspace_hits"]), int(stats["keyspace_misses"])
+
+    raw.pipeline(("SET", "a", "x" * 10_000), ("SET", "b", 1, "EX", 100), ("SET", "c", 1))
+    keys, expires, average = raw.info("keyspace")["db0"].split(",")[:3]
+    assert (keys, expires) == ("keys=3", "expires=1") and 90_000 <= int(average.partition("=")[2]) <= 100_000
+    memory = raw.info("memory")
+    assert 10_000 < int(memory["used_memory"]) < 20_000 < int(memory["maxmemory"])
+    assert memory["maxmemory_policy"] == "noeviction"
+    hits, misses = hits_and_misses()
+    raw.pipeline(("GET", "a"), ("GET", "b"), ("GET", "absent"))
+    assert hits_and_misses() == (hits + 2, misses + 1)

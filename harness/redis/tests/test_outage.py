@@ -4,8 +4,10 @@ import contextlib
 import signal
 import time
 
+import pytest
+
 from harness.compat.tools.nodes import wait_for
-from harness.redis.cluster import running
+from harness.redis.cluster import LAYOUTS, running
 from harness.redis.tests.support import Raw, encode, in_parallel
 
 SKIPPED = "-TRYAGAIN an earlier request timed out"
@@ -44,6 +46,20 @@ def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
         wait_for("the cluster to take writes", lambda: connections[0]("SET", "other", 1) == "+OK")
         assert connections[0]("GET", "key") == b"1"
         check_outcomes(connections[0], replies)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_data_thread_answers_a_pipeline_once_in_an_outage_and_its_errors_are_true(layout):
+    with running(1, layout=layout) as cluster, Raw(cluster.nodes[0]) as raw:
+        raw.warm_up()
+        for node in cluster.nodes[1:]:
+            node.process.send_signal(signal.SIGSTOP)
+        replies = raw.pipeline(*[("INCR", n) for n in range(1500)], ("GET", "key"))
+        assert replies[0].startswith(("-TIMEOUT", "-TRYAGAIN")) and replies[-1].startswith(SKIPPED)
+        for node in cluster.nodes[1:]:
+            node.process.send_signal(signal.SIGCONT)
+        wait_for("the cluster to take writes", lambda: raw("SET", "other", 1) == "+OK")
+        check_outcomes(raw, dict(enumerate(replies[:-1])))
 
 
 def test_a_script_that_waited_too_long_is_refused_and_never_runs(cluster, raw):

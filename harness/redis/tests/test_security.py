@@ -11,7 +11,7 @@ import redis
 
 from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import running, token_of
-from harness.redis.tests.support import MIB, ONE_FROM_LUA, SHARDS, TIMEOUT, Raw, connect, encode
+from harness.redis.tests.support import MIB, ONE_FROM_LUA, RELEASE, SHARDS, TIMEOUT, Raw, connect, encode
 
 
 @pytest.fixture(scope="module")
@@ -220,3 +220,32 @@ def test_the_buffers_of_one_principal_do_not_disconnect_another(cluster, admin):
         assert queue_mib(admin, 50)
         assert admin("DISCARD") == "+OK"
         assert admin("GET", "large") == value
+
+
+def test_a_data_thread_checks_each_key_and_notices_a_revoked_token(cluster, raw, admin):
+    name = log_in(cluster, raw, ["cache:read=redis0/mine/", "cache:write=redis0/mine/own/"])
+    hot = int(admin.info("stats")["tercet_hot_commands"])
+    for command in [("GET", "theirs"), ("SET", "mine/shared", 1), ("EVAL", RELEASE, 1, "mine/own/lock", "token")]:
+        for _ in range(3):
+            raw.warm_up("mine/key")
+        assert raw("SET", "mine/own/key", 1) == "+OK"
+        assert raw(*command).startswith("-NOPERM"), command
+    assert int(admin.info("stats")["tercet_hot_commands"]) > hot
+    assert admin("KEYS", "*") == [b"mine/own/key"]
+    for _ in range(3):
+        raw.warm_up("mine/key")
+    cluster.tool(f"auth principal remove {name}")
+
+    def is_refused():
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
+            return raw("GET", "mine/key") is not None
+        return True
+
+    wait_for("the node to learn of the removal", is_refused)
+
+
+def test_info_shows_only_the_databases_that_the_caller_may_see(cluster, raw, admin):
+    admin.pipeline(("SET", "key", 1), ("SELECT", 1), ("SET", "key", 1))
+    log_in(cluster, raw, ["cache:read=redis1/"])
+    assert raw("SELECT", 1) == "+OK"
+    assert (list(raw.info("keyspace")), list(admin.info("keyspace"))) == (["db1"], ["db0", "db1"])

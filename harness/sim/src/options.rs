@@ -37,6 +37,8 @@ pub enum Shape {
     Auth,
     /// A cluster with little memory and disk space, whose clients fill and empty single names.
     Tight,
+    /// A cluster whose clients are the Redis port's front, its large transactions and its converter.
+    Redis,
 }
 
 impl Options {
@@ -61,6 +63,11 @@ impl Options {
     /// The options of a run with authenticated tenants, which has 6 s of faults.
     pub fn auth(seed: u64) -> Options {
         Options { faulty: Duration::from_secs(6), shape: Shape::Auth, ..Options::small(seed) }
+    }
+
+    /// The options of `Options::small`, with the Redis port in place of the clients.
+    pub fn redis(seed: u64) -> Options {
+        Options { shape: Shape::Redis, ..Options::small(seed) }
     }
 
     /// The options of a run with little memory and disk space, which has 12 s of faults.

@@ -50,10 +50,20 @@ fn seeds_with_principals_run_clean_and_reach_every_cell() {
 }
 
 #[test]
+fn seeds_of_the_redis_port_run_clean_and_reach_every_cell() {
+    let mut cells = Coverage::default();
+    for seed in 0..40 {
+        let report = sim::run(Options::redis(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    assert_eq!(cells.missing(&Options::redis(0)), [""; 0]);
+}
+
+#[test]
 fn seeds_with_tight_memory_and_disk_run_clean_and_reach_every_cell() {
     let mut cells = Coverage::default();
     // In the added seeds, a catch-up or a split nearly fills a disk, or a shard splits at its limit.
-    for seed in (0..60).chain([363, 521, 921, 1112, 1748]) {
+    for seed in (0..60).chain([363, 521, 921, 1112, 1748, 1172449854]) {
         let report = sim::run(Options::tight(seed));
         cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
     }

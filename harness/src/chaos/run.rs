@@ -14,6 +14,7 @@ use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
 use super::splits::{SHARDS, SHARDS_MAX, Splits};
 use super::topic::{QUEUE_MEMORY, Traffic};
+use crate::cluster::resp::layout_flag;
 use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
 use crate::load::{
     self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Progress, Timeouts,
@@ -27,6 +28,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 
 /// The final period of the workloads, in which no fault is injected so that the cluster can recover.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
@@ -61,6 +63,8 @@ pub struct RunConfig {
     pub keep: Keep,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
+    /// The layout of the Redis databases.
+    pub resp_layout: KeyLayout,
 }
 
 /// A chaos run's scratch directory. It is removed on drop, unless it is marked to be kept.
@@ -192,6 +196,7 @@ fn run_cluster(
     let nodes = cluster_config(config, facilities);
     let mut cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
     cluster.wait_level(Level::REDIS.0)?;
+    cluster.wait_resp_layout(config.resp_layout)?;
     let servers = cluster.servers();
     let holders = Holders::start(&servers, &config.data_dir)?;
     let near = NearCaches::start(&servers, &config.data_dir)?;
@@ -290,7 +295,7 @@ fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig 
         data_dir: config.data_dir.clone(),
         // The cluster must not remove its data. `Scratch` does that, after the disks are unmounted.
         keep: Keep::Data,
-        flags: flags.map(String::from).into(),
+        flags: flags.map(String::from).into_iter().chain(layout_flag(config.resp_layout)).collect(),
         cpus: Vec::new(),
         homes: facilities.network.as_ref().map_or_else(Vec::new, Network::homes),
         files_max: Some(NODE_FILES_MAX),

@@ -11,6 +11,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::path::PathBuf;
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 
 /// The number of steps in a full progress bar.
 const BAR_STEPS: f64 = 1_000.0;
@@ -131,6 +132,9 @@ pub(super) struct ChaosArguments {
     /// Make the nodes require TLS and tokens, both from other nodes and from the test's clients.
     #[arg(long)]
     tls: bool,
+    /// The layout of the Redis databases: single or spread.
+    #[arg(long, default_value_t, value_name = "LAYOUT")]
+    resp_layout: KeyLayout,
     #[command(flatten)]
     place: PlaceArguments,
     /// Write the report to this file as JSON.
@@ -171,6 +175,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
             tercetd: arguments.place.tercetd.clone(),
             data_dir: data_dir.clone(),
             keep: arguments.place.keep(),
+            resp_layout: arguments.resp_layout,
             is_secure: arguments.tls,
         };
         let bar = bar("faults and load");

@@ -3,11 +3,13 @@
 use super::bench::{cluster_config, data_dir, interrupts};
 use super::{Failure, NodesArguments};
 use crate::cluster::Cluster;
+use crate::cluster::resp::layout_flag;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 
 /// The interval for polling the nodes and Ctrl-C.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -18,7 +20,12 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     let dir = data_dir(&arguments.cluster)?;
     let (mut config, placement) = cluster_config(&arguments.cluster, &dir);
     config.first_port = Some(arguments.port);
-    config.resp = config.tercetd.as_deref().is_none_or(has_resp_flag);
+    let has_flag = |flag| config.tercetd.as_deref().is_none_or(|it| has_flag(it, flag));
+    let is_chosen = std::env::var_os("TERCET_RESP_LAYOUT").is_some()
+        || config.flags.iter().any(|it| it.contains("--resp-layout"));
+    let layout = layout_flag(KeyLayout::Single).filter(|_| has_flag("--resp-layout") && !is_chosen);
+    config.resp = has_flag("--resp");
+    config.flags.extend(layout);
     let mut cluster = Cluster::start(config)?;
     println!("{}; data and logs in {}", placement.description, dir.display());
     for node in cluster.nodes() {
@@ -59,8 +66,8 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     Ok(0)
 }
 
-/// True if this `tercetd` has the `--resp` flag. Builds from before the Redis port was added would reject it.
-fn has_resp_flag(tercetd: &Path) -> bool {
+/// True if this `tercetd` has a flag. An older build would reject it.
+fn has_flag(tercetd: &Path, flag: &str) -> bool {
     let help = Command::new(tercetd).arg("--help").output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--resp"))
+    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains(flag))
 }

@@ -38,7 +38,7 @@ enum Expectation {
 fn expectation(name: &str) -> Expectation {
     use {Expectation::*, Verb::*};
     match name {
-        "Hello" | "Topology" | "Watch" | "PushesRead" | "LayoutFollow" | "AuthWho" | "ZoneNodes" => Anyone,
+        "Hello" | "Topology" | "Watch" | "PushesRead" | "LayoutFollow" | "AuthWho" | "ZoneNodes" | "CacheUsage" => Anyone,
         "Heartbeat" | "SessionOpen" | "SessionClose" | "CallCancel" | "OwnerRenew" | "LockListOwned" => Owner,
         "SessionOpenFor" => Nobody,
         "LockAcquire" | "LockAcquireIn" | "LockAcquireFor" | "LockAcquireAs" | "LockConvert" | "LockConvertAs" | "LockRelease"
@@ -53,9 +53,10 @@ fn expectation(name: &str) -> Expectation {
         "QueueChange" | "QueueConfigure" | "QueueQuota" => Needs(&[QueueManage]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
         "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
-        | "CacheShow" => Needs(&[CacheRead]),
+        | "CacheShow" | "CacheFetchIn" => Needs(&[CacheRead]),
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
         | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
+        "CacheExecute" | "CacheHold" => Needs(&[CacheRead, CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
@@ -85,7 +86,7 @@ impl Examples {
         let mut write = |field: &str, value: Value<'_>| match value {
             Value::U8(number) => fixed.push(number),
             Value::U16(number) => fixed.extend(number.to_le_bytes()),
-            Value::U32(_) if ["wait_ms", "group", "engine"].contains(&field) => {
+            Value::U32(_) if ["wait_ms", "group", "engine", "databases"].contains(&field) => {
                 fixed.extend([0; 4])
             }
             Value::U32(_) if field == "engines" => fixed.extend(1u32.to_le_bytes()),
@@ -133,7 +134,7 @@ impl Examples {
             ("QueueReceiveAs", "request") => enclosed("QueueReceive"),
             ("QueueSettleAs", "request") => enclosed("QueueSettle"),
             ("CacheOnce", "request") => enclosed("CacheIncrement"),
-            ("CacheApply", "ops") => {
+            ("CacheApply" | "CacheExecute", "ops") => {
                 let mut ops = Vec::new();
                 Keyed { joins: false, key: b"a/{name}", op: Op::Delete }.write(&mut ops);
                 ops
@@ -250,9 +251,9 @@ impl Trials {
 /// lock is not held.
 fn is_admitted(message: &Message, code: Option<Code>) -> bool {
     use Code::*;
-    // The `PushesRead` example names a subscription that does not exist, so even an authorized caller gets
-    // `BadMessage`.
-    if message.name == "PushesRead" {
+    // These examples name a subscription that does not exist, and a key outside the Redis databases. So even an authorized
+    // caller gets `BadMessage`.
+    if matches!(message.name, "PushesRead" | "CacheHold") {
         return code == Some(BadMessage);
     }
     !matches!(

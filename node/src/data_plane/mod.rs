@@ -18,6 +18,7 @@ mod worker;
 
 pub use error::StartError;
 pub use plan::{LoadSnapshot, MakeConfig, Plan};
+pub use worker::front::{Front, FrontIo, MakeFront};
 
 use crate::fatal::{Fatal, Latch};
 use crate::host::allocator::GLOMMIO_BUFFER_BYTES;
@@ -55,6 +56,14 @@ pub struct DataPlane {
 /// # Errors
 /// [`StartError`] of the first thread that did not start; those that did are stopped.
 pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
+    start_with(plan, None)
+}
+
+/// Like [`start`]. With `make_front`, each thread also serves another protocol.
+///
+/// # Errors
+/// See [`start`].
+pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<DataPlane, StartError> {
     assert!(plan.threads > 0, "a node has at least one thread");
     assert!(plan.threads <= plan.engines, "a thread without an engine has nothing to do");
     let backend = backend::current()?.backend;
@@ -76,7 +85,6 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let identity = Identity::of(&(plan.make_config)(0));
     let addresses = AddressBook::new(&plan.peers, identity.addresses());
     let addresses = addresses.map_err(io("starting the resolver"))?;
-    let stopping = AtomicBool::new(false);
     let counters = (0..count).map(|_| Arc::default()).collect();
     let (timings, broken) = (ArrayQueue::new(TIMINGS_MAX), Latch::default());
     let (stamps, stamper) = stamps::start(&plan.data_dir).map_err(io("starting a thread"))?;
@@ -91,7 +99,7 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
         counters,
         timings,
         stamps,
-        stopping,
+        stopping: AtomicBool::new(false),
         broken,
     };
     let common = Arc::new(common);
@@ -100,7 +108,8 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let mut plane =
         DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
-        let setup = WorkerSetup { thread, inbox, common: Arc::clone(&common) };
+        let (common, make_front) = (Arc::clone(&common), make_front.clone());
+        let setup = WorkerSetup { thread, inbox, common, make_front };
         let report = ready.clone();
         let builder = thread::Builder::new().name(format!("tercet-core-{thread}"));
         match builder.spawn(move || run_thread(backend, setup, report)) {
@@ -213,6 +222,12 @@ impl DataPlane {
     /// The message itself, when the thread's mailbox is full.
     pub fn send(&self, thread: usize, message: ToCore) -> Result<(), ToCore> {
         self.common.posts[thread].send(message)
+    }
+
+    /// Returns a function that wakes a data thread, so that its front looks for messages.
+    pub fn ring(&self, thread: usize) -> impl Fn() + Send + Sync + use<> {
+        let post = self.common.posts[thread].clone();
+        move || post.ring()
     }
 
     /// Records a fatal error that occurred outside the data threads.

@@ -30,6 +30,13 @@ pub enum Role {
         /// The engine's index among the engines on its thread.
         local: usize,
     },
+    /// A socket of the thread's [`Front`](crate::data_plane::Front). Its bytes are not split into frames.
+    Stream,
+    /// A connection without a socket, from the thread's front to one of its engines.
+    Local {
+        /// The engine's index among the engines on its thread.
+        local: usize,
+    },
     /// We are connecting to a peer.
     Dialing {
         /// The link's index in `Links`.
@@ -77,6 +84,8 @@ pub(super) struct Conn {
     pub listed: bool,
     /// True while a receive is pending in the ring.
     pub receiving: bool,
+    /// True while a stream's input is not wanted.
+    pub is_paused: bool,
     /// True once the socket has been shut down for writing.
     pub shut: bool,
     /// The number of submitted operations whose last completion has not arrived.
@@ -113,6 +122,7 @@ impl Conn {
             sending: false,
             listed: false,
             receiving: false,
+            is_paused: false,
             shut: false,
             ops: 0,
             deadline: Time::MAX,
@@ -175,8 +185,10 @@ impl Conn {
             _ => libc::SHUT_RDWR,
         };
         self.shut = true;
-        // SAFETY: takes no pointers. The failure on an unconnected socket is harmless.
-        unsafe { libc::shutdown(self.raw(), how) };
+        if let Some(fd) = &self.fd {
+            // SAFETY: takes no pointers. The failure on an unconnected socket is harmless.
+            unsafe { libc::shutdown(fd.as_raw_fd(), how) };
+        }
     }
 
     /// Splits received bytes into frames, and passes each to `each`.

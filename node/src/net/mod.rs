@@ -22,6 +22,8 @@
 //! **TLS.** `secure` decrypts input before it is split, and encrypts output before it is queued. [`gate`] has the rules
 //! of the security modes.
 //!
+//! **Streams.** `streams` has the connections of a front, whose bytes are passed on as they arrive.
+//!
 //! **Sweeps.** [`Net::sweep`] periodically finds connections that are silent, have an unfinished frame, or do not read.
 //!
 //! # Invariants
@@ -40,6 +42,7 @@ mod output;
 mod secure;
 mod sockets;
 pub mod splitter;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -332,14 +335,18 @@ impl Net {
 
     /// Adds a socket, and returns its index. Before adding a newcomer, make room with [`Net::newcomer_to_evict`].
     pub fn insert(&mut self, now: Time, fd: OwnedFd, role: Role) -> u32 {
+        sockets::tune(&fd, sockets::Timeouts::CLIENT);
+        self.occupy(now, Some(fd), role)
+    }
+
+    fn occupy(&mut self, now: Time, fd: Option<OwnedFd>, role: Role) -> u32 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.conns.push(Conn::free());
             u32::try_from(self.conns.len() - 1).expect("descriptors are 31 bits")
         });
-        sockets::tune(&fd, sockets::Timeouts::CLIENT);
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Free, "only a free slot is given away");
-        conn.fd = Some(fd);
+        conn.fd = fd;
         (conn.received_at, conn.progressed_at) = (now, now);
         self.set_role(now, index, role);
         if role == Role::Greeting {
@@ -396,15 +403,8 @@ impl Net {
         group: Group,
         each: impl FnMut(CompleteFrame<'_>),
     ) -> Received {
+        self.note_receive(now, completion, index);
         let conn = &mut self.conns[index as usize];
-        conn.received_at = now;
-        if !completion.more() {
-            conn.ops -= 1;
-            conn.receiving = false;
-            if conn.role != Role::Closing {
-                self.to_arm.push(index);
-            }
-        }
         let buffers = match group {
             Group::Clients => &mut self.client_buffers,
             Group::Peers => &mut self.peer_buffers,
@@ -433,6 +433,20 @@ impl Net {
         }
         self.count_carry_bytes(index);
         received
+    }
+
+    /// Records a receive's completion, and plans the next receive if this one has ended.
+    #[inline(always)]
+    fn note_receive(&mut self, now: Time, completion: &Completion, index: u32) {
+        let conn = &mut self.conns[index as usize];
+        conn.received_at = now;
+        if !completion.more() {
+            conn.ops -= 1;
+            conn.receiving = false;
+            if conn.role != Role::Closing {
+                self.to_arm.push(index);
+            }
+        }
     }
 
     /// Returns the frame at `offset` in the input that a connection has buffered while its hello is not yet accepted.
@@ -466,13 +480,19 @@ impl Net {
     pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");
+        let read = conn.splitter.take();
+        (self.take_socket(now, index), read)
+    }
+
+    /// Frees a connection's slot without closing its socket.
+    fn take_socket(&mut self, now: Time, index: u32) -> Socket {
+        let conn = &mut self.conns[index as usize];
         assert_eq!(conn.ops, 0, "nothing is armed on it");
         let fd = conn.fd.take().expect("a connection in use has a descriptor");
         let tls = conn.tls.take().map(|secured| Box::new(secured.session));
-        let read = conn.splitter.take();
         self.set_role(now, index, Role::Closing);
         self.release(index);
-        (Socket { fd, tls }, read)
+        Socket { fd, tls }
     }
 
     /// Stores the bytes that another thread had already read from a connection.
@@ -518,12 +538,13 @@ impl Net {
         }
         let low = u64::from(index);
         match conn.role {
-            Role::Free | Role::Closing | Role::Dialing { .. } => return Ok(()),
+            Role::Free | Role::Closing | Role::Dialing { .. } | Role::Local { .. } => return Ok(()),
+            Role::Stream if conn.is_paused => return Ok(()),
             Role::Greeting if conn.tls.as_ref().is_some_and(|it| it.is_waiting()) => return Ok(()),
             Role::Greeting => {
                 ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
             }
-            Role::Client { .. } | Role::Lingering => {
+            Role::Client { .. } | Role::Stream | Role::Lingering => {
                 ring.recv_multi(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
             }
             Role::Dialed { .. } | Role::Peer { .. } => {

@@ -52,7 +52,8 @@ impl Net {
         if conn.waiting() == 0 {
             conn.progressed_at = now;
         }
-        if !matches!(conn.role, Role::Peer { .. }) {
+        // A front has its own budget for its streams.
+        if !matches!(conn.role, Role::Peer { .. } | Role::Stream) {
             conn.queued_bytes += bytes.len();
             self.queued_bytes += bytes.len();
         }
@@ -74,6 +75,10 @@ impl Net {
     pub fn close_gracefully(&mut self, now: Time, index: u32) {
         if matches!(self.role(index), Role::Free | Role::Closing | Role::Lingering) {
             return;
+        }
+        if self.conns[index as usize].fd.is_none() {
+            self.set_role(now, index, Role::Closing);
+            return self.release(index);
         }
         self.set_role(now, index, Role::Lingering);
         let conn = &mut self.conns[index as usize];

@@ -68,7 +68,7 @@ impl Secured {
 pub(super) struct Tls {
     security: Option<Arc<Security>>,
     /// The buffer for the decrypted bytes of the socket read that is being processed.
-    plaintext: Vec<u8>,
+    pub plaintext: Vec<u8>,
     /// The handshake queue for peers, and for handshakes that are already in progress.
     urgent: VecDeque<ConnId>,
     /// The handshake queue for new clients.
@@ -131,7 +131,7 @@ impl Tls {
     }
 
     /// Decrypts `bytes` into `self.plaintext`. Returns true if the other side has closed the TLS session.
-    fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
+    pub fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
         let session = &mut conn.tls.as_mut().expect("the connection is secured").session;
         let was_handshaking = session.is_handshaking();
         self.plaintext.clear();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use resp::Reply;
+use resp::{Reply, Shortcut};
 
 use crate::Program;
 
@@ -21,6 +21,7 @@ struct Shared {
     sha: String,
     shebang: Result<Shebang, String>,
     simple: OnceLock<Option<Program>>,
+    shortcut: OnceLock<Option<Arc<Shortcut>>>,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -40,6 +41,7 @@ impl Script {
             source,
             sha,
             simple: OnceLock::new(),
+            shortcut: OnceLock::new(),
         }))
     }
 
@@ -61,6 +63,13 @@ impl Script {
     /// The script as a program that needs no sandbox, if it is simple enough.
     pub fn simple(&self) -> Option<&Program> {
         self.0.simple.get_or_init(|| Program::parse(self.body().ok()?)).as_ref()
+    }
+
+    /// The script as operations for a shard, if it has that form and may write.
+    pub fn shortcut(&self) -> Option<&Arc<Shortcut>> {
+        let derive =
+            || self.simple().filter(|_| !self.is_read_only())?.shortcut(self.sha()).map(Arc::new);
+        self.0.shortcut.get_or_init(derive).as_ref()
     }
 
     /// The Lua code after the shebang line.

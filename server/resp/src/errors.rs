@@ -2,6 +2,7 @@
 
 use crate::Reply;
 use bytes::Bytes;
+use wire::Code;
 use wire::cache::ops::Failure;
 
 const fn error(text: &'static str) -> Reply {
@@ -26,6 +27,12 @@ pub const COMMAND_TOO_LARGE: Reply =
 pub const GROUP_TOO_LARGE: Reply = error(
     "ERR the keys that must be handled atomically exceed 256 operations or 1 MiB. Use fewer keys with one {tag}",
 );
+/// The error for a group that is too large to be staged.
+pub const STAGED_TOO_LARGE: Reply =
+    error("ERR the keys that must be handled atomically exceed 64 MiB. Use fewer keys");
+/// The error while the databases change their layout.
+pub const CONVERTING: Reply =
+    error("LOADING the Redis databases are being converted to another layout");
 /// The values that a command read exceed the size limit of a reply.
 pub const REPLY_TOO_LARGE: Reply = error("ERR the values exceed 64 MiB. Read fewer keys at once");
 /// The error for a transaction that has run for too long.
@@ -60,6 +67,20 @@ pub fn of_failure(failure: Failure) -> Reply {
         Failure::Overflow => error("ERR increment or decrement would overflow"),
         Failure::TooLarge => VALUE_TOO_LARGE,
     }
+}
+
+/// Builds the reply for a failed request to the cluster. After `TIMEOUT`, a write may have taken effect. After any other error,
+/// the request had no effect.
+pub fn of_code(code: Code, text: &str) -> Reply {
+    let word = match code {
+        Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",
+        Code::NotReady | Code::LayoutChanged => "LOADING",
+        Code::OverBudget | Code::StateFull | Code::NamespaceFull => "OOM",
+        Code::NotAllowed => "NOPERM",
+        Code::CredentialMissing | Code::CredentialExpired | Code::CredentialRevoked => "NOAUTH",
+        _ => "TRYAGAIN",
+    };
+    Reply::error(format!("{word} {text}"))
 }
 
 /// The reply for a wrong number of arguments.

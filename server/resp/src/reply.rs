@@ -138,7 +138,9 @@ fn header(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
+/// Encodes a byte string.
+#[inline]
+pub(crate) fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
     header(b'$', bytes.len(), out);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");

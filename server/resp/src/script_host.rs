@@ -2,6 +2,7 @@
 
 use crate::{Command, Context, Eval, Flag, Overlay, Part, Reply, Spec, errors};
 use bytes::Bytes;
+use wire::cache::redis::KeyLayout;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::name::tag;
 
@@ -59,21 +60,32 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// Checks that the script may use a part's keys. An undeclared key needs the hash tag of a declared one, which keeps it in
-    /// the script's shard through any split.
+    /// Checks that the script may use a part's keys. An undeclared key needs the hash tag of a declared one, or that of the
+    /// script's database, which keeps it in the script's shard through any split.
     fn admit(&mut self, part: &Part) -> Result<(), Reply> {
-        let declared = &self.eval.stored_keys;
-        for key in part.keys().iter().filter(|key| !declared.contains(key)) {
-            if declared.iter().all(|it| tag(it) != tag(key)) {
+        let Eval { stored_keys: declared, layout, database, .. } = self.eval;
+        for key in part.keys() {
+            let is_near = match layout {
+                KeyLayout::Single => key.starts_with(layout.prefix(*database)),
+                KeyLayout::Spread if declared.contains(key) => continue,
+                KeyLayout::Spread => declared.iter().any(|it| tag(it) == tag(key)),
+            };
+            if !is_near {
                 let key = errors::quote(&key.original(self.context.prefix()));
-                return Err(Reply::error(format!(
-                    "ERR Script attempted to access the undeclared key '{key}'. Pass it in KEYS, or give it the {{tag}} of a key in KEYS"
-                )));
+                return Err(Reply::error(match layout {
+                    KeyLayout::Single => format!(
+                        "ERR Script attempted to access the key '{key}' of another database"
+                    ),
+                    KeyLayout::Spread => format!(
+                        "ERR Script attempted to access the undeclared key '{key}'. Pass it in KEYS, or give it the {{tag}} of a key in KEYS"
+                    ),
+                }));
             }
             // The key will be fetched, as the declared ones were.
             (self.permit)(&Part::get(key.name().clone()))?;
             self.overlay.assume(key)?;
         }
+        self.overlay.check_size()?;
         (self.permit)(part)
     }
 }

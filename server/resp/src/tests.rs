@@ -7,9 +7,11 @@ use crate::{
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wire::cache::ops::{Entry, Op, Outcome};
+use wire::cache::redis::KeyLayout;
 use wire::random::Random;
 
-const CONTEXT: Context = Context { database: 0, now_us: 1_000_000_000_000 };
+const CONTEXT: Context =
+    Context { database: 0, layout: KeyLayout::Spread, now_us: 1_000_000_000_000 };
 
 #[derive(Clone, Default, Debug)]
 struct Store(BTreeMap<Bytes, Stored>);

@@ -42,6 +42,7 @@ use serde::Serialize;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 use wire::text::{HTTP_PORT, PORT};
 
 /// The default port for `--resp`.
@@ -344,6 +345,11 @@ settings! {
     /// The maximum number of Redis connections [default: 10016, or 1/8 of the open-file limit if that is smaller]
     #[arg(long, env = "TERCET_RESP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     resp_connections: u32 = values::number,
+    /// The layout of the Redis databases in a new cluster: single keeps each database in one shard, so that commands on any
+    /// keys are atomic, and spread divides its keys among all shards. Once the databases were used, only
+    /// `tercet cluster resp-layout` changes it [default: spread]
+    #[arg(long, env = "TERCET_RESP_LAYOUT", value_name = "single|spread", help_heading = "Network")]
+    resp_layout: String = values::resp_layout,
     /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
@@ -502,6 +508,8 @@ pub struct Config {
     pub resp: Option<SocketAddr>,
     /// The limit on Redis connections; `None` derives it from the open-file limit.
     pub resp_connections: Option<u32>,
+    /// The layout that the Redis databases of a new cluster should have, if one is set.
+    pub resp_layout: Option<KeyLayout>,
     /// A comma-separated list of the origins whose web pages may call the HTTP API (CORS).
     pub cors_origins: Option<String>,
     /// The security mode and its files.
@@ -602,6 +610,7 @@ impl Config {
             http_connections: s.http_connections,
             resp: s.resp,
             resp_connections: s.resp_connections,
+            resp_layout: s.resp_layout.and_then(|it| it.parse().ok()),
             cors_origins: s.cors_origins,
             security,
             cores,
@@ -692,6 +701,7 @@ impl Config {
             http_connections: self.http_connections,
             resp: self.resp,
             resp_connections: self.resp_connections,
+            resp_layout: self.resp_layout.map(|it| it.to_string()),
             cors_origins: self.cors_origins.clone(),
             cores: Some(self.cores),
             memory: Some(Bytes(self.memory.0)),

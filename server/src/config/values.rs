@@ -105,6 +105,11 @@ pub(super) fn zone(text: &str) -> Result<String, String> {
     wire::cluster::check_zone(text.trim()).map(|()| text.trim().to_owned())
 }
 
+/// Parses the layout of the Redis databases, and returns its name.
+pub(super) fn resp_layout(text: &str) -> Result<String, String> {
+    Ok(text.parse::<wire::cache::redis::KeyLayout>()?.to_string())
+}
+
 /// Parses a count or an ID.
 pub(super) fn number(text: &str) -> Result<u32, String> {
     text.trim()

@@ -133,6 +133,8 @@ pub struct Setup {
     pub stop: Stop,
     /// Limits the time of a shutdown. It is called before waiting for other threads.
     pub start_watchdog: fn(),
+    /// Called after [`Site::nodes`] has changed.
+    pub on_members: Box<dyn Fn() + Send>,
     /// The time for which a shutdown waits for leadership transfers.
     pub resign_within: Duration,
     /// The maximum number of gateway threads.
@@ -219,6 +221,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
+    publish_members(site, &state, &setup.on_members);
     http::spawn(await_policy(Rc::clone(&state)));
     let observer = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
@@ -246,6 +249,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 ToControl::Audit { event, .. } => site.guard.audit.record(&event),
                 ToControl::Nodes { nodes } => {
                     if state.adopt_members(&nodes) {
+                        publish_members(site, &state, &setup.on_members);
                         roll.on_members(state.nodes.borrow().clone());
                         deliver(&manifests, nodes).await;
                     }
@@ -273,6 +277,12 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let _ = manifest_writer.join();
     pagers.join();
     state.fatal.take().map_or(Ok(()), Err)
+}
+
+/// Shares the cluster's membership and settings with the ports.
+fn publish_members(site: &Site, state: &State, on_members: &dyn Fn()) {
+    site.nodes.store(Arc::new(state.nodes.borrow().clone()));
+    on_members();
 }
 
 /// Installs the first access policy for the HTTP and Redis ports, once two conditions hold:
@@ -506,7 +516,9 @@ impl State {
             Standing::Drained => format!("{}@{} (drained)", node.node, node.address),
         };
         let rows: Vec<String> = newer.nodes().map(row).collect();
-        if newer.policy().version == nodes.policy().version || !newer.nodes().eq(nodes.nodes()) {
+        let is_other_change = newer.policy().version != nodes.policy().version
+            || newer.resp_layout() != nodes.resp_layout();
+        if !is_other_change || !newer.nodes().eq(nodes.nodes()) {
             info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
         }
         if !self.guard.awaits_policy() {

@@ -38,6 +38,8 @@ pub(super) struct Node {
     pub manifest: Manifest,
     pub listener: TcpListener,
     pub control: ControlPlane,
+    /// The state of the Redis port, which exists even if the port is off.
+    pub redis: Arc<redis::Port>,
     pub http: SocketAddr,
     pub resp: Option<SocketAddr>,
     pub bound: SocketAddr,
@@ -73,7 +75,7 @@ pub(super) fn join(
     let http = asked.local_addr().unwrap_or(config.http);
     startup.set("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
-    let control = start_control(&config, asked, redis, startup.clone(), guard)?;
+    let (control, redis) = start_control(&config, asked, redis, startup.clone(), guard)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
@@ -107,6 +109,7 @@ pub(super) fn join(
         manifest,
         listener,
         control,
+        redis,
         http,
         resp,
         bound,
@@ -141,7 +144,7 @@ fn start_control(
     redis: Option<TcpListener>,
     startup: Startup,
     guard: Guard,
-) -> Result<ControlPlane, Failure> {
+) -> Result<(ControlPlane, Arc<redis::Port>), Failure> {
     if let Some(warning) = guard.warning() {
         warn!(target: LOG_TARGET, "{warning}");
     }
@@ -151,12 +154,12 @@ fn start_control(
     let mut port =
         Port::open(listener, connections, config.memory, startup, Arc::new(guard), handlers)
             .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+    let state = redis::Port::new(Arc::clone(&port.site), config);
     if let Some(listener) = redis {
-        let admit = redis::admit(Arc::clone(&port.site), config.resp_connections_max() as usize);
-        port.add_redis(listener, admit)
+        port.add_redis(listener, state.admit())
             .map_err(|e| Failure::System(format!("cannot serve the Redis port: {e}")))?;
     }
-    control::start(port).map_err(Failure::System)
+    Ok((control::start(port).map_err(Failure::System)?, state))
 }
 
 /// Warns if the cluster has stored another address for this node than the advertised one.

@@ -43,13 +43,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     }
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
-    let named = Named::default();
-    let data_dir = node.dir.path().to_owned();
-    let engine_dirs: Vec<_> =
-        (0..node.manifest.engines).map(|e| segments::engine_dir(&data_dir, e)).collect();
-    for engine_dir in &engine_dirs {
-        snapshots::prepare(engine_dir).map_err(|e| snapshots_failed(engine_dir, &e))?;
-    }
+    let (named, data_dir) = (Named::default(), node.dir.path().to_owned());
+    let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
     let make_config = make_config(&node.config, &node.manifest, segment_limits);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
@@ -72,7 +67,11 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         repair: Some(Arc::clone(&repair)),
         security: node.security,
     };
-    let plane = Arc::new(data_plane::start(plan).map_err(Failure::Start)?);
+    // Fewer gateway threads mean that descriptors are scarce.
+    let has_fronts = node.resp.is_some() && gateway_threads == threads as usize;
+    let make_front = has_fronts.then(|| node.redis.make_front(threads).into());
+    let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
+    node.redis.attach(&plane);
     remove_unnamed_snapshots(&engine_dirs, &named)?;
     let manifest = repair.manifest();
     facts.renewed = manifest.renewed.clone();
@@ -91,6 +90,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         start_watchdog,
         gateway_threads,
         principals_max,
+        on_members: Box::new(move || node.redis.on_members()),
         // A shutdown waits one election timeout for the leadership transfer, and another for an election in case the
         // transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
@@ -101,6 +101,15 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     }
     info!(target: LOG_TARGET, "stopped");
     Ok(())
+}
+
+/// Returns the engines' directories, each with a directory for snapshots.
+fn prepare_engine_dirs(data_dir: &Path, engines: u32) -> Result<Vec<std::path::PathBuf>, Failure> {
+    let engine_dirs = Vec::from_iter((0..engines).map(|it| segments::engine_dir(data_dir, it)));
+    for engine_dir in &engine_dirs {
+        snapshots::prepare(engine_dir).map_err(|e| snapshots_failed(engine_dir, &e))?;
+    }
+    Ok(engine_dirs)
 }
 
 /// The snapshots that the engines loaded at startup, by engine, group and index.

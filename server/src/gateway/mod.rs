@@ -28,7 +28,7 @@ pub use tenants::Tenants;
 use crate::budget::{self, Budget};
 use crate::http::{self, Serving, Site};
 use crate::security::Guard;
-use crate::telemetry::status::GATEWAY_NAME;
+use crate::telemetry::status::{Facts, GATEWAY_NAME};
 use async_lock::OnceCell;
 use client::gateway::Delegate;
 use client::topic::Topic;
@@ -128,7 +128,7 @@ impl Gateway {
 
     /// Returns a transport that connects to any node with the principal's rights.
     pub fn transport(&self) -> Transport {
-        self.transport_for(self.principal)
+        transport(&self.site, self.principal)
     }
 
     /// Returns this gateway's client, connecting it on first use.
@@ -210,32 +210,43 @@ impl Gateway {
         }
     }
 
-    fn transport_for(&self, principal: PrincipalId) -> Transport {
-        match self.site.guard.tls().filter(|_| principal != PrincipalId::ANONYMOUS) {
-            Some(tls) => Transport::tls(tls.peer_connector(), format!("principal:{}", principal.0)),
-            None => Transport::plain(),
-        }
-    }
-
-    fn client_config(&self, principal: PrincipalId) -> Result<client::Config, Problem> {
-        let facts = &self.serving()?.facts;
-        let config = client::Config::new([&facts.listen, &facts.advertise])
-            .transport(self.transport_for(principal))
-            .name(format!("{GATEWAY_NAME}{}", facts.node))
-            .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into()));
-        Ok(match self.shared.deadline {
-            Some(deadline) => config.deadline(deadline),
-            None => config,
-        })
-    }
-
     async fn link(&self) -> Result<&Link, Problem> {
         let connect = async || {
-            let client = driver::connect(self.client_config(self.principal)?).await?;
+            let mut config = client_config(&self.site, &self.serving()?.facts, self.principal);
+            if let Some(deadline) = self.shared.deadline {
+                config = config.deadline(deadline);
+            }
+            let client = driver::connect(config).await?;
             Ok(Link { delegate: client.delegate(), client: ManuallyDrop::new(client) })
         };
         self.link.get_or_try_init(connect).await
     }
+}
+
+/// Returns a transport that connects to any node with a principal's rights.
+pub fn transport(site: &Site, principal: PrincipalId) -> Transport {
+    match site.guard.tls().filter(|_| principal != PrincipalId::ANONYMOUS) {
+        Some(tls) => Transport::tls(tls.peer_connector(), credential(principal)),
+        None => Transport::plain(),
+    }
+}
+
+/// The credential in the hello of a node that acts for a principal.
+pub fn credential(principal: PrincipalId) -> String {
+    format!("principal:{}", principal.0)
+}
+
+/// The name under which a node's clients appear in status reports.
+pub fn client_name(facts: &Facts) -> String {
+    format!("{GATEWAY_NAME}{}", facts.node)
+}
+
+/// Configures a client of the node's own cluster, with a principal's rights.
+pub fn client_config(site: &Site, facts: &Facts, principal: PrincipalId) -> client::Config {
+    client::Config::new([&facts.listen, &facts.advertise])
+        .transport(transport(site, principal))
+        .name(client_name(facts))
+        .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into()))
 }
 
 impl Drop for Gateway {

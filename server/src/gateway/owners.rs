@@ -92,7 +92,8 @@ impl Gateway {
         let principal =
             if self.guard().is_required() { PrincipalId::ADMIN } else { PrincipalId::ANONYMOUS };
         let connect = async || {
-            let client = self.client_config(principal)?.start().await?;
+            let client =
+                super::client_config(&self.site, &self.serving()?.facts, principal).start().await?;
             let proxy = client.gateway(self.serving()?.facts.node.0);
             Ok(Legacy { proxy, client: ManuallyDrop::new(client) })
         };

@@ -205,6 +205,7 @@ pub fn status_of(code: Code) -> StatusCode {
         | TopicChanged | TopicInUse | NodeKnown | LastNode | NodeInUse | NodesFull | NodeBehind => {
             StatusCode::CONFLICT
         }
+        LayoutChanged | HoldEnded => StatusCode::CONFLICT,
         ChangeInProgress | Unaffordable | TooFewZones | SettingInvalid => StatusCode::CONFLICT,
         VersionMismatch | GuardStale => StatusCode::PRECONDITION_FAILED,
         TooLarge | OverBudget => StatusCode::PAYLOAD_TOO_LARGE,

@@ -8,7 +8,9 @@ use crate::budget::Budget;
 use crate::config::MemoryBudget;
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
+use arc_swap::ArcSwap;
 use async_channel::{Receiver, Sender};
+use engine::machine::meta::Meta;
 use hyper::http::request::Parts;
 use node::startup::Startup;
 use std::convert::Infallible;
@@ -32,6 +34,8 @@ pub struct Site {
     pub bodies: Budget,
     /// The state of the running node; unset until startup completes.
     pub serving: OnceLock<Serving>,
+    /// The node's latest copy of the meta shard's state; empty until startup completes.
+    pub nodes: ArcSwap<Meta>,
     pub(super) usage: Arc<Usage>,
     /// The number of Redis connections that have commands in progress.
     others_busy: AtomicUsize,
@@ -64,7 +68,18 @@ impl Site {
             (OnceLock::new(), Arc::new(Usage::new(connections, memory.http_responses())));
         let (others_busy, stop) = (AtomicUsize::new(0), async_channel::bounded(1));
         let bodies = Budget::new(memory.http_requests(), FREE_BYTES);
-        Site { startup, guard, memory, bodies, serving, usage, others_busy, control, stop }
+        Site {
+            startup,
+            guard,
+            memory,
+            bodies,
+            serving,
+            nodes: ArcSwap::default(),
+            usage,
+            others_busy,
+            control,
+            stop,
+        }
     }
 
     /// Begins the shutdown: each connection closes after its current response.

@@ -7,6 +7,7 @@ use super::sleep;
 use super::slots::Slot;
 use crate::security::Guard;
 use async_lock::Mutex;
+use node::net::Socket;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -82,9 +83,7 @@ impl Stream {
         slot.inspect(|slot| slot.on_read());
         let shaken = async {
             let security = guard.tls().ok_or_else(|| io::Error::other(NO_TLS))?;
-            let (session, outcome) = (security.accept_http(), Handshake::ANONYMOUS);
-            let (received, unsent, written) = Default::default();
-            let mut tls = Box::new(Tls { session, outcome, received, unsent, written });
+            let mut tls = Tls::new(security.accept_http());
             tls.handshake(&mut tcp, security, handshakes).await.map(|()| tls)
         };
         match shaken.await {
@@ -111,7 +110,42 @@ impl Stream {
     }
 }
 
+impl Stream {
+    /// Connects to a node's client port, and completes the TLS handshake if there is `security`.
+    pub async fn connect(address: &str, security: Option<&Security>) -> io::Result<Stream> {
+        let mut tcp = TcpStream::connect(address).await?;
+        tcp.set_nodelay(true)?;
+        let Some(security) = security else { return Ok(Stream { tcp, tls: None }) };
+        // A node is identified by its certificate, whatever its host name is.
+        let session = security.peer_connector().connect("tercet.internal");
+        let mut tls = Tls::new(session.map_err(|why| io::Error::other(why.to_string()))?);
+        poll_fn(|context| tls.poll_send(&mut tcp, context)).await?;
+        tls.handshake(&mut tcp, security, &Handshakes::default()).await?;
+        Ok(Stream { tcp, tls: Some(tls) })
+    }
+
+    /// Detaches a flushed stream from this thread. Appends the plain text that was received but not read to `input`.
+    pub fn into_socket(self, input: &mut Vec<u8>) -> io::Result<Socket> {
+        assert!(!self.has_unsent(), "the stream was flushed");
+        input.extend(self.tls.iter().flat_map(|it| &it.received));
+        Ok(Socket { fd: self.tcp.into_std()?.into(), tls: self.tls.map(|it| Box::new(it.session)) })
+    }
+
+    /// Attaches a socket from [`Stream::into_socket`] to this thread. The result of its handshake is not restored.
+    pub fn of_socket(socket: Socket) -> io::Result<Stream> {
+        Ok(Stream {
+            tcp: TcpStream::from_std(socket.fd.into())?,
+            tls: socket.tls.map(|it| Tls::new(*it)),
+        })
+    }
+}
+
 impl Tls {
+    fn new(session: Session) -> Box<Tls> {
+        let (received, unsent, written) = Default::default();
+        Box::new(Tls { session, outcome: Handshake::ANONYMOUS, received, unsent, written })
+    }
+
     async fn handshake(
         &mut self,
         tcp: &mut TcpStream,

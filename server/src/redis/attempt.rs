@@ -102,7 +102,7 @@ impl Runs {
             let run = |it: &Arc<Active>| it.run(overlay, worker.as_deref_mut());
             match active.as_ref().map_or(Some(Ok(None)), run) {
                 Some(done) => self.results.push(done),
-                None => return active.as_ref().map(|it| &it.job),
+                None => return active.as_ref().map(|it| &*it.job),
             }
             self.is_oversized = overlay.free_if_oversized();
             let is_full = self.is_oversized || overlay.assumptions() >= Overlay::KEYS_MAX / 2;
@@ -142,7 +142,7 @@ async fn fetch(
 /// True if a watched key that was absent at `WATCH` may have been written between the `WATCH` and `mark`, the point in
 /// the shard's history at which the job's keys were fetched. Comparing versions would miss a key that was created and
 /// deleted again, because an absent key always has version 0.
-async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
+pub async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
     for watched in job.watched.iter().filter(|it| it.version == 0) {
         if delegate.may_have_changed(&watched.key, watched.mark, mark).await? {
             return Ok(true);

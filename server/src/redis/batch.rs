@@ -69,12 +69,18 @@ struct Lane<T> {
 
 struct Batch<T> {
     /// The encoded items, or `None` once the batch has been sent.
-    encoded: RefCell<Option<Vec<u8>>>,
+    encoded: RefCell<Option<Encoded>>,
     size: Cell<Size>,
     /// The time at which the batch began to wait for its turn.
     since: Cell<Option<Instant>>,
     result: OnceCell<Result<T, Error>>,
     waiting: RefCell<Vec<Waker>>,
+}
+
+/// The encoded keys or operations of a batch, and the conditions of the operations.
+pub struct Encoded {
+    pub items: Vec<u8>,
+    pub conditions: Vec<u8>,
 }
 
 /// A handle with which a caller awaits a batch's result, and finds its own items in that result.
@@ -94,14 +100,14 @@ impl<T: BatchResult> Batches<T> {
     /// Adds items (keys or operations) to a shard's unsent batch, or to a new batch if they do not fit.
     ///
     /// - `is_first` forces a new batch, so that no other caller's items precede these.
-    /// - `encode` appends the items to the batch's buffer.
+    /// - `encode` appends the items to the batch, given the number of earlier ones.
     /// - `sender` is called only for a new batch, and returns the function that will send it.
-    pub fn add<S: AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static>(
+    pub fn add<S: AsyncFnOnce(Encoded) -> Result<T, Error> + 'static>(
         &self,
         shard: u32,
         size: Size,
         is_first: bool,
-        encode: impl FnOnce(&mut Vec<u8>),
+        encode: impl FnOnce(&mut Encoded, usize),
         sender: impl FnOnce() -> S,
     ) -> Ticket<T> {
         let mut lanes = self.0.borrow_mut();
@@ -112,8 +118,8 @@ impl<T: BatchResult> Batches<T> {
         let lane = &mut lanes[shard as usize];
         let open = lane.latest.upgrade().filter(|it| !is_first && it.accepts(size));
         let batch = open.unwrap_or_else(|| lane.start(sender()));
-        encode(batch.encoded.borrow_mut().as_mut().expect("the batch is open"));
         let offset = batch.size.replace(batch.size.get() + size).items;
+        encode(batch.encoded.borrow_mut().as_mut().expect("the batch is open"), offset);
         Ticket { batch, offset }
     }
 }
@@ -121,10 +127,11 @@ impl<T: BatchResult> Batches<T> {
 impl<T: BatchResult> Lane<T> {
     fn start(
         &mut self,
-        send: impl AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static,
+        send: impl AsyncFnOnce(Encoded) -> Result<T, Error> + 'static,
     ) -> Rc<Batch<T>> {
         let (size, since, result, waiting) = Default::default();
-        let encoded = RefCell::new(Some(Vec::with_capacity(1024)));
+        let encoded =
+            RefCell::new(Some(Encoded { items: Vec::with_capacity(1024), conditions: Vec::new() }));
         let batch = Rc::new(Batch { encoded, size, since, result, waiting });
         self.latest = Rc::downgrade(&batch);
         let (own, in_flight) = (Rc::clone(&batch), Rc::clone(&self.in_flight));

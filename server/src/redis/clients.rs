@@ -68,6 +68,16 @@ pub struct Registration {
     killed: Receiver<Infallible>,
 }
 
+/// The count of a connection's commands, for the data thread that it visits.
+pub struct Counter(Arc<Client>);
+
+impl Counter {
+    /// Counts commands. No atomic addition is needed, because one thread serves a connection at a time.
+    pub fn add(&self, commands: u64) {
+        self.0.commands.store(self.0.commands.load(Relaxed) + commands, Relaxed);
+    }
+}
+
 /// The setting of `CLIENT REPLY`.
 #[derive(Clone, Copy, Default)]
 pub enum Replies {
@@ -143,6 +153,10 @@ impl Registration {
     /// Counts a command. No atomic increment is needed, because only the connection's own task calls this.
     pub fn count(&self) {
         self.client.commands.store(self.client.commands.load(Relaxed) + 1, Relaxed);
+    }
+
+    pub fn counter(&self) -> Counter {
+        Counter(Arc::clone(&self.client))
     }
 
     /// Records the connection's user, database and protocol, for `CLIENT LIST`.

@@ -59,6 +59,11 @@ impl Breaker {
         }
     }
 
+    /// Starts to skip commands, after a timeout elsewhere.
+    pub fn trip(&self, now: Instant) {
+        self.0.set(State::Tripped(now + SKIP_FOR));
+    }
+
     /// Ends the skipping at the end of a pipeline.
     pub fn reset(&self) {
         self.0.set(State::Idle);

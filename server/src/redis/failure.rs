@@ -2,8 +2,7 @@
 //! error, the failed request had no effect.
 
 use crate::gateway::Problem;
-use resp::{Combine, Reply};
-use wire::Code;
+use resp::{Combine, Reply, errors};
 
 /// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to errors that a key's
 /// value causes.
@@ -13,15 +12,7 @@ const IN_PART: &str = "ERR the command was applied to only some of its keys: ";
 /// Converts a failed request's error into a Redis error reply.
 pub fn of(problem: impl Into<Problem>) -> Reply {
     let problem = problem.into();
-    let code = match problem.code {
-        Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",
-        Code::NotReady => "LOADING",
-        Code::OverBudget | Code::StateFull | Code::NamespaceFull => "OOM",
-        Code::NotAllowed => "NOPERM",
-        Code::CredentialMissing | Code::CredentialExpired | Code::CredentialRevoked => "NOAUTH",
-        _ => "TRYAGAIN",
-    };
-    Reply::error(format!("{code} {}", problem.detail()))
+    errors::of_code(problem.code, problem.detail())
 }
 
 /// Summarizes the replies to a group of writes. Only the errors in `CODES` count as failures. Returns:

@@ -1,16 +1,24 @@
 //! `HELLO`, `INFO` and `CONFIG`, which describe the node in Redis's terms.
 
+use super::Port;
 use super::clients::Registration;
+use super::large::Cluster;
 use super::login::Permit;
 use super::store::Store;
-use super::{Port, failure};
+use crate::http::sleep;
 use bytes::Bytes;
-use client::namespaces::{Eviction, OnFull};
-use resp::{Pattern, Protocol, Reply, errors};
-use wire::cache::redis::{self, DATABASES};
+use engine::level::Level;
+use futures_lite::future::or;
+use resp::{Pattern, Protocol, Reply, Shards, errors};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
 use wire::limits::VALUE_BYTES_MAX;
 
+const MEMORY: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
+/// The time for which figures are awaited. It is short, because some clients send `INFO` whenever they connect.
+const FIGURES_WITHIN: Duration = Duration::from_secs(1);
 
 /// Builds the reply to `HELLO`.
 pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
@@ -26,48 +34,181 @@ pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
     Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
 }
 
-/// Runs `INFO`.
-pub fn info(port: &Port, client: &Registration, asked: &[Bytes]) -> Reply {
-    let (totals, serving) = (port.clients.totals(), port.site.serving.get());
+/// The cluster's figures for the databases that a caller may see.
+pub struct Figures {
+    /// The usage of each database, summed over the shards.
+    databases: Vec<Usage>,
+    /// The selected database's eviction policy, and the memory that all can have if only that one grows.
+    policy: &'static str,
+    bytes_max: u64,
+}
+
+impl Figures {
+    /// Reads the figures from all shards.
+    pub async fn read(store: &Store, permit: &Permit, database: u8) -> Result<Figures, Reply> {
+        if !store.view.is_current {
+            return Err(Reply::error(format!(
+                "ERR these figures need feature level {}. Upgrade every node",
+                Level::LAYOUTS
+            )));
+        }
+        if !permit.sees(redis::prefix(database)) {
+            return Err(Reply::error(format!(
+                "NOPERM these figures need a cache permission in database {database}"
+            )));
+        }
+        let visible = (0..DATABASES)
+            .filter(|it| permit.sees(redis::prefix(*it)))
+            .fold(0, |all, it| all | 1 << it);
+        let cluster = Cluster(store.delegate().await?.clone());
+        let layout = cluster.0.layout();
+        let too_late = async {
+            sleep(FIGURES_WITHIN).await;
+            Err(Reply::error("TRYAGAIN a shard did not report its figures in time"))
+        };
+        let shards =
+            or(async { Ok(cluster.usage(layout.count(), visible).await?) }, too_late).await?;
+        let sum = |at: usize| shards.iter().fold(Usage::default(), |sum, (_, all)| sum + all[at]);
+        let (databases, own) =
+            (Vec::from_iter((0..DATABASES.into()).map(sum)), sum(database.into()));
+        let capacity = match store.layout() {
+            // A budget is per shard, and is not lent.
+            KeyLayout::Single if own.budget > 0 => {
+                shards[layout.shard(KeyLayout::Single.prefix(database)) as usize].1
+                    [usize::from(database)]
+                .capacity
+            }
+            _ => own.capacity,
+        };
+        let policy = match own {
+            Usage { evicts_lru: 1.., .. } => "allkeys-lru",
+            Usage { evicts_s3fifo: 1.., .. } => "allkeys-lfu",
+            _ => "noeviction",
+        };
+        let others = databases.iter().map(|it| it.bytes).sum::<u64>() - own.bytes;
+        Ok(Figures { databases, policy, bytes_max: others + capacity })
+    }
+
+    fn total(&self) -> Usage {
+        self.databases.iter().fold(Usage::default(), |sum, it| sum + *it)
+    }
+
+    fn memory(&self) -> String {
+        let (used, most) = (self.total().bytes, self.bytes_max);
+        format!(
+            "used_memory:{used}\nused_memory_human:{}\nused_memory_dataset:{used}\nmaxmemory:{most}\nmaxmemory_human:{}\nmaxmemory_policy:{}\n",
+            human(used),
+            human(most),
+            self.policy
+        )
+    }
+
+    fn stats(&self) -> String {
+        let Usage { expired, evicted, hits, misses, .. } = self.total();
+        format!(
+            "expired_keys:{expired}\nevicted_keys:{evicted}\nkeyspace_hits:{hits}\nkeyspace_misses:{misses}\n"
+        )
+    }
+
+    fn keyspace(&self) -> String {
+        let line = |(at, it): (usize, &Usage)| {
+            let average_ms =
+                (u128::from(it.ttl_seconds) * 1000).checked_div(it.expiring.into()).unwrap_or(0);
+            format!("db{at}:keys={},expires={},avg_ttl={average_ms}\n", it.keys, it.expiring)
+        };
+        self.databases.iter().enumerate().filter(|(_, it)| it.keys > 0).map(line).collect()
+    }
+}
+
+/// Formats a size as Redis does.
+fn human(bytes: u64) -> String {
+    match bytes.checked_ilog(1024).unwrap_or(0).min(4) {
+        0 => format!("{bytes}B"),
+        power => format!(
+            "{:.2}{}",
+            bytes as f64 / 1024_f64.powi(power as i32),
+            ["K", "M", "G", "T"][power as usize - 1]
+        ),
+    }
+}
+
+/// Runs `INFO`. It reads `figures` only for the sections that need them. Without them, those sections are left out, or the
+/// command fails if nothing else was asked for.
+pub async fn info(
+    port: &Port,
+    client: &Registration,
+    asked: &[Bytes],
+    figures: impl AsyncFnOnce() -> Result<Figures, Reply>,
+) -> Result<Reply, Reply> {
+    let is_named = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    let is_asked = |name: &str| wants_all || is_named(name);
+    let figures = match ["Memory", "Stats", "Keyspace"].into_iter().any(is_asked) {
+        true => figures().await,
+        false => Err(errors::SYNTAX),
+    };
+    let (totals, serving, view) =
+        (port.clients.totals(), port.site.serving.get(), port.keeper.view());
     let server = format!(
-        "redis_version:{}\nserver_name:tercet\ntercet_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}",
+        "redis_version:{}\nserver_name:tercet\ntercet_version:{}\ntercet_layout:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}\n",
         resp::VERSION,
         env!("CARGO_PKG_VERSION"),
+        view.epoch.layout(),
         usize::BITS,
         std::process::id(),
         client.local_address().port(),
         serving.map_or(0, |it| it.facts.started.elapsed().as_secs()),
     );
     let stats = format!(
-        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}",
-        totals.accepted, totals.commands, totals.rejected
+        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\ntercet_hot_commands:{}\n{}",
+        totals.accepted,
+        totals.commands,
+        totals.rejected,
+        port.hosts.commands.load(Relaxed),
+        figures.as_ref().map(Figures::stats).unwrap_or_default(),
     );
+    let memory = |it: &Figures| {
+        format!("{}number_of_cached_scripts:{}\n", it.memory(), port.scripts.count())
+    };
     let sections = [
-        ("Server", server),
+        ("Server", Ok(server)),
         (
             "Clients",
-            format!(
-                "connected_clients:{}\nmaxclients:{}\nblocked_clients:0",
+            Ok(format!(
+                "connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n",
                 totals.open, port.clients.most
-            ),
+            )),
         ),
-        ("Persistence", format!("loading:{}\naof_enabled:1", u8::from(serving.is_none()))),
-        ("Stats", stats),
-        ("Replication", "role:master\nconnected_slaves:0".into()),
-        ("Cluster", "cluster_enabled:0".into()),
+        ("Memory", figures.as_ref().map(memory)),
+        (
+            "Persistence",
+            Ok(format!(
+                "loading:{}\naof_enabled:1\n",
+                u8::from(serving.is_none() || view.is_converting)
+            )),
+        ),
+        ("Stats", Ok(stats)),
+        ("Replication", Ok("role:master\nconnected_slaves:0\n".into())),
+        ("Cluster", Ok("cluster_enabled:0\n".into())),
+        ("Keyspace", figures.as_ref().map(Figures::keyspace)),
     ];
-    let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
-    let shown = sections.iter().filter(|(name, _)| wants_all || is_asked(name));
-    let shown: Vec<_> = shown.map(|(name, fields)| format!("# {name}\n{fields}\n")).collect();
-    Reply::Verbatim(*b"txt", shown.join("\n").replace('\n', "\r\n").into())
+    let sections = sections.iter().filter(|(name, _)| is_asked(name));
+    let shown = Vec::from_iter(
+        sections
+            .clone()
+            .filter_map(|(name, fields)| Some(format!("# {name}\n{}", fields.as_ref().ok()?))),
+    );
+    match sections.into_iter().find_map(|(_, fields)| fields.as_ref().err()) {
+        Some(error) if shown.is_empty() => Err((*error).clone()),
+        _ => Ok(Reply::Verbatim(*b"txt", shown.join("\n").replace('\n', "\r\n").into())),
+    }
 }
 
-/// Runs `CONFIG`. It reads the eviction `policy` from the cluster only if that is asked for.
+/// Runs `CONFIG`. It reads the `figures` only for the settings that need them.
 pub async fn config(
     port: &Port,
     args: &[Bytes],
-    policy: impl AsyncFnOnce() -> Result<&'static str, Reply>,
+    figures: impl AsyncFnOnce() -> Result<Figures, Reply>,
 ) -> Result<Reply, Reply> {
     match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
         (b"get", []) => Err(errors::arity("config|get")),
@@ -78,12 +219,21 @@ pub async fn config(
                 let pattern = Pattern::new(&text.to_ascii_lowercase())?;
                 found.extend(rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes())));
             }
-            if let Some(at) = found.iter().position(|(name, _)| *name == POLICY) {
-                match policy().await {
-                    Ok(policy) => found[at].1 = policy.into(),
-                    Err(error) if found.len() == 1 => return Err(error),
+            let is_figure = |(name, _): &(&str, String)| [MEMORY, POLICY].contains(name);
+            if found.iter().any(is_figure) {
+                match figures().await {
+                    Ok(figures) => {
+                        found.iter_mut().filter(|it| is_figure(it)).for_each(|(name, value)| {
+                            *value = if *name == POLICY {
+                                figures.policy.into()
+                            } else {
+                                figures.bytes_max.to_string()
+                            };
+                        })
+                    }
+                    Err(error) if found.iter().all(is_figure) => return Err(error),
                     // The other settings need neither a majority nor a permission.
-                    Err(_) => drop(found.remove(at)),
+                    Err(_) => found.retain(|it| !is_figure(it)),
                 }
             }
             let pair =
@@ -97,22 +247,8 @@ pub async fn config(
     }
 }
 
-/// Returns the Redis name that is closest to a database's eviction policy.
-pub async fn policy(store: &Store, permit: &Permit, database: u8) -> Result<&'static str, Reply> {
-    permit.namespace(redis::prefix(database))?;
-    let namespaces = store.gateway.client().await.map_err(failure::of)?.cache().namespaces();
-    let all = namespaces.list_with_on_full().await.map_err(failure::of)?;
-    let name = wire::name::namespace(redis::prefix(database));
-    Ok(match all.iter().find(|(it, _)| it.name == name) {
-        // A database gets its policy with its first write.
-        None | Some((_, OnFull::Refuse)) => "noeviction",
-        Some((it, _)) if it.policy.eviction == Eviction::Lru => "allkeys-lru",
-        Some(_) => "allkeys-lfu",
-    })
-}
-
 /// Returns the Redis configuration settings, with values that describe how this Redis port behaves.
-fn settings(port: &Port) -> [(&'static str, String); 12] {
+fn settings(port: &Port) -> [(&'static str, String); 13] {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -120,6 +256,7 @@ fn settings(port: &Port) -> [(&'static str, String); 12] {
         ("databases", DATABASES.to_string()),
         ("lua-time-limit", lua::Limits::default().time.as_millis().to_string()),
         ("maxclients", port.clients.most.to_string()),
+        (MEMORY, String::new()),
         (POLICY, String::new()),
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),

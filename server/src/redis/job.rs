@@ -8,10 +8,11 @@ use bytes::Bytes;
 use lua::Script;
 use resp::{Key, Overlay, Part, Reply, errors};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// A job's time limit. Once it has passed, the job fails instead of running its next part.
+/// The time limit of a job with scripts. Once it has passed, the job fails instead of running its next part.
 const JOB_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The result of a job: the replies to its parts, `Ok(None)` if a watched key has changed, or an error reply for the
@@ -42,7 +43,7 @@ pub struct Job {
 
 /// A job in progress, shared by its caller, its queue and a Lua thread.
 pub struct Active {
-    pub job: Job,
+    pub job: Arc<Job>,
     pub since: Instant,
     /// True from the start of a run until that attempt is known to have had no effect.
     pub may_commit: AtomicBool,
@@ -62,7 +63,7 @@ impl Job {
         let (mut began, mut loaded) = (Instant::now(), self.scripts.iter());
         let (mut replies, mut bytes) = (Vec::with_capacity(self.parts.len()), 0);
         for part in &self.parts {
-            if began.elapsed() >= JOB_TIME_MAX {
+            if !self.scripts.is_empty() && began.elapsed() >= JOB_TIME_MAX {
                 return Some(Err(errors::TRANSACTION_TOO_SLOW));
             }
             let reply = match part {
@@ -87,6 +88,9 @@ impl Job {
             if bytes > self.reply_bytes_max {
                 return Some(Err(errors::REPLY_TOO_LARGE));
             }
+            if let Err(error) = overlay.check_size() {
+                return Some(Err(error));
+            }
             replies.push(reply);
         }
         Some(Ok(Some(replies)))
@@ -94,6 +98,10 @@ impl Job {
 }
 
 impl Active {
+    pub fn new(job: Arc<Job>) -> Arc<Active> {
+        Arc::new(Active { job, since: Instant::now(), may_commit: false.into() })
+    }
+
     pub fn is_overdue(&self) -> bool {
         self.since.elapsed() >= RETRY_FOR
     }

@@ -1,10 +1,11 @@
 //! The commands on a whole database. They list its keys shard by shard, so none of them is atomic.
 
+use super::large::Cluster;
 use super::login::Permit;
 use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
-use resp::{Keyspace, Part, Pattern, Reply, key};
+use resp::{Keyspace, Part, Pattern, Reply, Shards, errors, key};
 use wire::cache::redis::{self, DATABASES};
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
@@ -23,7 +24,25 @@ pub async fn run(
     database: u8,
     command: Keyspace,
 ) -> Result<Reply, Reply> {
-    let prefix = redis::prefix(database);
+    let reply = run_unchecked(store, permit, database, command).await?;
+    // A listing carries no epoch, so it would miss keys if a conversion had begun meanwhile.
+    if store.view.is_current {
+        let cluster = Cluster(store.delegate().await?.clone());
+        if cluster.usage(1, 1 << database).await?.iter().any(|(epoch, _)| *epoch > store.view.epoch)
+        {
+            return Err(errors::CONVERTING);
+        }
+    }
+    Ok(reply)
+}
+
+async fn run_unchecked(
+    store: &Store,
+    permit: &Permit,
+    database: u8,
+    command: Keyspace,
+) -> Result<Reply, Reply> {
+    let prefix = store.layout().prefix(database);
     match command {
         Keyspace::Keys(pattern) => keys(store, prefix, &pattern).await,
         Keyspace::Scan(cursor, pattern, count) => {
@@ -42,9 +61,13 @@ pub async fn run(
             delete(store, prefix, |_| true).await
         }
         Keyspace::FlushAll => {
-            (0..DATABASES).try_for_each(|database| permit.flush(redis::prefix(database)))?;
+            (0..DATABASES)
+                .try_for_each(|database| permit.flush(store.layout().prefix(database)))?;
             permit.audit("FLUSHALL");
-            delete(store, ALL_DATABASES, |key| redis::is_database(wire::name::namespace(key))).await
+            let is_redis_key = |key: &[u8]| {
+                redis::database_of(key).is_some_and(|it| key.starts_with(store.layout().prefix(it)))
+            };
+            delete(store, ALL_DATABASES, is_redis_key).await
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use crate::budget::{Budget, Share};
 use crate::http::{Stream, sleep};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_lite::future::{or, poll_once};
+use node::net::Socket;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
@@ -17,16 +18,17 @@ const READ_BYTES_MIN: usize = 2 << 10;
 pub const FREE_BYTES: usize = 128 << 10;
 /// The maximum number of input bytes that are read ahead while replies wait to be written. Some clients write a whole
 /// pipeline before they read any reply, so without read-ahead both sides would block.
-const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
+pub const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// The time after which a client that reads none of its replies is disconnected.
-const STALL_MAX: Duration = Duration::from_secs(20);
+pub const STALL_MAX: Duration = Duration::from_secs(20);
 /// The maximum time for which a closing connection reads and discards input. Closing a socket with unread bytes sends a
 /// TCP reset, which could make the client lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A Redis connection's socket, buffers and memory reservation.
 pub struct Link<'a> {
-    stream: Stream,
+    /// The stream, or `None` while it is lent to a data thread.
+    stream: Option<Stream>,
     pub input: BytesMut,
     pub output: Vec<u8>,
     /// The bytes that the connection holds outside `input` and `output`: a partly received command, and the commands
@@ -44,7 +46,7 @@ impl<'a> Link<'a> {
     pub fn new(stream: Stream, budget: &'a Budget) -> Link<'a> {
         let (input, output, held_bytes, has_ended) = Default::default();
         Link {
-            stream,
+            stream: Some(stream),
             input,
             output,
             held_bytes,
@@ -98,7 +100,7 @@ impl<'a> Link<'a> {
     pub async fn close(&mut self) -> io::Result<()> {
         self.flush().await?;
         let discard = async {
-            self.stream.shutdown().await?;
+            present(&mut self.stream)?.shutdown().await?;
             loop {
                 self.input.clear();
                 self.read().await?;
@@ -111,9 +113,24 @@ impl<'a> Link<'a> {
         or(lingered, discard).await
     }
 
+    /// Gives up the socket and the input. All output must have been written.
+    pub fn lend(&mut self) -> io::Result<(Socket, Vec<u8>)> {
+        let mut input = Vec::from(std::mem::take(&mut self.input));
+        self.output = Vec::new();
+        self.charge()?;
+        Ok((self.stream.take().ok_or(ErrorKind::NotConnected)?.into_socket(&mut input)?, input))
+    }
+
+    /// Takes the socket back, with the input that was not answered.
+    pub fn take_back(&mut self, socket: Socket, input: Vec<u8>) -> io::Result<()> {
+        (self.stream, self.input) = (Some(Stream::of_socket(socket)?), Bytes::from(input).into());
+        Ok(())
+    }
+
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.input.reserve(self.read_bytes);
-        let count = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context))?;
+        let count =
+            ready!(pin!(present(&mut self.stream)?.read_buf(&mut self.input)).poll(context))?;
         self.read_bytes = (2 * count).clamp(READ_BYTES_MIN, FREE_BYTES);
         self.has_ended = count == 0;
         Poll::Ready(Ok(()))
@@ -125,13 +142,14 @@ impl<'a> Link<'a> {
         written: &mut usize,
     ) -> Poll<io::Result<()>> {
         while *written < self.output.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.output[*written..]))?
-            {
+            match ready!(
+                Pin::new(present(&mut self.stream)?).poll_write(context, &self.output[*written..])
+            )? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
                 count => *written += count,
             }
         }
-        Pin::new(&mut self.stream).poll_flush(context)
+        Pin::new(present(&mut self.stream)?).poll_flush(context)
     }
 
     fn charge(&mut self) -> io::Result<()> {
@@ -142,6 +160,10 @@ impl<'a> Link<'a> {
             }
         }
     }
+}
+
+fn present(stream: &mut Option<Stream>) -> io::Result<&mut Stream> {
+    stream.as_mut().ok_or_else(|| ErrorKind::NotConnected.into())
 }
 
 /// Runs `work`, and fails with a timeout if it has not finished by `deadline`.

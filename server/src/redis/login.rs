@@ -142,9 +142,10 @@ impl Permit {
         self.key(rules::CACHE_READ, prefix).and_then(|()| self.key(Verb::CacheWrite.into(), prefix))
     }
 
-    /// Checks the permission to see the policy of the namespace whose keys have this prefix.
-    pub fn namespace(&self, prefix: &[u8]) -> Result<(), Reply> {
-        self.require(Need { verbs: rules::CACHE_VISIBLE, scope: Scope::Listing(prefix) })
+    /// True if the caller may see the figures of the namespace whose keys have this prefix.
+    pub fn sees(&self, prefix: &[u8]) -> bool {
+        let need = Need { verbs: rules::CACHE_VISIBLE, scope: Scope::Listing(prefix) };
+        self.caller.identity().is_none_or(|it| it.rights.meets(need))
     }
 
     /// Records a command in the audit log.

@@ -1,14 +1,20 @@
-//! The Redis port. The `resp` crate defines its commands; this module runs them through the gateways.
+//! The Redis port. The `resp` crate defines its commands; this module runs them.
+//!
+//! A connection starts on the *general path*: a task on a gateway thread, which can run every command. While it sends only
+//! hot commands, it visits a data thread, where the `front` crate serves it.
 //!
 //! | module | job |
 //! |---|---|
 //! | `link` | a connection's socket and buffers |
 //! | `session` | a connection's commands, in order |
+//! | `host` | a connection's move to a data thread, and the code that runs there |
+//! | `layout` | the layout that commands use, and the thread that converts it |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `login` | credentials and permissions |
 //! | `store`, `batch` | reads and blind writes, and the requests that connections share for them |
 //! | `transactions`, `job`, `attempt` | commands that read and then write, queued by hash tag |
 //! | `spread` | the transactions of a command on several hash tags |
+//! | `large` | atomic groups that exceed one request |
 //! | `pipeline` | consecutive scripts of one connection |
 //! | `scripts` | loaded scripts |
 //! | `workers` | the Lua threads, and the order in which they take tasks |
@@ -30,9 +36,12 @@ mod cursor;
 mod deadline;
 mod failure;
 mod health;
+mod host;
 mod info;
 mod job;
 mod keyspace;
+mod large;
+mod layout;
 mod link;
 mod login;
 mod multi;
@@ -45,10 +54,12 @@ mod transactions;
 mod workers;
 
 use crate::budget::Budget;
+use crate::config::Config;
 use crate::gateway::{self, Tenants};
 use crate::http::{Admit, Handshakes, Site, Stream, sleep};
 use clients::{Clients, Registration};
 use futures_lite::future::or;
+use node::data_plane::{DataPlane, MakeFront};
 use scripts::Scripts;
 use session::Session;
 use std::cell::OnceCell;
@@ -56,8 +67,9 @@ use std::io::Write;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use store::Store;
+use store::Stores;
 use tokio::net::TcpStream;
+use wire::cache::redis::KeyLayout;
 
 /// The time in which a client must finish its TLS handshake and authenticate, where the node requires that.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
@@ -65,45 +77,82 @@ const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// The state shared by all connections to the Redis port.
-struct Port {
+pub struct Port {
     site: Arc<Site>,
     gateways: Arc<gateway::Shared>,
     clients: Arc<Clients>,
     scripts: Arc<Scripts>,
     budget: Arc<Budget>,
     health: health::Health,
+    keeper: Arc<layout::Keeper>,
+    hosts: host::visit::Hosts,
 }
 
 thread_local! {
-    /// This gateway thread's `Store` for each principal.
-    static STORES: OnceCell<Rc<Tenants<Store>>> = const { OnceCell::new() };
+    /// This gateway thread's `Stores` for each principal.
+    static STORES: OnceCell<Rc<Tenants<Stores>>> = const { OnceCell::new() };
 }
 
-/// Returns the callback that accepts or refuses each Redis connection. It allows up to `connections` concurrent
-/// clients.
-pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
-    let scripts = Arc::new(Scripts::new(site.memory));
-    let budget = Arc::new(Budget::new(site.memory.redis_buffers(), link::FREE_BYTES));
-    let clients = Arc::new(Clients::new(connections));
-    let gateways = Arc::new(gateway::Shared::with_deadline(deadline::RETRY_FOR));
-    let health = health::Health::default();
-    let port = Arc::new(Port { site, gateways, clients, scripts, budget, health });
-    Box::new(move |mut socket| {
-        let addresses = [socket.peer_addr().ok()?, socket.local_addr().ok()?];
-        let Some(registration) = port.clients.register(addresses) else {
-            let _closed_anyway = socket.write(b"-ERR max number of clients reached\r\n");
-            return None;
-        };
-        let port = Arc::clone(&port);
-        Some(Box::new(move |tcp, handshakes| {
-            Box::pin(async move {
-                or(serve(&port, tcp, &handshakes, &registration), registration.killed()).await;
-            })
-        }))
-    })
+impl Port {
+    /// Creates the state, for a node that has not started yet.
+    pub fn new(site: Arc<Site>, config: &Config) -> Arc<Port> {
+        Arc::new(Port {
+            gateways: Arc::new(gateway::Shared::with_deadline(deadline::RETRY_FOR)),
+            clients: Arc::new(Clients::new(config.resp_connections_max() as usize)),
+            scripts: Arc::new(Scripts::new(site.memory)),
+            budget: Arc::new(Budget::new(site.memory.redis_buffers(), link::FREE_BYTES)),
+            health: health::Health::default(),
+            keeper: layout::Keeper::new(Arc::clone(&site), config.resp_layout),
+            hosts: host::visit::Hosts::default(),
+            site,
+        })
+    }
+
+    /// Returns the callback that accepts or refuses each Redis connection.
+    pub fn admit(self: &Arc<Port>) -> Admit {
+        let port = Arc::clone(self);
+        Box::new(move |mut socket| {
+            let addresses = [socket.peer_addr().ok()?, socket.local_addr().ok()?];
+            let Some(registration) = port.clients.register(addresses) else {
+                let _closed_anyway = socket.write(b"-ERR max number of clients reached\r\n");
+                return None;
+            };
+            let port = Arc::clone(&port);
+            Some(Box::new(move |tcp, handshakes| {
+                Box::pin(async move {
+                    or(serve(&port, tcp, &handshakes, &registration), registration.killed()).await;
+                })
+            }))
+        })
+    }
+
+    /// Returns the constructor of the port's code on each of `threads` data threads.
+    pub fn make_front(self: &Arc<Port>, threads: u32) -> Box<MakeFront> {
+        let (port, inboxes) = (Arc::clone(self), self.hosts.open(threads));
+        Box::new(move |thread| {
+            Box::new(host::Host::new(Arc::clone(&port), thread, inboxes[thread].clone()))
+        })
+    }
+
+    /// Lets connections visit the data threads, which have started.
+    pub fn attach(&self, plane: &DataPlane) {
+        self.hosts.attach(plane);
+    }
+
+    /// Handles a new state of the meta shard.
+    pub fn on_members(&self) {
+        self.keeper.on_members();
+    }
+
+    fn new_stores(self: &Arc<Port>) -> Rc<Tenants<Stores>> {
+        crate::http::spawn(host::visit::dial(Arc::clone(self)));
+        let (scripts, budget) = (Arc::clone(&self.scripts), Arc::clone(&self.budget));
+        let make = move |gateway| Stores::new(gateway, Arc::clone(&scripts), Arc::clone(&budget));
+        Tenants::new(Arc::clone(&self.site), Arc::clone(&self.gateways), make)
+    }
 }
 
-async fn serve(port: &Port, tcp: TcpStream, handshakes: &Handshakes, client: &Registration) {
+async fn serve(port: &Arc<Port>, tcp: TcpStream, handshakes: &Handshakes, client: &Registration) {
     // Ignore errors, because the connection also works without these socket options.
     let _ = tcp.set_nodelay(true);
     let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
@@ -124,16 +173,8 @@ async fn serve(port: &Port, tcp: TcpStream, handshakes: &Handshakes, client: &Re
     Session::new(port, stores, client, stream).serve().await;
 }
 
-impl Port {
-    fn new_stores(&self) -> Rc<Tenants<Store>> {
-        let (scripts, budget) = (Arc::clone(&self.scripts), Arc::clone(&self.budget));
-        let make = move |gateway| Store::new(gateway, Arc::clone(&scripts), Arc::clone(&budget));
-        Tenants::new(Arc::clone(&self.site), Arc::clone(&self.gateways), make)
-    }
-}
-
-/// Returns the context for parsing a command: the selected database and the current wall-clock time.
-fn context(database: u8) -> resp::Context {
+/// Returns the context for parsing a command, with the current wall-clock time.
+fn context(database: u8, layout: KeyLayout) -> resp::Context {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    resp::Context { database, now_us: i64::try_from(since.as_micros()).unwrap_or(i64::MAX) }
+    resp::Context { database, layout, now_us: i64::try_from(since.as_micros()).unwrap_or(i64::MAX) }
 }

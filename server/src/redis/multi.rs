@@ -2,19 +2,23 @@
 
 use super::job::{Done, Job, Watched};
 use super::login::Permit;
-use super::store::Store;
+use super::store::{Store, size_of_parts};
 use super::transactions;
-use super::{failure, scripts, spread};
+use super::{failure, large, scripts, spread};
 use bytes::Bytes;
 use resp::{Class, Command, Key, Overlay, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
+use std::collections::HashSet;
 use std::rc::Rc;
 use wire::auth::rules;
+use wire::cache::redis::KeyLayout;
 use wire::limits::APPLY_OPS_MAX;
 
 /// The maximum memory of the commands that `MULTI` queues, in bytes.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The maximum total size of the values that one command may read, in bytes.
-pub const READ_BYTES_MAX: usize = 64 << 20;
+pub const READ_BYTES_MAX: usize = resp::GROUP_BYTES_MAX;
+/// The maximum number of watched keys in the single layout.
+const WATCHED_MAX: usize = 10_000;
 
 /// The commands queued since `MULTI`.
 #[derive(Default)]
@@ -62,7 +66,8 @@ impl Multi {
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
-        let (mut context, mut parts, mut plan) = (super::context(database), Vec::new(), Vec::new());
+        let (mut context, mut parts, mut plan) =
+            (super::context(database, store.layout()), Vec::new(), Vec::new());
         let mut has_keyspace = false;
         for (spec, args) in self.queued {
             plan.push(match spec.parse(&args, context) {
@@ -118,8 +123,10 @@ pub async fn run_together(
 ) -> Done {
     let class = Class::of(&parts);
     // A request has one operation for each part, but a transaction's commit has at most two for each key.
-    let is_long_group = parts.len() > APPLY_OPS_MAX
-        && parts.iter().all(|it| it.has_one_tag() && it.tag() == parts[0].tag());
+    let is_long_group = class != Class::Transaction
+        && !size_of_parts(&parts).fits()
+        && parts.iter().all(|it| it.tag() == parts[0].tag())
+        && !large::accepts(store, parts.iter());
     if !watched.is_empty() || is_long_group {
         let job = job(store, permit, parts, watched).await?;
         return transactions::submit(store, job).result().await;
@@ -167,17 +174,24 @@ pub async fn watch(
     if keys.iter().any(|key| layout.shard(key) != shard) {
         return Err(errors::CROSSSLOT);
     }
-    if before + keys.len() > Overlay::KEYS_MAX {
-        return Err(errors::GROUP_TOO_LARGE);
+    match (store.layout(), before + keys.len()) {
+        (KeyLayout::Spread, count) if count > Overlay::KEYS_MAX => {
+            return Err(errors::GROUP_TOO_LARGE);
+        }
+        (_, count) if count > WATCHED_MAX => {
+            return Err(Reply::error(format!("ERR at most {WATCHED_MAX} keys can be watched")));
+        }
+        _ => {}
     }
     keys.iter().try_for_each(|key| permit.key(rules::CACHE_READ, key))?;
-    let mut rest = &keys[..];
+    let (mut rest, mut known) =
+        (&keys[..], HashSet::<_>::from_iter(watched.iter().map(|it| it.key.clone())));
     while !rest.is_empty() {
-        let ticket = store.fetch(delegate, rest.iter().map(Key::name), true);
+        let ticket = store.fetch(delegate, rest.iter().take(APPLY_OPS_MAX).map(Key::name), true);
         let snapshot =
             ticket.result().await.as_ref().map_err(|error| failure::of(error.clone()))?;
         for (key, entry) in rest.iter().map(Key::name).zip(&snapshot.entries) {
-            if watched.iter().all(|it| it.key != key) {
+            if known.insert(key.clone()) {
                 watched.push(Watched {
                     key: key.clone(),
                     version: entry.version,

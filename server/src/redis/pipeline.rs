@@ -3,16 +3,24 @@
 //! process over one connection.
 //!
 //! Scripts with the same hash tag run in order, as one transaction (a `Job`). Jobs with different tags have no key in
-//! common, so they run concurrently.
+//! common, so they run concurrently. If all scripts of a tag have a [`Shortcut`], they are sent as one list of operations instead.
 
+use super::batch::{Size, Ticket};
+use super::failure;
 use super::job::Job;
 use super::login::Permit;
 use super::scripts;
-use super::store::Store;
+use super::store::{Store, is_moved};
 use super::transactions;
-use resp::{Part, Reply, errors};
+use client::gateway::Delegate;
+use lua::Script;
+use resp::shortcut::Plan;
+use resp::{Key, Part, Reply, Shortcut, errors};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use wire::auth::Verb;
+use wire::cache::ops::Outcome;
+use wire::cache::redis::KeyLayout;
 
 /// The maximum number of pipelined scripts that run together.
 pub const SCRIPTS_MAX: usize = 64;
@@ -39,23 +47,95 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Opti
             Err(error) => replies[at] = Some(error),
         }
     }
-    let submit = |group: Vec<_>| {
-        let (places, scripts): (Vec<usize>, _) = group.into_iter().unzip();
-        let parts = places.iter().map(|at| parts[*at].clone()).collect();
-        let (reply_bytes_max, permit) = (places.len() * REPLY_BYTES, permit.clone());
-        let job =
-            Job { parts, scripts, reply_bytes_max, watched: Vec::new(), permit, is_dry: false };
-        (places, transactions::submit(store, job))
+    let delegate = match store.delegate().await {
+        Ok(delegate) => delegate,
+        Err(error) => return replies.into_iter().map(|it| it.or(Some(error.clone()))).collect(),
     };
-    for (places, submitted) in by_tag.into_values().map(submit).collect::<Vec<_>>() {
-        let done = match submitted.result().await {
+    let (mut lists, mut jobs) = (Vec::new(), Vec::new());
+    for group in by_tag.values() {
+        let plans = group.iter().map(|(at, script)| {
+            plan(permit, &parts[*at], script.as_ref()?).filter(|_| store.view.is_current)
+        });
+        if let Some(calls) = plans.collect::<Option<Vec<_>>>() {
+            lists.push((group, send(store, delegate, &calls), calls));
+        } else if group.len() > 1 || by_tag.len() > 1 {
+            let (parts, scripts) =
+                group.iter().map(|(at, script)| (parts[*at].clone(), script.clone())).unzip();
+            let (reply_bytes_max, permit) = (group.len() * REPLY_BYTES, permit.clone());
+            jobs.push((
+                group,
+                transactions::submit(
+                    store,
+                    Job {
+                        parts,
+                        scripts,
+                        reply_bytes_max,
+                        watched: Vec::new(),
+                        permit,
+                        is_dry: false,
+                    },
+                ),
+            ));
+        }
+    }
+    for (group, ticket, calls) in lists {
+        let mut outcomes =
+            ticket.result().await.as_ref().map(|all| all[ticket.offset..].iter().copied());
+        for ((at, _), (_, shortcut, plan)) in group.iter().zip(calls) {
+            replies[*at] =
+                match &mut outcomes {
+                    Ok(outcomes) => Some(shortcut.reply(plan.limit, || {
+                        outcomes.next().expect("each operation has a result")
+                    })),
+                    Err(error) => (!is_moved(error)).then(|| failure::of(error.clone())),
+                };
+        }
+    }
+    for (group, submitted) in jobs {
+        let done = match submitted.first_result().await {
             Ok(done) => done.expect("no key is watched"),
-            Err(error) if is_over_limit(&error) => continue,
-            Err(error) => vec![error; places.len()],
+            Err(error)
+                if is_over_limit(&error)
+                    || (error == errors::CONTENDED && store.layout() == KeyLayout::Single) =>
+            {
+                continue;
+            }
+            Err(error) => vec![error; group.len()],
         };
-        places.into_iter().zip(done).for_each(|(at, reply)| replies[at] = Some(reply));
+        group.iter().zip(done).for_each(|((at, _), reply)| replies[*at] = Some(reply));
     }
     replies
+}
+
+/// A call of a shortcut.
+type Call<'a> = (&'a Key, &'a Shortcut, Plan<'a>);
+
+/// Returns a script's call as operations, if it has that form and the caller may write its key.
+fn plan<'a>(permit: &Permit, part: &'a Part, script: &'a Script) -> Option<Call<'a>> {
+    let (Part::Script(eval), [key]) = (part, part.keys()) else { return None };
+    let may_write =
+        permit.caller.identity().is_none_or(|it| it.rights.allows(Verb::CacheWrite, key));
+    let shortcut =
+        script.shortcut().filter(|_| may_write && !eval.is_read_only && !key.is_abbreviated())?;
+    Some((key, shortcut, shortcut.plan(&eval.args)?))
+}
+
+fn send(store: &Store, delegate: &Delegate, calls: &[Call<'_>]) -> Ticket<Vec<Outcome>> {
+    let sizes = calls.iter().map(|(key, shortcut, plan)| Size {
+        items: shortcut.operations(),
+        bytes: plan.bytes(key.len()),
+    });
+    store.apply_encoded(
+        delegate,
+        calls[0].0,
+        sizes.fold(Size::default(), |sum, it| sum + it),
+        |out, mut before| {
+            for (key, shortcut, plan) in calls {
+                plan.write(key, before, &mut out.items, &mut out.conditions);
+                before += shortcut.operations();
+            }
+        },
+    )
 }
 
 /// True if the error means that a job exceeded a limit and had no effect, so its scripts may succeed individually.
@@ -64,6 +144,7 @@ fn is_over_limit(error: &Reply) -> bool {
         errors::REPLY_TOO_LARGE,
         errors::TRANSACTION_TOO_SLOW,
         errors::GROUP_TOO_LARGE,
+        errors::STAGED_TOO_LARGE,
         errors::ENTRY_TOO_LARGE,
         errors::OOM,
     ]

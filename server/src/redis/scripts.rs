@@ -11,6 +11,7 @@ use bytes::Bytes;
 use lua::{Outcome, Program, Sandbox, Script};
 use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost, errors};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use wire::cache::redis::SCRIPTS;
@@ -25,6 +26,7 @@ const DIGEST_BYTES: usize = 40;
 pub struct Scripts {
     pub workers: Arc<Workers>,
     cache: Mutex<Cache>,
+    flushes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -35,7 +37,26 @@ struct Cache {
 
 impl Scripts {
     pub fn new(memory: MemoryBudget) -> Scripts {
-        Scripts { workers: Arc::new(Workers::new(memory)), cache: Mutex::default() }
+        Scripts {
+            workers: Arc::new(Workers::new(memory)),
+            cache: Mutex::default(),
+            flushes: 0.into(),
+        }
+    }
+
+    /// A counter that increases whenever the scripts are flushed.
+    pub fn generation(&self) -> u64 {
+        self.flushes.load(SeqCst)
+    }
+
+    /// The number of cached scripts.
+    pub fn count(&self) -> usize {
+        lock(&self.cache).by_digest.len()
+    }
+
+    /// Returns a cached script, given its digest in lower case.
+    pub fn cached(&self, digest: &[u8]) -> Option<Script> {
+        lock(&self.cache).by_digest.get(digest).cloned()
     }
 
     /// Caches a script on this node.
@@ -67,7 +88,7 @@ pub async fn of_call(store: &Store, eval: &Eval) -> Result<Option<Script>, Reply
 
 async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
     let digest = digest.to_ascii_lowercase();
-    let cached = lock(&store.scripts.cache).by_digest.get(&digest).cloned();
+    let cached = store.scripts.cached(&digest);
     if cached.is_some() || digest.len() != DIGEST_BYTES {
         return Ok(cached);
     }
@@ -109,6 +130,7 @@ pub async fn command(
         ScriptCommand::Flush => {
             let flushed = keyspace::delete(store, SCRIPTS, |_| true).await;
             *lock(&store.scripts.cache) = Cache::default();
+            store.scripts.flushes.fetch_add(1, SeqCst);
             flushed
         }
     }
@@ -143,7 +165,7 @@ impl Call<'_> {
     }
 
     fn with_host<T>(&self, overlay: &mut Overlay, run: impl FnOnce(&mut dyn lua::Host) -> T) -> T {
-        let (eval, context) = (self.eval, super::context(self.eval.database));
+        let (eval, context) = (self.eval, super::context(self.eval.database, self.eval.layout));
         let is_read_only = eval.is_read_only || self.script.is_read_only();
         let permit = &|part: &Part| self.permit.part(part);
         run(&mut Host(ScriptHost { eval, context, is_read_only, overlay, permit }))

@@ -94,7 +94,7 @@ fn group_by_shard(parts: &[Part], layout: Layout) -> Result<Vec<Group>, Reply> {
     let (mut groups, mut chunks) = (BTreeMap::<_, Group>::new(), BTreeMap::new());
     for (at, part) in parts.iter().enumerate() {
         let mut shards = part.keys().iter().map(|key| layout.shard(key));
-        let shard = shards.next();
+        let shard = part.name().map(|it| layout.shard(it));
         if shards.any(|other| Some(other) != shard) {
             return Err(errors::CROSSSLOT);
         }

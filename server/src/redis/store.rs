@@ -3,10 +3,11 @@
 //! A command arrives split into `Part`s, its atomic pieces. Parts that must take effect together form a group, which is
 //! sent to its shard in one request.
 
-use super::batch::{Batches, Size, Ticket};
-use super::failure;
+use super::batch::{Batches, Encoded, Size, Ticket};
+use super::layout::View;
 use super::scripts::Scripts;
 use super::transactions::Queues;
+use super::{failure, large};
 use crate::budget::{Budget, Share};
 use crate::gateway::Gateway;
 use crate::http::sleep;
@@ -14,11 +15,13 @@ use bytes::Bytes;
 use client::Error;
 use client::gateway::{Delegate, Fetched, Snapshot};
 use resp::{Class, Part, Reply, Stored, errors};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Code;
 use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
+use wire::cache::redis::KeyLayout;
 use wire::limits::APPLY_OPS_MAX;
 
 /// The maximum number of shard requests that one connection has in flight.
@@ -27,18 +30,22 @@ const CHUNKS_AT_ONCE: usize = 32;
 pub const REROUTES_MAX: u32 = 50;
 /// The pause before keys are rerouted, in which the client learns the new shard layout.
 pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
-const SHORT_OF_MEMORY: &str =
+pub const SHORT_OF_MEMORY: &str =
     "TRYAGAIN the Redis clients of this principal or node have used up their buffers";
 
 /// The index of a command part, and whether the part is in the same atomic group as the previous one.
 pub type Member = (usize, bool);
 
-/// One thread's access to the cluster, with one principal's rights.
+/// A principal's store for the latest state of the databases.
+pub struct Stores(RefCell<Rc<Store>>);
+
+/// One thread's access to the cluster, with one principal's rights, for the keys of one layout.
 pub struct Store {
+    pub view: View,
     pub gateway: Rc<Gateway>,
     pub scripts: Arc<Scripts>,
     pub queues: Queues,
-    budget: Arc<Budget>,
+    pub budget: Arc<Budget>,
     writes: Batches<Vec<Outcome>>,
     reads: Batches<Snapshot>,
 }
@@ -56,14 +63,46 @@ struct Run<'a> {
     replies: Vec<Reply>,
     /// The parts that are still to be sent.
     due: Vec<Member>,
+    /// The atomic groups that exceed one request, and are still to be run.
+    large: Vec<Vec<Member>>,
     reroutes: u32,
     read_bytes: usize,
 }
 
+impl Stores {
+    pub fn new(gateway: Rc<Gateway>, scripts: Arc<Scripts>, budget: Arc<Budget>) -> Stores {
+        Stores(RefCell::new(Store::new(View::default(), gateway, scripts, budget)))
+    }
+
+    /// Returns the store for commands that were parsed for `view`.
+    pub fn at(&self, view: View) -> Rc<Store> {
+        let mut store = self.0.borrow_mut();
+        if store.view != view {
+            *store = Store::new(
+                view,
+                Rc::clone(&store.gateway),
+                Arc::clone(&store.scripts),
+                Arc::clone(&store.budget),
+            );
+        }
+        Rc::clone(&store)
+    }
+}
+
 impl Store {
-    pub fn new(gateway: Rc<Gateway>, scripts: Arc<Scripts>, budget: Arc<Budget>) -> Store {
+    fn new(
+        view: View,
+        gateway: Rc<Gateway>,
+        scripts: Arc<Scripts>,
+        budget: Arc<Budget>,
+    ) -> Rc<Store> {
         let (queues, writes, reads) = Default::default();
-        Store { gateway, scripts, queues, budget, writes, reads }
+        Rc::new(Store { view, gateway, scripts, queues, budget, writes, reads })
+    }
+
+    /// The layout of the keys.
+    pub fn layout(&self) -> KeyLayout {
+        self.view.epoch.layout()
     }
 
     /// Returns the gateway's client, connecting it on first use.
@@ -89,13 +128,20 @@ impl Store {
             Err(error) => return fail(error),
         };
         let replies = vec![Reply::Null; parts.len()];
-        let mut run = Run { parts, replies, due: members, reroutes: 0, read_bytes: 0 };
+        let mut run =
+            Run { parts, replies, due: members, large: Vec::new(), reroutes: 0, read_bytes: 0 };
         let (mut is_first, mut share) =
             (false, Share::new(&*self.budget, self.gateway.principal()));
         while !run.due.is_empty() {
-            let (reroutes, Some(chunks)) = (run.reroutes, run.take_chunks(delegate)) else {
+            let (reroutes, chunks) = (run.reroutes, run.take_chunks(delegate));
+            // Refuse the whole command before any of it is sent.
+            if !run
+                .large
+                .iter()
+                .all(|it| large::accepts(self, it.iter().map(|(at, _)| &parts[*at])))
+            {
                 return fail(errors::GROUP_TOO_LARGE);
-            };
+            }
             if class == Class::Read {
                 let fetch = |chunk: &Chunk| {
                     let keys = chunk.members.iter().map(|(at, _)| parts[*at].keys()[0].name());
@@ -118,6 +164,9 @@ impl Store {
                 {
                     run.on_applied(chunk, ticket.offset, ticket.result().await);
                 }
+            }
+            if !run.large.is_empty() {
+                Box::pin(run.run_large(self, read_bytes_max)).await;
             }
             if run.read_bytes > read_bytes_max {
                 return None;
@@ -148,12 +197,28 @@ impl Store {
         ops: impl Iterator<Item = Keyed<'a>> + Clone,
     ) -> Ticket<Vec<Outcome>> {
         let name = ops.clone().next().expect("there is an operation").key;
-        let (shard, size) = (delegate.layout().shard(name), size_of_ops(ops.clone()));
+        self.apply_encoded(delegate, name, size_of_ops(ops.clone()), |out, _| {
+            ops.for_each(|op| op.write(&mut out.items))
+        })
+    }
+
+    /// Like [`Store::apply`]. `encode` appends the operations to a list, given the number of earlier ones. They may have
+    /// conditions if the view is current.
+    pub fn apply_encoded(
+        &self,
+        delegate: &Delegate,
+        name: &[u8],
+        size: Size,
+        encode: impl FnOnce(&mut Encoded, usize),
+    ) -> Ticket<Vec<Outcome>> {
         let sender = || {
-            let (delegate, name) = (delegate.clone(), name.to_vec());
-            async move |encoded: Vec<u8>| delegate.apply(&name, &encoded).await
+            let (delegate, name, view) = (delegate.clone(), name.to_vec(), self.view);
+            async move |list: Encoded| match view.is_current {
+                true => delegate.apply_in(view.epoch, &name, &list.items, &list.conditions).await,
+                false => delegate.apply(&name, &list.items).await,
+            }
         };
-        self.writes.add(shard, size, false, |out| ops.for_each(|op| op.write(out)), sender)
+        self.writes.add(delegate.layout().shard(name), size, false, encode, sender)
     }
 
     /// Adds keys to their shard's next batch of reads. The keys must belong to one shard, and fit into one request.
@@ -169,25 +234,32 @@ impl Store {
         let name = keys.clone().next().expect("there is a key");
         let size = Size { items: keys.clone().count(), bytes: 0 };
         let sender = || {
-            let (delegate, end) = (delegate.clone(), size_of::<u16>() + name.len());
-            async move |encoded: Vec<u8>| {
-                delegate.fetch(&encoded[size_of::<u16>()..end], &encoded[end..]).await
+            let (delegate, length, view) = (delegate.clone(), name.len(), self.view);
+            async move |list: Encoded| {
+                let (key, more) = list.items[size_of::<u16>()..].split_at(length);
+                if view.is_current {
+                    delegate.fetch_in(view.epoch, key, more).await
+                } else {
+                    delegate.fetch(key, more).await
+                }
             }
         };
-        let encode = |out: &mut Vec<u8>| keys.for_each(|key| wire::cache::put_key(out, key));
+        let encode =
+            |out: &mut Encoded, _| keys.for_each(|key| wire::cache::put_key(&mut out.items, key));
         self.reads.add(delegate.layout().shard(name), size, is_first, encode, sender)
     }
 }
 
 impl Run<'_> {
-    /// Divides the unsent atomic groups into requests by shard. Returns `None` if a group is too large for one request.
-    fn take_chunks(&mut self, delegate: &Delegate) -> Option<Vec<Chunk>> {
+    /// Divides the unsent atomic groups into requests by shard, and sets those aside that exceed one.
+    fn take_chunks(&mut self, delegate: &Delegate) -> Vec<Chunk> {
         let (layout, mut chunks) = (delegate.layout(), Vec::<Chunk>::new());
         let due = std::mem::take(&mut self.due);
         for group in due.chunk_by(|_, next| next.1) {
             let size = size_of_parts(group.iter().map(|(at, _)| &self.parts[*at]));
             if !size.fits() {
-                return None;
+                self.large.push(group.to_vec());
+                continue;
             }
             let shard = layout.shard(&self.parts[group[0].0].keys()[0]);
             let is_full = chunks.len() == CHUNKS_AT_ONCE;
@@ -204,7 +276,45 @@ impl Run<'_> {
                 }
             }
         }
-        Some(chunks)
+        chunks
+    }
+
+    async fn run_large(&mut self, store: &Store, read_bytes_max: usize) {
+        while self.read_bytes <= read_bytes_max
+            && let Some(group) = self.large.pop()
+        {
+            let parts = Vec::from_iter(group.iter().map(|(at, _)| &self.parts[*at]));
+            let accepted = large::accepts(store, parts.iter().copied());
+            match if accepted {
+                large::run_parts(store, &parts).await
+            } else {
+                Err(errors::GROUP_TOO_LARGE)
+            } {
+                Ok(replies) => {
+                    self.read_bytes += replies
+                        .iter()
+                        .map(|it| if let Reply::Bulk(it) = it { it.len() } else { 0 })
+                        .sum::<usize>();
+                    group
+                        .iter()
+                        .zip(replies)
+                        .for_each(|((at, _), reply)| self.replies[*at] = reply);
+                }
+                Err(error) => {
+                    self.fail(&group, &error);
+                    if failure::is_unavailable(&error) {
+                        self.skip_rest();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Fails the parts that are not sent yet, after a timeout.
+    fn skip_rest(&mut self) {
+        let unsent =
+            [std::mem::take(&mut self.due), std::mem::take(&mut self.large).concat()].concat();
+        self.fail(&unsent, &errors::SKIPPED);
     }
 
     fn on_applied(&mut self, chunk: &Chunk, offset: usize, result: &Result<Vec<Outcome>, Error>) {
@@ -232,7 +342,7 @@ impl Run<'_> {
                         self.replies[*at] = self.parts[*at].read(stored(entry));
                     }
                 }
-                None if start == 0 => self.fail(group, &errors::GROUP_TOO_LARGE),
+                None if start == 0 => self.large.push(group.to_vec()),
                 None => self.due.extend(group),
             }
             start += group.len();
@@ -246,8 +356,7 @@ impl Run<'_> {
         } else {
             self.fail(&chunk.members, &failure::of(error.clone()));
             if matches!(error, Error::Deadline { .. } | Error::OutcomeUnknown { .. }) {
-                let unsent = std::mem::take(&mut self.due);
-                self.fail(&unsent, &errors::SKIPPED);
+                self.skip_rest();
             }
         }
     }

@@ -1,28 +1,31 @@
 //! Optimistic transactions, for commands that read and then write: scripts, `EXEC` after `WATCH`, `GETSET` and the
 //! like.
 //!
-//! Each transaction is a `Job`, and waits in the queue for the hash tag of its first key. The queue's task repeats
+//! Each transaction is a `Job`, and waits in the queue for the hash tag of its first Redis key. The queue's task repeats
 //! these steps:
 //!
 //! 1. It takes several jobs, and fetches their keys into an overlay, which is a local copy.
 //! 2. It runs the jobs in order on the overlay. If a script has used other keys, it fetches those too, and may repeat this step.
 //! 3. It commits their changes, on condition that no key that they used has changed. After a conflict, the jobs are
 //!    retried.
+//!
+//! A job that exceeds one request, or that keeps meeting conflicts, runs under a hold instead (`large`).
 
 use super::attempt::{self, RUNS_FOR, Setback};
 use super::deadline;
-use super::failure;
 use super::job::{Active, Done, Job};
 use super::store::{REROUTE_PAUSE, Store, is_moved};
+use super::{failure, large};
 use crate::http::{sleep, spawn};
 use async_channel::{Receiver, Sender};
-use resp::{Overlay, Reply, errors};
+use resp::{Overlay, Part, Reply, errors};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use wire::cache::redis::{self, KeyLayout};
 
 const JOBS_MAX: usize = 256;
 /// The maximum number of attempts that a job makes within [`deadline::RETRY_FOR`].
@@ -32,8 +35,12 @@ const ATTEMPTS_MAX: u32 = 1_000;
 /// starve them.
 const COMMITS_IN_A_ROW: u32 = 8;
 
+/// The time of conflicts after which a job in the single layout takes a hold. That delays all other clients of its database.
+const CONTENDS_FOR: Duration = Duration::from_secs(1);
+
 /// The caller's handle on a job.
 pub struct Submitted {
+    store: Rc<Store>,
     active: Arc<Active>,
     done: Receiver<Done>,
 }
@@ -51,8 +58,19 @@ struct Waiting {
 }
 
 impl Submitted {
-    /// Waits for the job's result, or for its time limit.
+    /// Waits for the job's result, and runs it under a hold if it needs one.
     pub async fn result(self) -> Done {
+        let done = self.first_result().await;
+        let needs_hold = done == Err(errors::GROUP_TOO_LARGE)
+            || (done == Err(errors::CONTENDED) && !self.active.is_overdue());
+        match needs_hold.then(|| large::name_for(&self.store, &self.active.job)).flatten() {
+            Some(name) => Box::pin(large::run_job(&self.store, &self.active.job, name)).await,
+            None => done,
+        }
+    }
+
+    /// Waits for the result without a hold, or for the time limit.
+    pub async fn first_result(&self) -> Done {
         match deadline::within(self.active.since, self.done.recv()).await {
             Some(done) => done.expect("every job is answered"),
             None if self.active.may_commit.load(SeqCst) => Err(errors::UNFINISHED),
@@ -61,12 +79,12 @@ impl Submitted {
     }
 }
 
-/// Starts a job. One that cannot write, because it is a dry run or has no key, runs by itself and joins no queue.
+/// Starts a job. A dry run, or one that declares no key, runs by itself and joins no queue.
 pub fn submit(store: &Rc<Store>, job: Job) -> Submitted {
     let (done, receiver) = async_channel::bounded(1);
-    let tag = job.keys().next().filter(|_| !job.is_dry).map(|key| wire::name::tag(key).to_vec());
-    let active = Arc::new(Active { job, since: Instant::now(), may_commit: false.into() });
-    let result = Submitted { active: Arc::clone(&active), done: receiver };
+    let tag = job.keys().next().filter(|_| !job.is_dry).map(|key| queue_of(key, store.layout()));
+    let active = Active::new(Arc::new(job));
+    let result = Submitted { store: Rc::clone(store), active: Arc::clone(&active), done: receiver };
     let waiting = Waiting { active, done, attempts: 0, is_alone: false };
     let store = Rc::clone(store);
     let Some(tag) = tag else {
@@ -87,6 +105,17 @@ pub fn submit(store: &Rc<Store>, job: Job) -> Submitted {
         }
     }
     result
+}
+
+/// Names the queue of a stored key. In the single layout, unrelated keys of a database get different queues too, so that they
+/// do not share conflicts.
+fn queue_of(key: &[u8], layout: KeyLayout) -> Vec<u8> {
+    match redis::database_of(key).filter(|_| layout == KeyLayout::Single) {
+        Some(database) => {
+            [&[database], wire::name::tag(&key[layout.prefix(database).len()..])].concat()
+        }
+        None => wire::name::tag(key).to_vec(),
+    }
 }
 
 async fn drain(store: Rc<Store>, tag: Vec<u8>) {
@@ -138,7 +167,11 @@ async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
     };
     let layout = delegate.layout();
     jobs = fail(jobs, &errors::CROSSSLOT, |it| {
-        let mut shards = it.active.job.keys().map(|key| layout.shard(key));
+        let (keys, names) = (
+            it.active.job.keys().map(|it| &it[..]),
+            it.active.job.parts.iter().filter_map(Part::name),
+        );
+        let mut shards = keys.chain(names).map(|name| layout.shard(name));
         shards.next().is_some_and(|first| shards.any(|shard| shard != first))
     });
     jobs.iter_mut().for_each(|it| it.attempts += 1);
@@ -151,7 +184,13 @@ async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
             }
             jobs
         }
-        Err(Setback::Conflict) => fail(jobs, &errors::CONTENDED, is_spent),
+        Err(Setback::Conflict) => fail(jobs, &errors::CONTENDED, |it| {
+            let may_hold = || {
+                store.layout() == KeyLayout::Single
+                    && large::name_for(store, &it.active.job).is_some()
+            };
+            is_spent(it) || (it.active.since.elapsed() >= CONTENDS_FOR && may_hold())
+        }),
         Err(Setback::OverLimit(error)) if jobs.len() == 1 => fail(jobs, &error, |_| true),
         Err(Setback::OverLimit(_)) => {
             jobs.into_iter().map(|job| Waiting { is_alone: true, ..job }).collect()

@@ -65,7 +65,7 @@ pub struct Identity {
     /// The principal's connection quota; 0 means unlimited.
     pub(super) connections_max: u32,
     /// The credential's expiry time in Unix milliseconds; `u64::MAX` means never.
-    expires_unix_ms: u64,
+    pub expires_unix_ms: u64,
     handshake: Handshake,
     pub(super) scheme: Scheme,
     /// The token, JWT or cookie that the caller presented. It is kept so that it can be verified again.

@@ -216,7 +216,8 @@ impl Guard {
         }
     }
 
-    fn generation(&self) -> u64 {
+    /// A counter that increases whenever credentials must be verified again.
+    pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 }

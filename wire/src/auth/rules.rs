@@ -8,7 +8,8 @@
 //! Session ownership and quotas are not checked here. They depend on state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
-use crate::cache::ops::{Keyed, Op};
+use crate::cache::ops::{IfValue, Keyed, Op};
+use crate::limits::APPLY_OPS_MAX;
 use crate::message::*;
 use crate::queues::PolicyAction;
 use crate::{Kind, batch, cache};
@@ -191,7 +192,9 @@ impl Checker<'_> {
             C::CacheGet(CacheGet { key })
             | C::CacheFill(CacheFill { key, .. })
             | C::CacheLookup(CacheLookup { key, .. }) => self.need(CACHE_READ, Name(key)),
-            C::CacheRead(CacheRead { key, more, .. }) | C::CacheFetch(CacheFetch { key, more }) => {
+            C::CacheRead(CacheRead { key, more, .. })
+            | C::CacheFetch(CacheFetch { key, more })
+            | C::CacheFetchIn(CacheFetchIn { key, more, .. }) => {
                 self.need(CACHE_READ, Name(key))?;
                 let more = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
                 more.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
@@ -219,6 +222,17 @@ impl Checker<'_> {
                 })
             }
             C::CacheApply(CacheApply { ops, .. }) => self.operations(ops),
+            C::CacheExecute(CacheExecute { ops, conditions, .. }) => {
+                self.operations(ops)?;
+                self.conditions(ops, conditions)
+            }
+            C::CacheHold(CacheHold { name, ops, .. }) => {
+                self.need(CACHE_READ.union(CACHE_WRITE), Name(name))?;
+                if ops.is_empty() { Ok(()) } else { self.operations(ops) }
+            }
+            C::CacheUsage(CacheUsage { databases }) => (0..cache::redis::DATABASES)
+                .filter(|it| databases >> it & 1 == 1)
+                .try_for_each(|it| self.need(CACHE_VISIBLE, Listing(cache::redis::prefix(it)))),
             C::CacheOnce(CacheOnce { kind, request, .. }) => self.enclosed(Kind(kind), request),
             C::CacheFollow(_)
             | C::CacheAnnounce(_)
@@ -240,6 +254,17 @@ impl Checker<'_> {
         Keyed::each(ops).try_for_each(|keyed| {
             let Keyed { key, op, .. } = keyed.map_err(|_| Denial::Invalid)?;
             self.need(verbs_of(&op), Scope::Name(key))
+        })
+    }
+
+    /// A condition reveals whether an entry has a value, so it needs the permission to read.
+    #[inline(never)]
+    fn conditions<'a>(self, ops: &'a [u8], conditions: &[u8]) -> Checked<'a> {
+        let conditions = IfValue::read_all(conditions, APPLY_OPS_MAX).ok_or(Denial::Invalid)?;
+        let mut ops = Keyed::each(ops).map_while(Result::ok).enumerate();
+        conditions.iter().try_for_each(|it| {
+            let (_, keyed) = ops.find(|(at, _)| *at == it.index.into()).ok_or(Denial::Invalid)?;
+            self.need(CACHE_READ, Scope::Name(keyed.key))
         })
     }
 

@@ -255,6 +255,53 @@ impl<'a> Keyed<'a> {
     }
 }
 
+/// A condition of [`CacheExecute`](crate::message::CacheExecute). It lets one operation run only if the previous one in its
+/// atomic group has not failed, and if its entry then has a given value. Otherwise the result is 0 if the entry is absent, and
+/// [`Failure::Conflict`] if it exists. The rest of the group is not affected.
+///
+/// ```text
+/// condition:  index u16 | value_bytes u32, or all ones for any value | value
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IfValue<'a> {
+    /// The operation's position in its list.
+    pub index: u16,
+    /// The value that the entry must have; `None` = any.
+    pub value: Option<&'a [u8]>,
+}
+
+impl<'a> IfValue<'a> {
+    /// The encoded size of a condition without its value, in bytes.
+    pub const BYTES: usize = 6;
+
+    /// Appends the encoded condition to `out`.
+    #[inline]
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.put_u16(self.index);
+        out.put_u32(
+            self.value
+                .map_or(u32::MAX, |it| u32::try_from(it.len()).expect("a value has its limit")),
+        );
+        out.put(self.value.unwrap_or_default());
+    }
+
+    /// Decodes the conditions of a list of `ops` operations. Returns `None` unless their indexes rise and are in the list.
+    #[inline]
+    pub fn read_all(conditions: &'a [u8], ops: usize) -> Option<Vec<IfValue<'a>>> {
+        let (mut from, mut all) = (Reader::new(conditions), Vec::<IfValue<'a>>::new());
+        while !from.is_empty() {
+            let (index, length) = (from.u16().ok()?, from.u32().ok()?);
+            if usize::from(index) >= ops || all.last().is_some_and(|last| last.index >= index) {
+                return None;
+            }
+            let value =
+                if length == u32::MAX { None } else { Some(from.take(length as usize).ok()?) };
+            all.push(IfValue { index, value });
+        }
+        Some(all)
+    }
+}
+
 /// The working state of an entry while operations are applied to it. Its value is the first `kept` bytes of the stored
 /// value, followed by `tail`, so an append copies only the appended bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -324,6 +371,25 @@ impl<'a> Entry<'a> {
             Op::Append(more) => return self.append(more),
         }
         Ok(1)
+    }
+
+    /// Like [`Entry::apply`], under a condition. `previous` is the result of the previous operation in the atomic group.
+    ///
+    /// # Errors
+    /// Also `Conflict`, if the entry exists and the condition is not met.
+    pub fn apply_if(
+        &mut self,
+        stored: &[u8],
+        op: Op<&'a [u8]>,
+        condition: IfValue<'_>,
+        previous: Outcome,
+    ) -> Outcome {
+        let is_equal = |value: &[u8]| value.strip_prefix(&stored[..self.kept]) == Some(&self.tail);
+        match previous.is_ok() && condition.value.is_none_or(is_equal) {
+            _ if !self.exists() => Ok(0),
+            true => self.apply(stored, op),
+            false => Err(Failure::Conflict),
+        }
     }
 
     #[inline]

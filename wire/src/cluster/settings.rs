@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! settings  version u64 | cache total u64 | locks u32 | queues u32 | waiters u32 | replicas u32 | leader zone text
-//! change    setting u8 | number u64, or text for the leader zone
+//! change    setting u8 | number u64, or text for the leader zone and a refusal
 //! ```
 
 use super::{put_text, take_text};
 use crate::bytes::{Put, Reader};
+use crate::cache::redis::{Epoch, KeyLayout};
 use crate::error::WireError;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -56,6 +57,12 @@ pub enum Change {
     Replicas(u64),
     /// Sets [`Settings::leader_zone`].
     LeaderZone(String),
+    /// Asks the servers to convert the Redis databases to this layout. Needs feature level 22.
+    RespLayout(KeyLayout),
+    /// A server's step in that conversion. It fails unless the epoch may follow the present one.
+    RespEpoch(Epoch),
+    /// A server's refusal of that conversion, with the reason.
+    RespRefusal(String),
 }
 
 impl Settings {
@@ -101,6 +108,9 @@ impl Change {
             Change::WaitersMax(number) => (5, "waiters-max", number),
             Change::Replicas(number) => (6, "replicas", number),
             Change::LeaderZone(_) => (7, "leader-zone", 0),
+            Change::RespLayout(layout) => (8, "resp-layout", layout as u64),
+            Change::RespEpoch(epoch) => (9, "resp-epoch", epoch.0),
+            Change::RespRefusal(_) => (10, "resp-refusal", 0),
         }
     }
 
@@ -111,7 +121,7 @@ impl Change {
             let (setting, _, number) = change.parts();
             out.put_u8(setting);
             match change {
-                Change::LeaderZone(zone) => put_text(zone, &mut out),
+                Change::LeaderZone(text) | Change::RespRefusal(text) => put_text(text, &mut out),
                 _ => out.put_u64(number),
             }
         }
@@ -133,6 +143,13 @@ impl Change {
                 5 => Change::WaitersMax(from.u64()?),
                 6 => Change::Replicas(from.u64()?),
                 7 => Change::LeaderZone(take_text(&mut from)?),
+                8 => Change::RespLayout(match from.u64()? {
+                    0 => KeyLayout::Spread,
+                    1 => KeyLayout::Single,
+                    _ => return Err(WireError::Malformed),
+                }),
+                9 => Change::RespEpoch(Epoch(from.u64()?)),
+                10 => Change::RespRefusal(take_text(&mut from)?),
                 _ => return Err(WireError::Malformed),
             });
         }
@@ -143,7 +160,10 @@ impl Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::LeaderZone(zone) => write!(f, "{} = {zone:?}", self.name()),
+            Change::LeaderZone(text) | Change::RespRefusal(text) => {
+                write!(f, "{} = {text:?}", self.name())
+            }
+            Change::RespLayout(layout) => write!(f, "{} = {layout}", self.name()),
             _ => write!(f, "{} = {}", self.name(), self.parts().2),
         }
     }

@@ -10,6 +10,7 @@
 //! ([`crate::peer`]).
 
 mod admin;
+mod cache;
 mod namespaces;
 mod notifications;
 mod older_codes;
@@ -18,8 +19,8 @@ mod replies;
 mod requests;
 
 pub use crate::choices::{
-    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, ReleaseScope,
-    WriteBackAction,
+    Eviction, Expect, HistoryReport, HoldStep, LockFilter, LockMode, NearCacheMode, OnFull,
+    ReleaseScope, WriteBackAction,
 };
 pub use notifications::*;
 pub use replies::*;
@@ -42,6 +43,19 @@ impl fmt::Display for Request<'_> {
         match self.name() {
             Some(name) => write!(f, " \"{}\"", name.readable()),
             None => Ok(()),
+        }
+    }
+}
+
+impl<'a> CacheRequest<'a> {
+    /// Returns the encoded [operations](crate::cache::ops) of a request that has a list of them.
+    #[inline]
+    pub fn operations(&self) -> Option<&'a [u8]> {
+        match *self {
+            CacheRequest::CacheApply(CacheApply { ops, .. })
+            | CacheRequest::CacheExecute(CacheExecute { ops, .. })
+            | CacheRequest::CacheHold(CacheHold { ops, .. }) => Some(ops),
+            _ => None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::{MemberKind, View, as_number, epoch, groups, number, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use wire::cache::redis::KeyLayout;
 
 /// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, and the results of the checks for diverged
 /// replicas. It is empty if the nodes run an older release that does not report these.
@@ -19,7 +20,37 @@ pub struct Growth {
     pub diverged: BTreeMap<u32, Vec<u32>>,
     /// The connected clients that do not support shard splits.
     pub old_clients: Vec<OldClient>,
+    /// The layout of the Redis databases, or `None` if the nodes are too old to report it.
+    pub resp_layout: Option<RespLayout>,
     observers: BTreeMap<u32, Vec<u32>>,
+}
+
+/// The layout of the Redis databases, and the progress of a conversion.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RespLayout {
+    /// The layout in which commands are served, or `None` during a conversion.
+    pub serving: Option<KeyLayout>,
+    /// The layout that the operator has asked for.
+    pub wanted: KeyLayout,
+    /// The reason why the last conversion was refused, if it was.
+    pub refusal: Option<String>,
+    /// The version of the cluster's settings. A report with a higher version is newer.
+    pub version: u64,
+}
+
+impl RespLayout {
+    fn of(status: &Value) -> Option<RespLayout> {
+        let row = &status["resp_layout"];
+        let layout = |field: &str| row[field].as_str()?.parse().ok();
+        let (serving, refusal) = (layout("serving"), text(Some(row), "refusal"));
+        Some(RespLayout {
+            serving,
+            wanted: layout("wanted")?,
+            refusal,
+            version: row["version"].as_u64()?,
+        })
+    }
 }
 
 /// The progress of a split.
@@ -88,6 +119,8 @@ impl Growth {
                 let waits_for = leader.map_or_else(Vec::new, |row| ids(&row["split_waits_for"]));
                 Split { target, shard, phase, waits_for, is_paused: split["paused"] == true }
             });
+        growth.resp_layout =
+            statuses.iter().flatten().filter_map(RespLayout::of).max_by_key(|it| it.version);
         growth.old_clients = old_clients(statuses);
         growth
     }

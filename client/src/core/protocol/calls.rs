@@ -524,6 +524,20 @@ impl<A: ShardRequest> Core<A> {
         self.calls.get(id.0).is_some()
     }
 
+    /// Returns the session id and the sequence number of an open call, once it has them.
+    pub fn identity_of(&self, id: CallId) -> Option<(SessionId, u64)> {
+        let call = self.calls.get(id.0)?;
+        let (session, slot) = (&self.sessions[call.session.0 as usize], call.slot?);
+        (slot.incarnation == session.incarnation).then_some((session.id, slot.sequence))
+    }
+
+    /// Retries a call now if it is pausing, because the reason for its refusal has passed.
+    pub fn hasten(&mut self, now: Moment, id: CallId) {
+        if self.calls.get(id.0).is_some_and(|call| matches!(call.place, Place::Backoff(_))) {
+            self.dispatch(now, id);
+        }
+    }
+
     /// Returns whether a call was sent once, and awaits its reply on a connection that is still open.
     pub fn is_in_first_attempt(&self, id: CallId) -> bool {
         let call = self.calls.get(id.0);

@@ -73,9 +73,20 @@ impl Channel {
         within: Duration,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(Kind, Vec<u8>), ConnectionError> {
+        self.ask_shard(0, kind, within, body)
+    }
+
+    /// Like [`Channel::ask`], for a request whose header selects a shard.
+    pub fn ask_shard(
+        &mut self,
+        shard: u32,
+        kind: Kind,
+        within: Duration,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(Kind, Vec<u8>), ConnectionError> {
         self.request += 1;
         let mut bytes = Vec::new();
-        wire::frame(&mut bytes, &Header::new(kind, self.request), body);
+        wire::frame(&mut bytes, &Header { shard, ..Header::new(kind, self.request) }, body);
         let (mut header, mut body) = self.exchange(bytes, within)?;
         while header.request != self.request {
             if header.request == 0 && header.kind == Refusal::KIND {

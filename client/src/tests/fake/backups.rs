@@ -2,7 +2,8 @@
 
 use super::{Memory, refusal};
 use std::collections::BTreeMap;
-use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
+use wire::cache::redis::Epoch;
+use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady, CacheUsage, Value};
 use wire::{Code, Kind};
 
 /// The size of a snapshot piece, in bytes.
@@ -53,6 +54,13 @@ impl Memory {
                     self.backups.remove(&(node, group));
                 }
                 Some((BackupPiece::KIND, out))
+            }
+            CacheUsage::KIND => {
+                let Some(Epoch(version)) = self.resp_epoch else {
+                    return Some(refusal(Code::UnknownKind, 0, 0));
+                };
+                Value { version, value: &[] }.encode(&mut out);
+                Some((Value::KIND, out))
             }
             _ => None,
         }

@@ -30,6 +30,7 @@ use crate::time::{Duration, Time};
 use alloc::string::String;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
+use wire::cache::redis::Epoch;
 use wire::cluster::{Profile, Settings};
 use wire::layout::Layout;
 use wire::peer::NodeProfile;
@@ -129,10 +130,18 @@ impl Engine {
         }
         let &Settings { version, cache_total_bytes, locks_max, queues_max, waiters_max, .. } =
             self.nodes.settings();
-        let settings =
-            ShardSettings { version, cache_total_bytes, locks_max, queues_max, waiters_max };
+        let resp_epoch = self.nodes.resp_layout().epoch;
+        let settings = ShardSettings {
+            version,
+            cache_total_bytes,
+            locks_max,
+            queues_max,
+            waiters_max,
+            resp_epoch,
+        };
         let is_due = self.nodes.has_settings()
             && machine.settings_version() < version
+            && (resp_epoch == Epoch::FIRST || machine.level() >= Level::LAYOUTS)
             && !machine.is_paused();
         is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
     }

@@ -94,7 +94,11 @@ impl Machine {
 
     fn apply_in(&mut self, kind: Kind, payload: &[u8], context: &mut ApplyContext<'_>) -> Applied {
         match kind {
-            kind::NOOP | kind::TICK | kind::MEMBERS => Applied::Nothing,
+            kind::NOOP | kind::MEMBERS => Applied::Nothing,
+            kind::TICK => {
+                self.cache.advance_holds(&mut self.registry);
+                Applied::Nothing
+            }
             kind::LEVEL => {
                 let before = self.registry.level();
                 self.registry.raise_level(Level::decode(payload).unwrap_or_default());

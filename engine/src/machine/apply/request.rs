@@ -8,10 +8,15 @@
 
 use crate::ids::SessionId;
 use crate::level::Level;
+use crate::machine::cache::List;
 use crate::machine::context::{SessionCall, Verdict};
+use crate::machine::sessions::CallStatus;
 use crate::machine::{Applied, ApplyContext, Machine, Outcome, Probe};
 use wire::auth::PrincipalId;
-use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
+use wire::cache::redis::Epoch;
+use wire::message::{
+    CacheExecute, CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest,
+};
 use wire::{Code, Request};
 
 impl Machine {
@@ -31,7 +36,9 @@ impl Machine {
                 let caller = SessionCall { session, sequence: call.sequence };
                 match (request, probe) {
                     (Request::Cache(CacheRequest::CachePut(put)), Some(probe))
-                        if machine.level() >= Level::BOUNDED_WORK && !machine.has_owners() =>
+                        if machine.level() >= Level::BOUNDED_WORK
+                            && !machine.has_owners()
+                            && !machine.cache.may_block() =>
                     {
                         Verdict::Now(machine.cache.put_hashed(&mut machine.registry, put, probe))
                     }
@@ -78,12 +85,13 @@ impl Machine {
                     outcome => Verdict::Now(outcome),
                 }
             }
-            // `CacheApply` needs the shard's key range, so the client must retry while the range is unknown. That is
-            // brief, because a leader logs the range soon after the shard starts.
-            Request::Cache(CacheRequest::CacheApply(it)) => match self.range() {
-                Some(range) => self.cache.apply(&mut self.registry, range, it),
-                None => Verdict::NotYet,
-            },
+            Request::Cache(CacheRequest::CacheApply(it)) => {
+                self.apply_list(List { ops: it.ops, ..List::default() })
+            }
+            Request::Cache(CacheRequest::CacheExecute(it)) => self.execute(caller, it),
+            Request::Cache(CacheRequest::CacheHold(it)) => {
+                self.cache.step_hold(&mut self.registry, it)
+            }
             Request::Session(SessionRequest::OwnerRenew(_))
             | Request::Cache(CacheRequest::CacheOnce(_))
             | Request::Queue(QueueRequest::QueueReceiveAs(_) | QueueRequest::QueueSettleAs(_))
@@ -95,6 +103,28 @@ impl Machine {
             ) => self.operate_proxied(caller, request, context),
             _ => self.serve(caller, request, context),
         }
+    }
+
+    /// Applies a list of operations. It needs the shard's range, which a leader logs soon after the shard starts.
+    fn apply_list(&mut self, list: List<'_>) -> Verdict {
+        self.range()
+            .map_or(Verdict::NotYet, |range| self.cache.apply(&mut self.registry, range, list))
+    }
+
+    /// Applies a `CacheExecute`, once the call that it follows has been applied. A sender that has seen that call's reply
+    /// no longer names it, so a call whose outcome is forgotten counts as not applied.
+    #[inline(never)]
+    fn execute(&mut self, caller: SessionCall, request: &CacheExecute<'_>) -> Verdict {
+        let &CacheExecute { epoch, after, ops, conditions, .. } = request;
+        if after != 0
+            && !matches!(
+                self.registry.recall(caller.session, after),
+                CallStatus::Done(Outcome::Receipts(_))
+            )
+        {
+            return Verdict::NotYet;
+        }
+        self.apply_list(List { ops, conditions, epoch: Some(Epoch(epoch)) })
     }
 
     /// Applies a write that is guarded by a lock, provided that the lock is still held.

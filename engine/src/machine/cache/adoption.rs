@@ -129,8 +129,7 @@ impl Cache {
         assert!(usize::from(entry.pool) == COMMON && pool != COMMON, "it leaves the common pool");
         self.pools[COMMON].leave(slot, entry);
         let to = &mut self.pools[pool];
-        to.bytes += entry.cost();
-        to.tolerated += entry.cost();
+        to.tolerated += to.charge(entry);
         entry.pool = u8::try_from(pool).expect("namespaces are few");
         entry.rank = to.by_version.push_first(slot);
     }

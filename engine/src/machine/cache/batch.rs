@@ -43,7 +43,7 @@ impl Cache {
         write: &CacheRequest<'_>,
         earlier: &mut Growth,
     ) -> Result<(), Outcome> {
-        if self.awaits_owner(write) {
+        if self.must_wait(write) {
             return Err(Outcome::refused(Code::Busy));
         }
         let (key, expect, is_needed) = match write {

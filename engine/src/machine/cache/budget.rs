@@ -39,6 +39,19 @@ pub(in crate::machine) struct Growth {
     entries: usize,
     /// Maps a pool's index to the number of bytes added to that pool.
     bytes: BTreeMap<usize, u64>,
+    /// The entries and bytes that are staged already, and count for every pool.
+    staged: (u64, u64),
+}
+
+impl Growth {
+    pub(super) fn after(staged: (u64, u64)) -> Growth {
+        Growth { staged, ..Growth::default() }
+    }
+
+    /// The entries and bytes that the writes add.
+    pub(super) fn added(&self) -> (u64, u64) {
+        (self.entries as u64, self.bytes.values().sum())
+    }
 }
 
 impl Cache {
@@ -101,6 +114,7 @@ impl Cache {
 
     /// The limits that would suit the cache, if `more` bytes were added to each pool that never evicts.
     pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
+        let more = more + self.holds.growth().1;
         let with_common = |claimed: u64| claimed + claimed / (COMMON_PART - 1);
         let sum = |claim: &dyn Fn(&Pool) -> u64| with_common(self.pools.iter().map(claim).sum());
         // A Redis database has no pool before its first write.
@@ -116,13 +130,19 @@ impl Cache {
         if pool.evicts || level < Level::LENDING {
             return !pool.evicts && after > pool.bytes_max;
         }
+        let pinned = || self.pools.iter().filter(|it| !it.evicts).map(|it| it.bytes).sum::<u64>();
+        after > self.pinned_capacity(pool)
+            || (pool.reserved.is_some() && pinned() + more > self.limit)
+    }
+
+    /// The size up to which a pool that never evicts may grow, in bytes.
+    pub(super) fn pinned_capacity(&self, pool: &Pool) -> u64 {
         let others = self.pools.iter().map(|it| it.claim(0)).sum::<u64>() - pool.claim(0);
         let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(others);
-        let Some(reserved) = pool.reserved else {
-            return after > unclaimed - unclaimed / COMMON_PART;
-        };
-        let pinned: u64 = self.pools.iter().filter(|it| !it.evicts).map(|it| it.bytes).sum();
-        after > unclaimed.clamp(reserved, pool.bytes_max) || pinned + more > self.limit
+        match pool.reserved {
+            Some(reserved) => unclaimed.clamp(reserved, pool.bytes_max),
+            None => unclaimed - unclaimed / COMMON_PART,
+        }
     }
 
     /// True if writing a value of this length must be refused for lack of room. `found` is the key's current slot, if
@@ -170,7 +190,8 @@ impl Cache {
             earlier.entries += entries;
             let of_pool = earlier.bytes.entry(pool).or_default();
             *of_pool += grown;
-            (entries, bytes) = (earlier.entries, *of_pool);
+            (entries, bytes) =
+                (earlier.entries + earlier.staged.0 as usize, *of_pool + earlier.staged.1);
         }
         let pool = &self.pools[pool];
         (found.is_none() && self.entries.len() + entries > self.entries_max)

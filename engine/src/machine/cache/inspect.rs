@@ -42,6 +42,13 @@ impl Cache {
                 entries().map(|entry| entry.cost()).sum::<u64>(),
                 "bytes are counted"
             );
+            let deadlines = || entries().map(|it| it.deadline).filter(|it| *it != Elapsed::MAX);
+            assert_eq!(pool.expiring, deadlines().count() as u64, "TTLs are counted");
+            assert_eq!(
+                pool.deadlines,
+                deadlines().map(|it| u128::from(it.0)).sum::<u128>(),
+                "TTLs are summed"
+            );
             // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace policy has lowered that
             // budget.
             let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION_CONTROL;

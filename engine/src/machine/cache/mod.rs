@@ -4,6 +4,7 @@
 //! ([`entry`]), and its cost counts against a [`budget`]. When the budget is nearly used up, the leader chooses entries
 //! to evict ([`replacement`], [`order`]). Changes are logged for watchers ([`changes`]). A namespace may have a policy
 //! and its own part of the budget ([`namespaces`], [`adoption`]). A near cache may own an entry ([`owners`]).
+//! The keys of Redis databases can be reserved by a gateway ([`holds`]), or for a conversion ([`databases`]).
 //!
 //! # Invariants
 //!
@@ -16,10 +17,12 @@ pub(super) mod adoption;
 mod changes;
 mod codec;
 mod compat;
+mod databases;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 pub(super) mod entry;
 mod foreign;
+mod holds;
 mod namespaces;
 mod ops;
 mod order;
@@ -33,7 +36,7 @@ mod show;
 mod batch;
 pub(super) mod prefetch;
 
-pub(super) use self::ops::fetched_keys;
+pub(super) use self::ops::{Fetch, List};
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
@@ -41,6 +44,7 @@ use self::changes::Changes;
 use self::compat::writes_evict;
 use self::entry::cost::Charge;
 use self::entry::{Blocks, CacheEntry, EntryTable};
+use self::holds::Holds;
 use self::namespaces::Namespace;
 use self::order::{ENTRIES_MAX, EntryOrder};
 use self::owners::EntryOwner;
@@ -60,6 +64,7 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::cache::ChangeKind;
 use wire::cache::namespaces::Policy;
+use wire::cache::redis::Epoch;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{self, CacheIncrement, CacheRequest};
 use wire::{Code, Detail};
@@ -118,6 +123,9 @@ pub(super) struct Cache {
     recent_namespace: Cell<u32>,
     adoption: Option<AdoptionCursor>,
     owners: Table<EntryOwner>,
+    pub holds: Holds,
+    /// The epoch of the Redis databases, copied from the shard's settings.
+    pub epoch: Epoch,
     /// Local statistics. `write_backs` counts the values that owning near caches have written back, and `lost` counts
     /// the ownership leases that expired.
     write_backs: u64,
@@ -150,6 +158,12 @@ struct Pool {
     by_version: EntryOrder,
     /// The total size of the pool's entries in bytes, including overhead.
     bytes: u64,
+    /// The number of entries with a TTL, and the sum of their deadlines.
+    expiring: u64,
+    deadlines: u128,
+    /// The numbers of entries that have expired or were evicted since this replica started. Not replicated.
+    expired: u64,
+    evicted: u64,
     /// The limit on one write, in bytes. With a reservation, it also limits the whole pool.
     bytes_max: u64,
     /// The bytes that a namespace's budget reserves for this pool, or `None` if the pool has no budget.
@@ -178,6 +192,10 @@ impl Pool {
         Pool {
             by_version: EntryOrder::EMPTY,
             bytes: 0,
+            expiring: 0,
+            deadlines: 0,
+            expired: 0,
+            evicted: 0,
             bytes_max,
             reserved: None,
             limit: bytes_max,
@@ -206,14 +224,25 @@ impl Pool {
         slot: u32,
         entry: &mut CacheEntry,
     ) -> u64 {
-        let cost = entry.cost();
-        self.bytes += cost;
+        let cost = self.charge(entry);
         registry.arm(entry.deadline, entry.version, Timer::EntryExpiry(slot));
         if self.replacement.is_on() {
             self.replacement.on_linked(slot, cost);
         }
         entry.pool = u8::try_from(number).expect("namespaces are few");
         entry.rank = self.by_version.push(slot);
+        cost
+    }
+
+    /// Adds an entry to the pool's totals, and returns its cost.
+    #[inline(always)]
+    fn charge(&mut self, entry: &CacheEntry) -> u64 {
+        let cost = entry.cost();
+        self.bytes += cost;
+        if entry.deadline != Elapsed::MAX {
+            self.expiring += 1;
+            self.deadlines += u128::from(entry.deadline.0);
+        }
         cost
     }
 
@@ -228,6 +257,10 @@ impl Pool {
     fn leave(&mut self, slot: u32, entry: &CacheEntry) {
         self.bytes =
             self.bytes.checked_sub(entry.cost()).expect("the entry was charged to this pool");
+        if entry.deadline != Elapsed::MAX {
+            self.expiring -= 1;
+            self.deadlines -= u128::from(entry.deadline.0);
+        }
         if self.replacement.is_on() {
             self.replacement.on_unlinked(slot, entry, &self.by_version);
         }
@@ -249,6 +282,8 @@ impl Cache {
             recent_namespace: Cell::new(0),
             adoption: None,
             owners: Table::new(secret),
+            holds: Holds::default(),
+            epoch: Epoch::FIRST,
             write_backs: 0,
             lost: 0,
             evictions: 0,
@@ -295,6 +330,22 @@ impl Cache {
         key: &[u8],
         at: Elapsed,
     ) -> View<'_> {
+        if self.is_blocked(key) {
+            View::Refused(Code::Busy)
+        } else {
+            self.view_admitted(registry, probe, key, at)
+        }
+    }
+
+    /// Like `view`, for a request that no hold or conversion blocks.
+    #[inline(always)]
+    fn view_admitted(
+        &self,
+        registry: &SessionRegistry,
+        probe: Probe,
+        key: &[u8],
+        at: Elapsed,
+    ) -> View<'_> {
         // Refuse to read an owned entry, because the near cache that owns it may have a newer value than the shard.
         if self.owner_of(key).is_some() {
             return View::Refused(Code::Busy);
@@ -335,7 +386,7 @@ impl Cache {
         registry: &mut SessionRegistry,
         request: CacheRequest<'_>,
     ) -> Verdict {
-        if self.awaits_owner(&request) {
+        if self.must_wait(&request) {
             return Verdict::NotYet;
         }
         Verdict::Now(match request {
@@ -379,11 +430,15 @@ impl Cache {
             | CacheRequest::CacheAnnounce(_)
             | CacheRequest::CacheRead(_)
             | CacheRequest::CacheFetch(_)
+            | CacheRequest::CacheFetchIn(_)
+            | CacheRequest::CacheUsage(_)
             | CacheRequest::CacheNamespaces(_)
             | CacheRequest::CacheNeverEvicting(_)
             | CacheRequest::CacheShow(_)
-            // `apply/` handles these three.
+            // `apply/` handles these.
             | CacheRequest::CacheApply(_)
+            | CacheRequest::CacheExecute(_)
+            | CacheRequest::CacheHold(_)
             | CacheRequest::CacheOnce(_)
             | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
         })
@@ -683,6 +738,8 @@ impl Cache {
         let (pool, probe) =
             (&mut self.pools[usize::from(entry.pool)], self.entries.probe(entry.key()));
         pool.unlink(registry, slot, entry);
+        pool.expired += u64::from(became == ChangeKind::Expired);
+        pool.evicted += u64::from(became == ChangeKind::Evicted);
         if became != ChangeKind::Evicted {
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }

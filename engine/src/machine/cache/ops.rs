@@ -1,5 +1,5 @@
-//! Multi-key operation lists (`CacheApply`), and the reads that precede them (`CacheFetch`). The Redis port is built on
-//! these two requests.
+//! Multi-key operation lists (`CacheApply`, `CacheExecute`), and the reads that precede them (`CacheFetch`, `CacheFetchIn`).
+//! The Redis port is built on these requests.
 //!
 //! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without
 //! changing the cache. If its checks hold and the cache has room for the result, each key that it changed is written
@@ -18,22 +18,38 @@ use super::{COMMON, Cache, ChangeKind, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::SessionRegistry;
-use crate::machine::{Outcome, ReadAt, View};
+use crate::machine::{Outcome, ReadAsk, ReadAt, View};
 use crate::time::{Duration, Elapsed};
 use alloc::vec::Vec;
-use wire::cache::ops::{self, Entry, Failure, Keyed, NO_EXPIRY, Op};
+use wire::cache::ops::{self, Entry, Failure, IfValue, Keyed, NO_EXPIRY, Op};
+use wire::cache::redis::Epoch;
 use wire::cache::{Fetched, read_keys, redis};
 use wire::layout::Range;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use wire::message::{CacheApply, CacheFetch};
+use wire::message::{CacheFetch, CacheFetchIn};
 use wire::queues::Receipt;
 use wire::{Code, name};
 
+/// An encoded list of operations, with the fields that only a `CacheExecute` has.
+#[derive(Clone, Copy, Default)]
+pub(in crate::machine) struct List<'a> {
+    pub ops: &'a [u8],
+    pub conditions: &'a [u8],
+    pub epoch: Option<Epoch>,
+}
+
+/// A valid read of entries with their TTLs.
+pub(in crate::machine) struct Fetch<'a> {
+    pub keys: Vec<&'a [u8]>,
+    epoch: Option<Epoch>,
+    hold: u64,
+}
+
 /// The pending state of one key, while an atomic group of operations is evaluated.
-struct Draft<'a> {
+pub(super) struct Draft<'a> {
     key: &'a [u8],
     probe: Probe,
-    found: Option<u32>,
+    pub found: Option<u32>,
     entry: Entry<'a>,
 }
 
@@ -44,13 +60,18 @@ impl Cache {
         &mut self,
         registry: &mut SessionRegistry,
         range: Range,
-        list: &CacheApply<'_>,
+        list: List<'_>,
     ) -> Verdict {
-        let ops: Result<Vec<_>, _> = Keyed::each(list.ops).take(APPLY_OPS_MAX + 1).collect();
-        let ops = ops.ok().filter(|_| list.ops.len() <= APPLY_BYTES_MAX);
-        let Some(ops) = ops.filter(|ops| (1..=APPLY_OPS_MAX).contains(&ops.len())) else {
+        let fits = list.ops.len() + list.conditions.len() <= APPLY_BYTES_MAX;
+        let decoded = decode_list(list.ops)
+            .filter(|_| fits)
+            .and_then(|ops| Some((IfValue::read_all(list.conditions, ops.len())?, ops)));
+        let Some((conditions, ops)) = decoded else {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
         };
+        if let Err(code) = self.admit_keys(list.epoch, ops.iter().map(|it| it.key)) {
+            return Verdict::refused(code);
+        }
         if !has_every_key(range, ops.iter().map(|it| it.key)) {
             return Verdict::Now(Outcome::refused(Code::BatchApart));
         }
@@ -63,11 +84,15 @@ impl Cache {
         }
         let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
         let probes = self.prefetch_all(ops.iter().map(|it| it.key));
+        let mut conditions = &conditions[..];
         for group in ops.chunk_by(|_, next| next.joins) {
             let before = results.len();
             let probed = group.iter().zip(&probes[before..]);
-            let evaluated = self.evaluate(registry, probed, &mut drafts, &mut results);
-            match evaluated.and_then(|()| self.find_room(registry, &drafts)) {
+            conditions = &conditions
+                [conditions.iter().take_while(|it| usize::from(it.index) < before).count()..];
+            let evaluated = self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
+            let mut growth = (drafts.len() > 1).then(Growth::default);
+            match evaluated.and_then(|()| self.find_room(registry, &drafts, growth.as_mut())) {
                 Ok(()) => drafts.drain(..).for_each(|draft| self.store(registry, &draft)),
                 Err(failure) => {
                     drafts.clear();
@@ -84,10 +109,12 @@ impl Cache {
         &mut self,
         registry: &mut SessionRegistry,
         group: impl Iterator<Item = (&'a Keyed<'a>, &'a Probe)>,
+        mut conditions: &[IfValue<'_>],
         drafts: &mut Vec<Draft<'a>>,
         results: &mut Vec<Receipt>,
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
+        let mut outcome = Ok(0);
         for (&Keyed { key, op, .. }, &probe) in group {
             let at = drafts.iter().position(|it| it.key == key).unwrap_or_else(|| {
                 drafts.push(self.draft(registry, probe, key));
@@ -106,7 +133,14 @@ impl Cache {
                 return Err(Failure::Conflict);
             }
             let stored = cached.map_or(&[][..], |cached| cached.value());
-            results.push(ops::to_receipt(drafts[at].entry.apply(stored, op)));
+            outcome = match conditions {
+                [first, rest @ ..] if usize::from(first.index) == results.len() => {
+                    conditions = rest;
+                    drafts[at].entry.apply_if(stored, op, *first, outcome)
+                }
+                _ => drafts[at].entry.apply(stored, op),
+            };
+            results.push(ops::to_receipt(outcome));
         }
         Ok(())
     }
@@ -127,13 +161,24 @@ impl Cache {
         Draft { key, probe, found, entry }
     }
 
-    /// Checks that the cache budgets have room for all writes of one atomic group of operations.
-    fn find_room(
+    /// Evaluates a put or a deletion, whose effect does not depend on the stored value.
+    pub(super) fn draft_blind<'a>(
+        &mut self,
+        registry: &mut SessionRegistry,
+        keyed: &Keyed<'a>,
+    ) -> Draft<'a> {
+        let mut draft = self.draft(registry, self.probe(keyed.key), keyed.key);
+        draft.entry.apply(&[], keyed.op).expect("only an addition or an append can fail");
+        draft
+    }
+
+    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` is needed for several writes.
+    pub(super) fn find_room(
         &mut self,
         registry: &mut SessionRegistry,
         drafts: &[Draft<'_>],
+        mut earlier: Option<&mut Growth>,
     ) -> Result<(), Failure> {
-        let mut earlier = (drafts.len() > 1).then(Growth::default);
         for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
             let (key, value_bytes) = (draft.key, draft.entry.value_bytes());
             if self.pool_of(key, u64::MAX) == COMMON
@@ -143,7 +188,13 @@ impl Cache {
                 return Err(Failure::Full);
             }
             if !self.fits_budget(key, value_bytes)
-                || self.is_full_after(registry, draft.found, key, value_bytes, earlier.as_mut())
+                || self.is_full_after(
+                    registry,
+                    draft.found,
+                    key,
+                    value_bytes,
+                    earlier.as_deref_mut(),
+                )
             {
                 return Err(Failure::Full);
             }
@@ -151,7 +202,7 @@ impl Cache {
         Ok(())
     }
 
-    fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
+    pub(super) fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
         let &Draft { key, probe, found, ref entry } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
         let deadline = match (found, entry.left_ms) {
@@ -173,16 +224,22 @@ impl Cache {
         &self,
         registry: &SessionRegistry,
         range: Range,
-        fetch: &CacheFetch<'_>,
+        Fetch { keys, epoch, hold }: Fetch<'_>,
         at: ReadAt,
     ) -> View<'_> {
-        let Some(keys) = fetched_keys(fetch) else { return View::Refused(Code::BadMessage) };
+        let admitted = match hold {
+            0 => self.admit_keys(epoch, keys.iter().copied()),
+            _ => self.holds.admit(hold, &keys).then_some(()).ok_or(Code::HoldEnded),
+        };
+        if let Err(code) = admitted {
+            return View::Refused(code);
+        }
         if !has_every_key(range, keys.iter().copied()) {
             return View::Refused(Code::BatchApart);
         }
         let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for (probe, key) in self.prefetch_all(keys.iter().copied()).into_iter().zip(keys) {
-            let fetched = match self.view(registry, probe, key, at.clock) {
+            let fetched = match self.view_admitted(registry, probe, key, at.clock) {
                 View::Entry { version, value } => {
                     let slot = self.entries.find_at(&probe, key).expect("it was just read");
                     let now = registry.expiry_time(at.clock);
@@ -206,12 +263,30 @@ impl Cache {
     }
 }
 
-/// Decodes the keys of a `CacheFetch`. Returns `None` if they are invalid.
-pub(in crate::machine) fn fetched_keys<'a>(fetch: &CacheFetch<'a>) -> Option<Vec<&'a [u8]>> {
-    let is_short = fetch.more.len() <= APPLY_OPS_MAX * (NAME_BYTES_MAX + 2);
-    let mut keys = is_short.then(|| read_keys(fetch.more).ok())??;
-    keys.insert(0, fetch.key);
-    (keys.len() <= APPLY_OPS_MAX && keys.iter().all(|key| name::is_valid(key))).then_some(keys)
+impl<'a> Fetch<'a> {
+    /// Decodes a `CacheFetch` or a `CacheFetchIn`. Returns `None` for another kind, or if the keys are invalid.
+    pub(in crate::machine) fn of(ask: ReadAsk<'a>) -> Option<Fetch<'a>> {
+        let (key, more, epoch, hold) = match ask.kind {
+            CacheFetch::KIND => {
+                CacheFetch::decode(ask.body).ok().map(|it| (it.key, it.more, None, 0))?
+            }
+            CacheFetchIn::KIND => CacheFetchIn::decode(ask.body)
+                .ok()
+                .map(|it| (it.key, it.more, Some(Epoch(it.epoch)), it.hold))?,
+            _ => return None,
+        };
+        let is_short = more.len() <= APPLY_OPS_MAX * (NAME_BYTES_MAX + 2);
+        let mut keys = is_short.then(|| read_keys(more).ok())??;
+        keys.insert(0, key);
+        let is_valid = keys.len() <= APPLY_OPS_MAX && keys.iter().all(|key| name::is_valid(key));
+        is_valid.then_some(Fetch { keys, epoch, hold })
+    }
+}
+
+/// Decodes a list of operations. Returns `None` if it is malformed, empty or too long.
+pub(super) fn decode_list(list: &[u8]) -> Option<Vec<Keyed<'_>>> {
+    let ops: Result<Vec<_>, _> = Keyed::each(list).take(APPLY_OPS_MAX + 1).collect();
+    ops.ok().filter(|ops| list.len() <= APPLY_BYTES_MAX && (1..=APPLY_OPS_MAX).contains(&ops.len()))
 }
 
 /// The remaining TTL of an entry that has not expired, in milliseconds. It is rounded up to at least 1, because callers

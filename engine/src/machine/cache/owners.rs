@@ -85,12 +85,13 @@ impl Cache {
         if self.owned() == 0 { None } else { Some(self.owners[self.owners.find(key)?].near_cache) }
     }
 
-    /// True if a write must wait because its key is owned. Only write-backs may change an owned entry.
+    /// True if a write must wait because its key is owned or blocked. Only write-backs may change such an entry.
     #[inline]
-    pub(super) fn awaits_owner(&self, write: &CacheRequest<'_>) -> bool {
-        self.owned() > 0
+    pub(super) fn must_wait(&self, write: &CacheRequest<'_>) -> bool {
+        let is_taken = |key| self.owner_of(key).is_some() || self.is_blocked(key);
+        (self.owned() > 0 || self.may_block())
             && !matches!(write, CacheRequest::CacheWriteBack(_))
-            && Request::Cache(*write).name().is_some_and(|key| self.owner_of(key).is_some())
+            && Request::Cache(*write).name().is_some_and(is_taken)
     }
 
     /// Writes an entry, and makes the near cache its owner if the policy and the limit on owners allow that.

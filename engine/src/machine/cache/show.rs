@@ -99,6 +99,9 @@ impl Cache {
 
     /// Lists one page of the keys that start with a prefix.
     fn list(&self, registry: &SessionRegistry, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
+        if self.holds.is_applying() {
+            return View::Refused(Code::Busy);
+        }
         let now = registry.expiry_time(at.clock);
         let slots = u32::try_from(CACHE_SCANNED_MAX).expect("the limit fits a u32");
         let limits = PageLimits { slots, rows: list.rows_max, bytes: CACHE_LIST_BYTES_MAX };

@@ -3,7 +3,7 @@
 //! The checks here need only the replicated state. The leader runs them before it proposes a change, to explain a refusal, and each
 //! replica runs them again when it applies the change.
 
-use super::{Meta, MetaChange};
+use super::{Meta, MetaChange, RespLayout};
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, CACHE_MEMORY_PERCENT_MAX};
@@ -33,6 +33,8 @@ pub struct Configured {
     pub settings: Settings,
     /// The replica placement under the new settings.
     pub placement: Vec<Replicas>,
+    /// The new state of the Redis databases' layout.
+    pub resp_layout: RespLayout,
 }
 
 impl Refusal {
@@ -93,6 +95,7 @@ impl Meta {
             return Ok(false);
         }
         self.check_not_splitting("another split")?;
+        self.check_not_converting()?;
         if !Layout::new(shards, 0).is_some_and(|target| self.layout().leads_to(target)) {
             let text = format!(
                 "{count} shards cannot become {shards}: a split doubles the count, once or several times ({}, {}, ..., at most {SHARDS_MAX}), and shards never merge. For another multiple, restore a backup with tercetd restore --shards",
@@ -126,7 +129,11 @@ impl Meta {
             Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
         })?;
         let (old, mut new) = (&self.settings, self.settings.clone());
+        let mut resp_layout = self.resp_layout.clone();
         for change in &changes {
+            if self.change_resp_layout(&mut resp_layout, change)? {
+                continue;
+            }
             let set = set(&mut new, change, self.target_shards().into());
             set.map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
         }
@@ -137,7 +144,7 @@ impl Meta {
             self.check_zones(&new)?;
             placement = placement::rebalance(before, &self.candidates(), &new);
         }
-        let configured = Configured { settings: new, placement };
+        let configured = Configured { settings: new, placement, resp_layout };
         self.check_cache(before, &configured)?;
         Ok(configured)
     }
@@ -158,14 +165,16 @@ impl Meta {
 
     /// Applies a `ClusterConfigure`.
     pub(super) fn configure(&mut self, changes: &[u8]) -> Result<MetaChange, Code> {
-        let Configured { settings, placement } =
+        let Configured { settings, placement, resp_layout } =
             self.check_configure(changes).map_err(|refusal| refusal.code)?;
-        let Some(growth) = self.growth.as_mut().filter(|_| settings != self.settings) else {
+        let is_new = settings != self.settings || resp_layout != self.resp_layout;
+        let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
             return Ok(MetaChange::None);
         };
         assert_eq!(placement.len(), growth.placement.len(), "no setting adds or removes a group");
         growth.placement = placement.into();
         self.settings = Settings { version: self.epoch + 1, ..settings };
+        self.resp_layout = resp_layout;
         Ok(MetaChange::Made)
     }
 

@@ -9,6 +9,7 @@
 //!   become ready again, with their positions and delivery counts, and without a recorded failure.
 //! - Cross-shard messages are dropped, and their numbers restart in all shards. Each shard was backed up at a different moment, so
 //!   senders and receivers may disagree about what was written and what was delivered.
+//! - Staged writes are applied if they were committed, and otherwise dropped.
 //! - Cache entries and queued messages stay. A TTL continues from where it was at the backup.
 
 use crate::machine::{ApplyContext, Corrupt, Machine, MachineConfig};
@@ -72,6 +73,7 @@ impl Machine {
         });
         let issued = machine.registry.issued();
         machine.registry.skip_to(times.above(issued).ok_or(Corrupt::Malformed)?);
+        machine.cache.settle_holds(&mut machine.registry);
         machine.queues.reconcile_topics(&mut machine.registry);
         assert!(machine.registry.live_count() == 0, "no session is left");
         assert!(!machine.registry.has_unfinished(), "all was given back");

@@ -50,7 +50,7 @@ pub(super) mod restore;
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
-    VERSION_LENDING, VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES,
+    VERSION_HOLDS, VERSION_LENDING, VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES,
     VERSION_OUTBOX, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS,
     VERSION_SPLITS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
 };
@@ -105,7 +105,7 @@ macro_rules! of_queues {
 }
 
 /// The tables, in the order in which a snapshot stores them.
-pub(super) const SECTIONS: [Section; 13] = [
+pub(super) const SECTIONS: [Section; 14] = [
     Section {
         since: VERSION_OLDEST,
         queues: None,
@@ -182,6 +182,16 @@ pub(super) const SECTIONS: [Section; 13] = [
         read: |m, from| m.registry.read_records(from),
         order: None,
         free_slice: |m, slice| m.registry.free_records_slice(slice),
+    },
+    Section {
+        since: VERSION_HOLDS,
+        queues: None,
+        rows: |m| m.cache.holds.rows(),
+        begin: |m| m.cache.holds.begin_walk(),
+        walk: |m, slice, out| m.cache.holds.walk(slice, out),
+        read: |m, from| m.cache.holds.read(from),
+        order: None,
+        free_slice: |m, slice| m.cache.holds.free_slice(slice),
     },
 ];
 
@@ -271,6 +281,7 @@ impl Machine {
 /// The snapshot format version that is written at a feature level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::LAYOUTS => VERSION_HOLDS,
         level if level >= Level::LENDING => VERSION_LENDING,
         level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,
         level if level >= Level::REDIS => VERSION_REMOVALS,

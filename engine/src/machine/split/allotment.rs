@@ -141,8 +141,11 @@ impl Machine {
 
     /// The estimated memory of the state. It may differ between replicas.
     pub fn footprint(&self) -> Footprint {
-        let (cache, queues, locks) =
-            (self.cache.bytes(), self.queues.footprint(), self.locks.footprint());
+        let (cache, queues, locks) = (
+            self.cache.bytes() + self.cache.holds.bytes() as u64,
+            self.queues.footprint(),
+            self.locks.footprint(),
+        );
         Footprint { cache, queues, locks, ..Footprint::default() } + self.registry.footprint()
     }
 

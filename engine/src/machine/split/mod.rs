@@ -151,10 +151,13 @@ impl Machine {
     }
 
     /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. No cross-shard message may be waiting in the outbox,
-    /// because the new shard does not inherit the outbox.
+    /// because the new shard does not inherit the outbox. No hold may exist, because a split does not divide holds.
     pub fn may_split(&self) -> bool {
         let can_double = self.range().is_some_and(|range| 2 * range.modulus <= SHARDS_MAX);
-        can_double && self.phase() == Phase::Serving && !self.outbox.is_waiting()
+        can_double
+            && self.phase() == Phase::Serving
+            && !self.outbox.is_waiting()
+            && self.cache.holds.is_empty()
     }
 
     /// True while a split makes the shard refuse all requests.

@@ -7,6 +7,7 @@ use crate::limits::{
 };
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
+use wire::cache::redis::Epoch;
 
 /// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0 selects the default.
 /// Lowering a limit on locks, queues or waiters does not remove existing ones.
@@ -22,6 +23,8 @@ pub struct ShardSettings {
     pub queues_max: u32,
     /// The maximum number of waiters on one lock or queue.
     pub waiters_max: u32,
+    /// The epoch of the Redis databases. It is encoded only if it is not the first.
+    pub resp_epoch: Epoch,
 }
 
 impl ShardSettings {
@@ -33,6 +36,9 @@ impl ShardSettings {
         [self.locks_max, self.queues_max, self.waiters_max]
             .into_iter()
             .for_each(|it| out.put_u32(it));
+        if self.resp_epoch != Epoch::FIRST {
+            out.put_u64(self.resp_epoch.0);
+        }
         out
     }
 
@@ -45,6 +51,7 @@ impl ShardSettings {
             locks_max: from.u32().ok()?,
             queues_max: from.u32().ok()?,
             waiters_max: from.u32().ok()?,
+            resp_epoch: from.u64().map_or(Epoch::FIRST, Epoch),
         })
     }
 }
@@ -53,6 +60,11 @@ impl Machine {
     /// Returns the version of the shard's settings, or 0 if the shard uses the defaults.
     pub fn settings_version(&self) -> u64 {
         self.split.settings.version
+    }
+
+    /// The epoch of the Redis databases in this shard.
+    pub fn resp_epoch(&self) -> Epoch {
+        self.split.settings.resp_epoch
     }
 
     /// The shard's share of the cluster's cache, in proportion to its range, in bytes. [`Machine::cache_limit`] adds loans.
@@ -95,5 +107,6 @@ impl Machine {
         self.queues.set_limits(limit(queues_max, QUEUES_MAX, QUEUES_SETTING_MAX), waiters_max);
         self.cache.set_budget(self.cache_bytes_max(), self.has_foreign_rows());
         self.cache.set_limit(self.cache_limit());
+        self.cache.epoch = self.resp_epoch();
     }
 }

@@ -13,8 +13,8 @@ use wire::auth::Quota;
 use wire::cache::ops::Keyed;
 use wire::cache::read_keys;
 use wire::message::{
-    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, Heartbeat, LayoutFollow,
-    LockCancelAs, LockHandOver, LockWatch, OwnerRenew, PushesRead, Topology,
+    CacheAnnounce, CacheFetch, CacheFetchIn, CacheFollow, CacheRequest, CacheWriteBack, Heartbeat,
+    LayoutFollow, LockCancelAs, LockHandOver, LockWatch, OwnerRenew, PushesRead, Topology,
 };
 use wire::request::Facts;
 use wire::{Kind, Request};
@@ -110,15 +110,19 @@ impl Rates {
         Ok(counts_bytes)
     }
 
-    /// Charges a `CacheApply` or `CacheFetch` one more request for each operation or key after the first. A gateway
+    /// Charges a list of operations, or a read with TTLs, one more request for each operation or key after the first. A gateway
     /// combines its callers' commands into such lists, so each item must count as a request.
     #[inline]
     pub(super) fn charge_list(&mut self, now: Time, request: &Request<'_>) {
         let more = match request {
-            Request::Cache(CacheRequest::CacheApply(it)) => Keyed::each(it.ops).skip(1).count(),
-            Request::Cache(CacheRequest::CacheFetch(it)) => {
-                read_keys(it.more).map_or(0, |keys| keys.len())
-            }
+            Request::Cache(
+                CacheRequest::CacheFetch(CacheFetch { more, .. })
+                | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
+            ) => read_keys(more).map_or(0, |keys| keys.len()),
+            Request::Cache(it) => match it.operations() {
+                Some(ops) => Keyed::each(ops).skip(1).count(),
+                None => return,
+            },
             _ => return,
         };
         self.requests.take(now, more as u64);

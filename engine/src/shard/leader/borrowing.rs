@@ -250,11 +250,14 @@ fn send(from: GroupId, report: &Report, envelopes: &mut Envelopes) {
 
 /// True if a write carries a value or a message.
 fn carries_data(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
+    if let Request::Cache(request) = request
+        && let Some(ops) = request.operations()
+    {
+        return Keyed::each(ops)
+            .map_while(Result::ok)
+            .any(|it| matches!(it.op, Op::Put(..) | Op::Append(_)));
+    }
     let kind = match request {
-        Request::Cache(CacheRequest::CacheApply(it)) => {
-            let mut ops = Keyed::each(it.ops).map_while(Result::ok);
-            return ops.any(|it| matches!(it.op, Op::Put(..) | Op::Append(_)));
-        }
         Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
         _ => proposal.kind,
     };

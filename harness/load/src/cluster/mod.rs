@@ -52,6 +52,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use system::{addresses, addresses_at, resp_address, with_files_max};
 use usage::{Usage, disk_bytes};
+use wire::cache::redis::KeyLayout;
 
 /// The time limit for a node to start, and for a cluster to elect its leaders.
 pub const START_MAX: Duration = Duration::from_secs(30);
@@ -411,6 +412,25 @@ impl Cluster {
             while self.status(node).and_then(|it| it["level"].as_u64()) < Some(level.into()) {
                 if Instant::now() > until {
                     return Err(self.late(node, format!("feature level {level} was not reached")));
+                }
+                sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every node serves the Redis databases in a layout.
+    pub fn wait_resp_layout(&self, layout: KeyLayout) -> Result<(), ClusterError> {
+        let until = Instant::now() + START_MAX;
+        for node in 1..=self.nodes.len() as u32 {
+            // A node that reports no layout has only the default one.
+            let serves = |status: serde_json::Value| match status.get("resp_layout") {
+                Some(it) => it["serving"] == layout.name(),
+                None => layout == KeyLayout::default(),
+            };
+            while !self.status(node).is_some_and(serves) {
+                if Instant::now() > until {
+                    return Err(self.late(node, format!("the layout {layout} was not reached")));
                 }
                 sleep(POLL_INTERVAL);
             }

@@ -4,6 +4,7 @@ use super::{Credentials, Socket};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
+use wire::cache::redis::KeyLayout;
 
 /// A blocking RESP2 connection.
 pub struct Resp {
@@ -79,6 +80,11 @@ fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
         }
         _ => return Err(malformed()),
     })
+}
+
+/// The nodes' flag that gives a new cluster a layout. The default needs none, so that older servers start too.
+pub fn layout_flag(layout: KeyLayout) -> Option<String> {
+    (layout != KeyLayout::default()).then(|| format!("--resp-layout={layout}"))
 }
 
 #[cfg(test)]

@@ -64,6 +64,9 @@ struct Args {
     /// Give the nodes little memory and disk space, so that shards lend their budgets and refuse writes.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits"])]
     tight: bool,
+    /// Simulate the Redis port's pipelines, transactions and conversions in place of the ordinary clients.
+    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits", "tight"])]
+    redis: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -80,6 +83,7 @@ impl Args {
             Args { splits: true, .. } => Options::splits(seed),
             Args { auth: true, .. } => Options::auth(seed),
             Args { tight: true, .. } => Options::tight(seed),
+            Args { redis: true, .. } => Options::redis(seed),
             _ => Options::small(seed),
         };
         Options { clocks_off_millionths: self.clocks_off, ..options }

@@ -15,7 +15,7 @@ use engine::shard::{CallId, Caller};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::{CacheApply, CacheBatch, SessionRequest};
+use wire::message::{CacheApply, CacheBatch, CacheExecute, SessionRequest};
 
 /// The requests that were staged in a shard at the end of a loop iteration.
 struct Staged {
@@ -122,7 +122,8 @@ impl Unstaged {
                 let Some(at) = logged.iter().position(|it| it == call) else {
                     return Some(*caller);
                 };
-                let may_wait_again = [CacheApply::KIND, CacheBatch::KIND].contains(&caller.kind);
+                let may_wait_again =
+                    [CacheApply::KIND, CacheExecute::KIND, CacheBatch::KIND].contains(&caller.kind);
                 logged.drain(if may_wait_again { at } else { 0 }..=at);
             }
         }

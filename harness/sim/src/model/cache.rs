@@ -42,7 +42,15 @@ impl Model {
         let key = Request::Cache(request).name();
         match request {
             CacheRequest::CacheWriteBack(m) => self.write_back(&m),
-            CacheRequest::CacheApply(m) => self.apply_list(by, m.ops),
+            CacheRequest::CacheApply(m) => self.apply_list(by, m.ops, false),
+            // Only Redis seeds use these fully. Here no real call is followed, no condition is applied, and no hold is on a
+            // Redis database.
+            CacheRequest::CacheExecute(m) if m.after != 0 => Answer::Refused(Code::Busy, None),
+            CacheRequest::CacheExecute(m) => {
+                let is_valid = m.conditions.is_empty() || m.conditions.starts_with(&[0, 0]);
+                self.apply_list(by, if is_valid { m.ops } else { &[] }, m.epoch > 0)
+            }
+            CacheRequest::CacheHold(_) => Answer::Refused(Code::BadMessage, None),
             _ if key.is_some_and(|key| self.is_owned(key)) => Answer::Refused(Code::Busy, None),
             CacheRequest::CachePut(m) => {
                 self.put(m.key, m.value, m.ttl_ms, Expect::of(m.expect, m.version))

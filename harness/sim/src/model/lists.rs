@@ -94,11 +94,13 @@ impl Model {
         })
     }
 
-    pub(super) fn apply_list(&mut self, call: (Id, u64), list: &[u8]) -> Answer {
+    /// `is_early` is true if the list is for an epoch that the shard has not reached.
+    pub(super) fn apply_list(&mut self, call: (Id, u64), list: &[u8], is_early: bool) -> Answer {
         let ops: Vec<Keyed<'_>> = Keyed::each(list).collect::<Result<_, _>>().unwrap_or_default();
         let refusals = [
             (!self.lists.has_range, Code::Busy),
             (ops.is_empty() || ops.len() > OPERATIONS_MAX, Code::BadMessage),
+            (is_early, Code::Busy),
             (ops.iter().any(|it| !self.range.contains(it.key)), Code::BatchApart),
             (ops.iter().any(|it| self.is_owned(it.key)), Code::Busy),
         ];

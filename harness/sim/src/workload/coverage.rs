@@ -184,6 +184,19 @@ const TIGHT: &[(&str, &[&str])] = &[
     ("tight", &["an unloaded state", "a reloaded state", "a snapshot sent from its file"]),
 ];
 
+/// The cells of runs of the Redis port.
+const REDIS: &[(&str, &[&str])] = &[
+    ("pipeline", &["answered in spread", "answered in single", "timed out", "not applied"]),
+    (
+        "lock",
+        &["taken", "refused", "released", "kept from another token", "held across a conversion"],
+    ),
+    ("small transaction", &["committed", "in conflict"]),
+    ("large transaction", &["committed", "applied over several entries", "abandoned", "audited"]),
+    ("conversion", &["to single", "to spread", "turned back", "resumed", "unknown to a front"]),
+    ("split", &["in single"]),
+];
+
 /// The coverage table cells of a run with principals. In addition, each kind of request that needs a permission must be
 /// denied at least once.
 const AUTH: &[(&str, &[&str])] = &[
@@ -291,6 +304,7 @@ impl Coverage {
             _ if options.splits => (super::splits::CELLS, &[][..], &[][..]),
             Shape::Gateways => (GATEWAYS, &[][..], &[][..]),
             Shape::Tight => (TIGHT, &[][..], &[][..]),
+            Shape::Redis => (REDIS, &[][..], &[][..]),
             Shape::Auth => (AUTH, &[][..], FACTS),
             Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
         };

@@ -133,7 +133,7 @@ impl Conditions {
                 ..drawn
             },
             Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
-            Shape::Drawn | Shape::Tight => drawn,
+            Shape::Drawn | Shape::Tight | Shape::Redis => drawn,
             Shape::Gateways | Shape::Auth => drawn.without_clients(seeds),
             // Mild conditions keep the cluster available most of the time, so that clients reach the rate of about 100
             // calls per second that `Shape::Steady` promises.

@@ -11,7 +11,7 @@ use wire::header::PROTOCOL_MAX;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 use wire::{Header, Request};
 
-const CONN: ConnId = ConnId { index: 0, generation: 1 };
+pub(super) const CONN: ConnId = ConnId { index: 0, generation: 1 };
 
 /// An engine, which may be down.
 pub(super) struct Member {

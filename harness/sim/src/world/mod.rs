@@ -17,6 +17,8 @@ mod faults;
 mod gateways;
 mod member;
 mod nodes;
+mod redis;
+mod stepped;
 mod tight;
 mod outages;
 mod page_damage;

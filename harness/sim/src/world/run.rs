@@ -16,7 +16,11 @@ use engine::time::{Duration, Time};
 /// # Errors
 /// A [`Failure`] if the run violates a safety or liveness property.
 pub fn run(options: Options) -> Result<Report, Failure> {
-    if options.shape == Shape::Tight { super::tight::run(options) } else { run_world(options) }
+    match options.shape {
+        Shape::Tight => super::tight::run(options),
+        Shape::Redis => super::redis::run(options),
+        _ => run_world(options),
+    }
 }
 
 fn run_world(options: Options) -> Result<Report, Failure> {

@@ -1,6 +1,6 @@
-//! `tercet-bench redis`: the Redis port against Valkey, both loaded by `valkey-benchmark`.
+//! `tercet-bench redis`: the Redis port against Valkey. `valkey-benchmark` sends plain commands, and [`crate::scripts`] the others.
 //!
-//! All clients connect to a cluster's first node. An error reply fails the run.
+//! All clients connect to one node, which in a cluster of three does not lead database 0. An error reply fails the run.
 
 use super::program::{Program, find, version};
 use super::systems::{POLL_INTERVAL, Port, Systems, SystemsArguments, TIMEOUT, nodes};
@@ -10,31 +10,40 @@ use crate::cluster::Credentials;
 use crate::cluster::resp::{Reply, Resp};
 use crate::cluster::usage::Usage;
 use crate::report::ratios;
+use crate::scripts::{Load, Measured, Work};
 use clap::{Args, value_parser};
 use paired::{Comparison, Goal, Sample};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use wire::cache::redis::KeyLayout;
 
 const CLIENTS: u32 = 64;
 const KEYS: i64 = 100_000;
-const LOAD_BATCH: i64 = 1_000;
+const LOAD_BATCH: usize = 1_000;
 const WARM_UP_RUNS: u32 = 3;
 const WARM_UP_SECONDS: f64 = 0.25;
-/// The benchmark cases, each named `<command>-<pipeline depth>`.
-const ROWS: [&str; 4] = ["set-1", "set-16", "get-1", "get-16"];
+/// The benchmark cases. A plain command's is named `<command>-<pipeline depth>`.
+const ROWS: [&str; 7] = ["set-1", "set-16", "get-1", "get-16", "lock", "lock-shared", "limiter"];
+/// Each case's goal in the single layout, with one node and with three.
+const GOALS: [[f64; 2]; 7] =
+    [[1.05, 0.75], [2.0, 1.3], [1.05, 0.85], [1.2, 1.0], [1.1, 0.7], [1.0, 0.7], [1.1, 0.7]];
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RedisArguments {
     #[command(flatten)]
     systems: SystemsArguments,
-    /// The Redis commands and pipeline depths to measure.
+    /// The layout of Tercet's databases: single or spread.
+    #[arg(long, default_value = "single")]
+    layout: KeyLayout,
+    /// The cases to measure: a command with its pipeline depth, a lock and its release on a connection each or on one
+    /// shared connection, or a rate limiter's script.
     #[arg(long, value_delimiter = ',', value_parser = ROWS, default_values = ROWS)]
     rows: Vec<String>,
     /// The node counts of the Tercet clusters to measure.
     #[arg(long, value_delimiter = ',', value_parser = nodes, default_value = "1,3")]
     nodes: Vec<u32>,
-    /// The number of times that each combination of command and pipeline depth is measured.
+    /// The number of times that each case is measured.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// The approximate duration of each measurement, in seconds.
@@ -53,9 +62,9 @@ struct Rig {
 }
 
 pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> {
-    let &RedisArguments { ref rows, ref nodes, seconds, value_bytes, .. } = arguments;
+    let &RedisArguments { ref rows, ref nodes, layout, seconds, value_bytes, .. } = arguments;
     let (sampler, benchmark) = (Sampler::new(), find("benchmark")?);
-    let systems = Systems::start(&arguments.systems, nodes, Port::Redis)?;
+    let systems = Systems::start(&arguments.systems, nodes, Port::Redis(layout))?;
     let (mut rig, sides) = (Rig { sampler, benchmark, systems, value_bytes }, nodes.len() + 1);
     (0..sides).try_for_each(|side| rig.write_keys(side))?;
     eprintln!("warming up");
@@ -66,7 +75,7 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
                 .try_for_each(|_| rig.run(row, side, WARM_UP_SECONDS, rate).map(drop))?;
         }
     }
-    let mut table: Vec<_> = rows.iter().map(|row| comparison(row, nodes)).collect();
+    let mut table: Vec<_> = rows.iter().map(|row| comparison(row, nodes, layout)).collect();
     for _ in rounds(arguments.rounds) {
         for ((row, comparison), rates) in rows.iter().zip(&mut table).zip(&mut rates) {
             comparison.round(|side| {
@@ -75,9 +84,16 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
             })?;
         }
     }
-    // Check that each server still has exactly the `KEYS` preloaded keys, as evidence that the measured GETs were hits.
-    // Eviction would lower the count, and a benchmark that wrote other key names would raise it.
-    (0..sides).try_for_each(|side| rig.call(side, &[&["DBSIZE"]], &Reply::Integer(KEYS)))?;
+    // Check that the preloaded keys are still there, as evidence that the measured GETs were hits.
+    (0..sides).try_for_each(|side| {
+        rig.for_each_batch(|keys| {
+            rig.call(
+                side,
+                &Vec::from_iter(keys.iter().map(|it| vec!["EXISTS", it])),
+                &Reply::Integer(1),
+            )
+        })
+    })?;
     println!("{}", rig.systems.description);
     let (client, rounds) = (version(&rig.benchmark), arguments.rounds);
     println!(
@@ -88,17 +104,65 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
     Ok(0)
 }
 
-fn comparison(row: &str, sizes: &[u32]) -> Comparison {
+fn comparison(row: &str, sizes: &[u32], layout: KeyLayout) -> Comparison {
+    let goals = GOALS[ROWS.iter().position(|it| *it == row).expect("it is one of ROWS")];
     sizes.iter().fold(Comparison::new(&format!("{row}, ops/s"), "Valkey"), |it, nodes| {
-        let goal = Goal::RateAtLeast(if *nodes == 1 { 1.0 } else { 0.7 });
-        it.with(&format!("Tercet x {nodes}"), Some(goal))
+        let goal = Goal::RateAtLeast(goals[usize::from(*nodes > 1)]);
+        it.with(&format!("Tercet x {nodes}"), (layout == KeyLayout::Single).then_some(goal))
     })
 }
 
 impl Rig {
-    /// Takes one sample. `valkey-benchmark` takes a request count rather than a duration, so the count is estimated
-    /// from `rate`, the previous sample's throughput. `rate` is then updated.
+    /// Takes one sample. `rate` is the previous sample's throughput, and is then updated.
     fn run(
+        &mut self,
+        row: &str,
+        side: usize,
+        seconds: f64,
+        rate: &mut f64,
+    ) -> Result<Sample, Failure> {
+        match row {
+            "lock" => self.run_scripts(Work::Lock, CLIENTS, side, seconds),
+            "lock-shared" => self.run_scripts(Work::Lock, 1, side, seconds),
+            "limiter" => self.run_scripts(Work::Limit, CLIENTS, side, seconds),
+            _ => self.run_commands(row, side, seconds, rate),
+        }
+    }
+
+    fn run_scripts(
+        &self,
+        work: Work,
+        connections: u32,
+        side: usize,
+        seconds: f64,
+    ) -> Result<Sample, Failure> {
+        self.sampler.check_interrupt()?;
+        let (address, failed) = (self.address(side), |why: String| {
+            Failure::Compared(format!("{work:?} on {}: {why}", name(side)))
+        });
+        let digest = match Resp::connect(address, Credentials::none(), TIMEOUT)
+            .and_then(|mut it| it.call(&["SCRIPT", "LOAD", work.script()]))
+        {
+            Ok(Reply::Text(digest)) => digest,
+            other => return Err(failed(format!("SCRIPT LOAD gave {other:?}"))),
+        };
+        let load = Load {
+            work,
+            digest: &digest,
+            tasks: CLIENTS,
+            connections,
+            length: Duration::from_secs_f64(seconds),
+        };
+        let cpu = || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).cpu_seconds];
+        let (before, measured, after) = (cpu(), load.run(address), cpu());
+        let Measured { done: (count, rate), millis: [p50, p99] } =
+            measured.map_err(|why| failed(why.to_string()))?;
+        let [server, client] = [0, 1].map(|at| (after[at] - before[at]) * 1e6 / count as f64);
+        Ok(vec![rate, p50, p99, server, client])
+    }
+
+    /// `valkey-benchmark` takes a request count rather than a duration, so the count is estimated from `rate`.
+    fn run_commands(
         &mut self,
         row: &str,
         side: usize,
@@ -143,23 +207,33 @@ impl Rig {
 
     fn write_keys(&self, side: usize) -> Result<(), Failure> {
         let value = "x".repeat(self.value_bytes as usize);
-        for first in (0..KEYS).step_by(LOAD_BATCH as usize) {
-            let keys: Vec<_> =
-                (first..first + LOAD_BATCH).map(|key| format!("key:{key:012}")).collect();
-            let sets: Vec<_> = keys.iter().map(|key| ["SET", key, &value]).collect();
-            let sets: Vec<_> = sets.iter().map(|set| &set[..]).collect();
-            self.call(side, &sets, &Reply::Text("OK".into()))?;
-        }
-        Ok(())
+        self.for_each_batch(|keys| {
+            self.call(
+                side,
+                &Vec::from_iter(keys.iter().map(|key| vec!["SET", key, &value])),
+                &Reply::Text("OK".into()),
+            )
+        })
+    }
+
+    /// Passes the keys that `valkey-benchmark` uses to `each`, in batches.
+    fn for_each_batch(
+        &self,
+        each: impl Fn(&[String]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let keys = Vec::from_iter((0..KEYS).map(|key| format!("key:{key:012}")));
+        keys.chunks(LOAD_BATCH).try_for_each(each)
     }
 
     /// Pipelines commands, each of which must get the expected reply.
-    fn call(&self, side: usize, commands: &[&[&str]], expected: &Reply) -> Result<(), Failure> {
+    fn call(&self, side: usize, commands: &[Vec<&str>], expected: &Reply) -> Result<(), Failure> {
         self.sampler.check_interrupt()?;
         let failed =
             |why| Failure::Compared(format!("{} on {}: {why}", commands[0][0], name(side)));
         let resp = Resp::connect(self.address(side), Credentials::none(), TIMEOUT);
-        let replies = resp.and_then(|mut resp| resp.pipeline(commands));
+        let replies = resp.and_then(|mut resp| {
+            resp.pipeline(&Vec::from_iter(commands.iter().map(Vec::as_slice)))
+        });
         match replies.map_err(|why| failed(why.to_string()))?.iter().find(|it| *it != expected) {
             Some(reply) => Err(failed(format!("expected {expected:?}, but got {reply:?}"))),
             None => Ok(()),
@@ -167,10 +241,14 @@ impl Rig {
     }
 
     fn address(&self, side: usize) -> SocketAddr {
-        match side {
-            0 => self.systems.valkey_address,
-            _ => self.systems.clusters[side - 1].nodes()[0].resp.expect("it has a Redis port"),
-        }
+        let Some(cluster) = side.checked_sub(1).map(|it| &self.systems.clusters[it]) else {
+            return self.systems.valkey_address;
+        };
+        let shards = cluster.status(1).and_then(|it| it["shards"].as_u64()).unwrap_or(1);
+        let leader =
+            cluster.leader_of(wire::name::shard(KeyLayout::Single.prefix(0), shards as u32));
+        let follower = cluster.nodes().iter().find(|it| Some(it.node) != leader);
+        follower.unwrap_or(&cluster.nodes()[0]).resp.expect("it has a Redis port")
     }
 }
 

@@ -5,7 +5,7 @@ use super::program::{Program, find, version};
 use crate::cli::Failure;
 use crate::cli::bench::create_data_dir;
 use crate::cluster::launch::{sibling_program, usable_cpus};
-use crate::cluster::resp::{Reply, Resp};
+use crate::cluster::resp::{Reply, Resp, layout_flag};
 use crate::cluster::usage::Usage;
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, Credentials, Keep, reserve};
 use clap::{Args, value_parser};
@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use wire::cache::redis::KeyLayout;
 
 /// The time limit for a server to start or reply, and for a sample to overrun its expected length.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,7 +54,7 @@ pub(super) struct Systems {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Port {
     Native,
-    Redis,
+    Redis(KeyLayout),
 }
 
 struct TemporaryDir(PathBuf);
@@ -79,6 +80,8 @@ impl Systems {
         let (server, name) = (find("server")?, format!("pair-{}", std::process::id()));
         let dir = TemporaryDir(create_data_dir(data_dir.as_ref().map(|dir| dir.join(name)))?);
         let (valkey, valkey_address) = start_valkey(&server, &dir.0)?;
+        let layout = if let Port::Redis(layout) = port { layout } else { KeyLayout::default() };
+        let node_flag = Vec::from_iter(node_flag.iter().cloned().chain(layout_flag(layout)));
         let mut clusters = Vec::new();
         for (number, &nodes) in sizes.iter().enumerate() {
             let cluster = Cluster::start(ClusterConfig {
@@ -87,7 +90,7 @@ impl Systems {
                 shards: None,
                 tercetd: Some(tercetd.clone()),
                 first_port: None,
-                resp: port == Port::Redis,
+                resp: port != Port::Native,
                 data_dir: dir.0.join(format!("tercet-{number}")),
                 keep: Keep::Nothing,
                 flags: node_flag.clone(),
@@ -100,6 +103,7 @@ impl Systems {
             let level =
                 level.ok_or(Failure::Compared("node 1 did not report its feature level".into()))?;
             cluster.wait_level(level as u32)?;
+            cluster.wait_resp_layout(layout)?;
             clusters.push(cluster);
         }
         let flags = [&[format!("--cores {cores}")], &node_flag[..]].concat().join(" ");

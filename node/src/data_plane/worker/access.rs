@@ -160,7 +160,10 @@ impl Worker {
     /// already queued.
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
-            if self.net.is(conn) && self.net.role(conn.index) == (Role::Client { local }) {
+            if self.net.is(conn)
+                && [Role::Client { local }, Role::Local { local }]
+                    .contains(&self.net.role(conn.index))
+            {
                 self.notify_closed(now, conn.index);
                 self.net.close_gracefully(now, conn.index);
                 self.again = true;

@@ -123,12 +123,16 @@ impl Worker {
 
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut slow = std::mem::take(&mut self.indices);
-        let net = &mut self.net;
+        let (net, front) = (&mut self.net, &mut self.front);
         let Hosted { engine, effects, .. } = &mut self.engines[at];
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
-            if net.role(index) != (Role::Client { local: at }) {
-                return;
+            match (net.role(index), &mut *front) {
+                (Role::Client { local }, _) if local == at => {}
+                (Role::Local { local }, Some(front)) if local == at => {
+                    return front.on_input(now, net.id(index), bytes);
+                }
+                _ => return,
             }
             if net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX).is_err() {
                 slow.push(index);

@@ -5,7 +5,7 @@
 //! Each iteration of the loop:
 //!
 //! 1. collects the ring's completed I/O operations, and reads the clock;
-//! 2. gives waiting TLS handshakes a time slice, passes the inputs to the engines, and calls their `end_turn`;
+//! 2. gives waiting TLS handshakes a time slice, passes the inputs to the engines and the [front], and calls the engines' `end_turn`;
 //! 3. performs the effects that the engines returned, starting with the WAL write;
 //! 4. gives the engines a time slice for long-running work;
 //! 5. blocks in the ring until something completes or an engine's timer is due.
@@ -22,6 +22,7 @@
 
 mod access;
 mod effects;
+pub(super) mod front;
 mod peers;
 mod hosted;
 mod sockets;
@@ -35,7 +36,7 @@ use crate::io::ring::{CORE_SIZES, Completion, Park, Ring};
 use crate::io::token::{Op, read_token, token};
 use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
-use crate::net::{Group, Net, Overdue};
+use crate::net::{Group, Net, Overdue, Role};
 use crate::storage::wal::Writer;
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::EngineUpdate;
@@ -61,6 +62,7 @@ pub(super) struct WorkerSetup {
     pub thread: usize,
     pub inbox: Inbox<ToCore>,
     pub common: Arc<Common>,
+    pub make_front: Option<Arc<front::MakeFront>>,
 }
 
 /// The reason why [`Worker::run`] returned.
@@ -82,6 +84,7 @@ pub(super) struct Worker {
     control: Control,
     counters: Arc<Counters>,
     engines: Vec<Hosted>,
+    front: Option<Box<dyn front::Front>>,
     net: Net,
     links: Links,
     identity: Identity,
@@ -115,7 +118,7 @@ pub(super) type Broken = (u32, Fatal);
 impl Worker {
     /// Opens this thread's ring and engines.
     pub fn open(setup: WorkerSetup) -> Result<Worker, StartError> {
-        let WorkerSetup { thread, inbox, common } = setup;
+        let WorkerSetup { thread, inbox, common, make_front } = setup;
         let plan = &common.plan;
         let ring_failed =
             |error| StartError::Io { what: "setting up a data thread's I/O".to_owned(), error };
@@ -142,6 +145,7 @@ impl Worker {
             control: Control::new(plan.to_control.clone()),
             counters: Arc::clone(&common.counters[thread]),
             engines,
+            front: make_front.map(|make| make(thread)),
             net,
             links,
             identity,
@@ -200,7 +204,9 @@ impl Worker {
         self.tick(now)?;
         self.sweep(now)?;
         self.dial(now).map_err(|error| self.ring_failed(error))?;
+        self.run_front(now, |front, io| front.before_engines(io))?;
         self.end_turn(now)?;
+        self.run_front(now, |front, io| front.after_engines(io))?;
         self.control.flush(&self.counters);
         self.broadcast_members();
         let inline = self.net.flush(now, &mut self.ring);
@@ -226,6 +232,9 @@ impl Worker {
                 return written.map_err(|fatal| (hosted.index, fatal));
             }
             Op::Accept => self.on_accept(now, completion),
+            Op::Receive if self.net.role(index) == Role::Stream => {
+                self.on_stream_receive(now, completion, index)
+            }
             Op::Receive => self.on_receive(now, completion, index, Group::Clients),
             Op::ReceivePeer => self.on_receive(now, completion, index, Group::Peers),
             Op::Send => {
@@ -324,7 +333,11 @@ impl Worker {
         if std::mem::take(&mut self.again) {
             return Duration::ZERO;
         }
-        let engines = self.engines.iter().map(Hosted::wake_at);
+        let engines = self
+            .engines
+            .iter()
+            .map(Hosted::wake_at)
+            .chain(self.front.iter().map(|it| it.wake_at()));
         let others = [self.net.wake_at(), self.links.wake_at(), self.stop_by.unwrap_or(Time::MAX)];
         let wake_at = engines.chain(others).min().unwrap_or(Time::MAX);
         let unsent_members = self.unsent_members.iter().any(Option::is_some);

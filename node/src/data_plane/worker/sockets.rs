@@ -423,6 +423,12 @@ impl Worker {
         let conn = self.net.id(index);
         match self.net.role(index) {
             Role::Client { local } => self.engines[local].on(now, Input::Closed { conn }),
+            role @ (Role::Stream | Role::Local { .. }) => {
+                if let Role::Local { local } = role {
+                    self.engines[local].on(now, Input::Closed { conn });
+                }
+                self.front.iter_mut().for_each(|front| front.on_ended(now, conn));
+            }
             Role::Dialing { link } | Role::Dialed { link } => {
                 // The connection ended before the link was established, so try the peer's next address.
                 self.mark_address_stale(link);

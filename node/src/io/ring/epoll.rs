@@ -149,6 +149,15 @@ impl Epoll {
         Ok(())
     }
 
+    pub fn cancel_input(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        if let Some((_, input)) = self.pending.get_mut(&fd).and_then(|it| it.input.take()) {
+            self.done.push(Completion::last(input, -libc::ECANCELED));
+            self.register(fd);
+        }
+        self.done.push(Completion::last(token, 0));
+        Ok(())
+    }
+
     pub fn cancel_all(&mut self) {
         for fd in self.pending.keys().copied().collect::<Vec<_>>() {
             self.fail(fd, -libc::ECANCELED);

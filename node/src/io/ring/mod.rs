@@ -229,6 +229,14 @@ impl Ring {
         dispatch!(self, it => it.cancel(fd, token))
     }
 
+    /// Cancels only the receive on a socket, which was submitted with the token `receive`. It completes with `ECANCELED`.
+    pub fn cancel_receive(&mut self, fd: RawFd, receive: u64, token: u64) -> io::Result<()> {
+        match &mut self.0 {
+            Driver::Uring(it) => it.cancel_one(receive, token),
+            Driver::Epoll(it) => it.cancel_input(fd, token),
+        }
+    }
+
     /// Cancels all operations and waits for them, so that their memory may be freed.
     ///
     /// With io_uring, the wait ends after `wait_max`. That is safe even if a direct write is unfinished, because the

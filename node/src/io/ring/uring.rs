@@ -178,6 +178,11 @@ impl Uring {
         unsafe { self.push(&entry.user_data(token)) }
     }
 
+    pub fn cancel_one(&mut self, target: u64, token: u64) -> io::Result<()> {
+        // SAFETY: the entry refers to no memory.
+        unsafe { self.push(&opcode::AsyncCancel::new(target).build().user_data(token)) }
+    }
+
     pub fn cancel_all(&mut self, wait_max: Duration) {
         // Errors are ignored. They mean that there was nothing to cancel, or that the disk took longer than `wait_max`.
         let _ = self.enter(0, None);

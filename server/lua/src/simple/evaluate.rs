@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use bytes::Bytes;
 use resp::Reply;
 
-use super::{Expression, Operator, Program, Statement, Value};
+use super::{Call, Expression, Operator, Program, Statement, Value};
 use crate::Host;
 
 /// The maximum size of a string, in bytes.
@@ -62,7 +62,7 @@ impl Run<'_> {
             Expression::Not(operand) => Some(Value::Boolean(!self.value(operand)?.is_true())),
             Expression::ToNumber(operand) => self.value(operand)?.into_number(),
             Expression::Binary(operator, operands) => self.binary(*operator, operands),
-            Expression::Command(words) => {
+            Expression::Command(Call { words, .. }) => {
                 let words: Option<Vec<_>> =
                     words.iter().map(|it| self.value(it)?.into_argument()).collect();
                 Value::from_reply(self.host.call(&words?))
@@ -71,12 +71,19 @@ impl Run<'_> {
     }
 
     fn binary(&mut self, operator: Operator, [left, right]: &[Expression; 2]) -> Option<Value> {
-        use Value::{Boolean, Integer, Status};
         let left = self.value(left)?;
         if let (Operator::Or, true) | (Operator::And, false) = (operator, left.is_true()) {
             return Some(left);
         }
-        match (operator, left, self.value(right)?) {
+        operator.apply(left, self.value(right)?)
+    }
+}
+
+impl Operator {
+    /// Applies the operator. For `or` and `and`, the left operand must not have decided the result.
+    pub(super) fn apply(self, left: Value, right: Value) -> Option<Value> {
+        use Value::{Boolean, Integer, Status};
+        match (self, left, right) {
             (Operator::Or | Operator::And, _, right) => Some(right),
             // Lua compares tables by identity.
             (_, Status(_), Status(_)) => None,
@@ -111,12 +118,12 @@ impl Value {
         }
     }
 
-    fn is_true(&self) -> bool {
+    pub(super) fn is_true(&self) -> bool {
         !matches!(self, Value::Nil | Value::Boolean(false))
     }
 
     /// Converts as Lua's `tonumber` does.
-    fn into_number(self) -> Option<Value> {
+    pub(super) fn into_number(self) -> Option<Value> {
         match self {
             Value::Integer(_) => Some(self),
             Value::Text(text) => Value::parse_integer(&text),
@@ -132,7 +139,7 @@ impl Value {
         }
     }
 
-    fn into_reply(self) -> Reply {
+    pub(super) fn into_reply(self) -> Reply {
         match self {
             Value::Nil | Value::Boolean(false) => Reply::Null,
             Value::Boolean(true) => Reply::Integer(1),

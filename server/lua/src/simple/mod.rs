@@ -16,6 +16,7 @@
 
 mod evaluate;
 mod parse;
+mod shortcut;
 mod tokens;
 
 use bytes::Bytes;
@@ -56,7 +57,17 @@ enum Expression {
     Not(Box<Expression>),
     ToNumber(Box<Expression>),
     Binary(Operator, Box<[Expression; 2]>),
-    Command(Vec<Expression>),
+    Command(Call),
+}
+
+/// A call of `redis.call` or `redis.pcall`.
+#[derive(Debug)]
+struct Call {
+    words: Vec<Expression>,
+    /// True for `pcall`.
+    is_protected: bool,
+    /// The line of its opening parenthesis, which Lua names in an error.
+    line: usize,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Expression, Operator, Program, Statement, Value, tokens};
+use super::{Call, Expression, Operator, Program, Statement, Value, tokens};
 
 /// Lua's keywords, and the globals that a variable must not hide.
 const RESERVED: &str = "and break do else elseif end false for function if in local nil not or repeat return then \
@@ -15,13 +15,14 @@ impl Program {
     /// Parses a script, or returns `None` if it is not simple.
     pub(crate) fn parse(source: &[u8]) -> Option<Program> {
         let tokens = tokens::split(source)?;
-        let mut parser = Parser { rest: &tokens, scope: Vec::new(), variables: 0 };
+        let mut parser = Parser { source, rest: &tokens, scope: Vec::new(), variables: 0 };
         let body = parser.block().filter(|_| parser.rest.is_empty())?;
         Some(Program { body, variables: parser.variables, tokens: tokens.len() })
     }
 }
 
 struct Parser<'a> {
+    source: &'a [u8],
     rest: &'a [&'a [u8]],
     /// The name and the number of each visible variable, in the order of declaration.
     scope: Vec<(&'a [u8], usize)>,
@@ -120,10 +121,14 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Parses what follows `redis`. The functions `call` and `pcall` differ only at an error, where a run declines.
+    /// Parses what follows `redis`.
     fn command(&mut self) -> Option<Expression> {
         match self.rest.split_off(..3)? {
-            [b".", b"call" | b"pcall", b"("] => self.list(")").map(Expression::Command),
+            [b".", name @ (b"call" | b"pcall"), opening @ b"("] => {
+                let (is_protected, line) =
+                    (*name == b"pcall", tokens::line_of(self.source, opening));
+                Some(Expression::Command(Call { words: self.list(")")?, is_protected, line }))
+            }
             _ => None,
         }
     }

@@ -38,3 +38,13 @@ pub fn split(source: &[u8]) -> Option<Vec<&[u8]>> {
 fn is_line_break(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
+
+/// Returns the line of a token of `source`, counted from 1. As in Lua, CR LF and LF CR are one line break each.
+pub fn line_of(source: &[u8], token: &[u8]) -> usize {
+    let (mut before, mut line) = (&source[..token.as_ptr().addr() - source.as_ptr().addr()], 1);
+    while let [first, rest @ ..] = before {
+        line += usize::from(is_line_break(first));
+        before = before.strip_prefix(b"\r\n").or(before.strip_prefix(b"\n\r")).unwrap_or(rest);
+    }
+    line
+}

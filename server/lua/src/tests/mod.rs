@@ -4,6 +4,7 @@ mod isolation;
 mod libraries;
 mod limits;
 mod redis;
+mod shortcuts;
 mod simple;
 
 use std::time::Duration;

@@ -58,13 +58,19 @@ impl Host for Arbitrary {
     }
 }
 
-fn pick<T>(random: &mut Random, choices: impl IntoIterator<Item = T>) -> T {
+pub(super) fn pick<T>(random: &mut Random, choices: impl IntoIterator<Item = T>) -> T {
     let mut choices = Vec::from_iter(choices);
     choices.swap_remove(random.below(choices.len() as u64) as usize)
 }
 
-fn generate(random: &mut Random, symbol: &str, depth: u32, out: &mut String) {
-    let Some((_, productions)) = GRAMMAR.iter().find(|(name, _)| *name == symbol) else {
+pub(super) fn generate(
+    grammar: &[(&str, &str)],
+    random: &mut Random,
+    symbol: &str,
+    depth: u32,
+    out: &mut String,
+) {
+    let Some((_, productions)) = grammar.iter().find(|(name, _)| *name == symbol) else {
         let separator = match random.below(100) {
             0 => pick(random, NOISE.split('|')),
             1 | 2 => "",
@@ -74,7 +80,7 @@ fn generate(random: &mut Random, symbol: &str, depth: u32, out: &mut String) {
     };
     let choices = if depth == 0 && "BSE".contains(symbol) { 1 } else { usize::MAX };
     for symbol in pick(random, productions.split('|').take(choices)).split(' ') {
-        generate(random, symbol, depth.saturating_sub(1), out);
+        generate(grammar, random, symbol, depth.saturating_sub(1), out);
     }
 }
 
@@ -106,7 +112,7 @@ fn generated_scripts_do_what_they_do_in_lua() {
     let mut sandbox = sandbox();
     let compared = (0..30_000).filter(|seed| {
         let mut source = String::from("local a = 1 local b = redis.call('c') ");
-        generate(&mut Random::new(seed << 32), "B", 4, &mut source);
+        generate(&GRAMMAR, &mut Random::new(seed << 32), "B", 4, &mut source);
         compare(&mut sandbox, &source, *seed)
     });
     assert!(compared.count() > 5_000);

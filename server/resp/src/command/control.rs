@@ -104,6 +104,7 @@ pub(super) fn eval(args: &[Bytes], cx: Context, is_digest: bool, is_read_only: b
         is_digest,
         is_read_only,
         database: cx.database,
+        layout: cx.layout,
         keys: keys.to_vec(),
         stored_keys: cx.keys(&distinct(keys))?,
         args: rest.to_vec(),

@@ -10,7 +10,8 @@ pub use table::{Flag, Spec};
 
 use crate::{Data, Key, Pattern, Protocol, Reply, errors};
 use bytes::Bytes;
-use wire::cache::{ops, redis};
+use wire::cache::ops;
+use wire::cache::redis::KeyLayout;
 
 /// A command with valid arguments.
 #[derive(Clone, PartialEq, Debug)]
@@ -97,6 +98,8 @@ pub struct Hello {
 pub struct Context {
     /// The selected database.
     pub database: u8,
+    /// The layout of the databases.
+    pub layout: KeyLayout,
     /// The Unix time, in microseconds.
     pub now_us: i64,
 }
@@ -104,7 +107,7 @@ pub struct Context {
 impl Context {
     /// Returns the prefix under which the selected Redis database's keys are stored in the cache.
     pub fn prefix(self) -> &'static [u8] {
-        redis::prefix(self.database)
+        self.layout.prefix(self.database)
     }
 
     fn now_ms(self) -> i64 {

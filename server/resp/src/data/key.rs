@@ -1,6 +1,6 @@
 //! The mapping of Redis keys to cache keys. Stored data depends on it, so it must not change.
 //!
-//! A key's cache key, its *name*, is the database's prefix followed by the key. A key that is too long for that is
+//! A key's cache key, its *name*, is the database's prefix in the present layout, followed by the key. A key that is too long for that is
 //! abbreviated, and its entry starts with a header:
 //!
 //! ```text
@@ -74,6 +74,11 @@ impl Key {
     #[inline]
     pub fn name(&self) -> &Bytes {
         &self.name
+    }
+
+    /// True if the entry starts with a header.
+    pub fn is_abbreviated(&self) -> bool {
+        self.header.is_some()
     }
 
     /// The key as the client wrote it.

@@ -6,9 +6,9 @@ mod overlay;
 mod part;
 mod script;
 
-pub use overlay::{Overlay, Stored};
-pub use part::Part;
-pub(crate) use part::{Condition, Edit, Read, Shape};
+pub use overlay::{GROUP_BYTES_MAX, Overlay, Stored};
+pub(crate) use part::{Condition, Edit, Read};
+pub use part::{Part, Shape};
 pub use script::Eval;
 
 pub(crate) use float::Number;

@@ -5,6 +5,7 @@ use crate::{Key, Reply, errors};
 use bytes::Bytes;
 use wire::auth::{Verb, Verbs, rules};
 use wire::cache::ops::{NO_EXPIRY, Op, Outcome, Ttl, When};
+use wire::cache::redis::KeyLayout;
 use wire::limits::VALUE_BYTES_MAX;
 
 /// An atomic part of a Redis command.
@@ -129,9 +130,20 @@ impl Part {
         }
     }
 
-    /// The hash tag of this part's first key.
+    /// The name that selects this part's shard: its first key, or in the single layout the database of a script without keys.
+    pub fn name(&self) -> Option<&[u8]> {
+        match (self.keys().first(), self) {
+            (Some(key), _) => Some(key),
+            (None, Part::Script(eval)) if eval.layout == KeyLayout::Single => {
+                Some(eval.layout.prefix(eval.database))
+            }
+            (None, _) => None,
+        }
+    }
+
+    /// The hash tag of [`Part::name`].
     pub fn tag(&self) -> &[u8] {
-        self.keys().first().map_or(&[], |key| wire::name::tag(key))
+        self.name().map_or(&[], wire::name::tag)
     }
 
     /// True unless this part's keys have different hash tags.
@@ -166,6 +178,15 @@ impl Part {
             Part::Read(key, Read::Ttl(_)) => Some((key, Op::Ttl)),
             _ => None,
         }
+    }
+
+    /// True if this is a write whose effect does not depend on its key's state: a deletion, or a put that has no condition
+    /// and does not keep a TTL.
+    pub fn overwrites(&self) -> bool {
+        matches!(
+            self,
+            Part::Op(_, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always), _)
+        )
     }
 
     /// Converts the result of [`Part::op`] into a Redis reply.
@@ -221,8 +242,9 @@ impl Part {
 }
 
 impl Shape {
+    /// Converts an operation's result.
     #[inline]
-    fn reply(self, outcome: Outcome) -> Reply {
+    pub fn reply(self, outcome: Outcome) -> Reply {
         match (self, outcome) {
             (_, Err(failure)) => errors::of_failure(failure),
             (Shape::Integer, Ok(number)) => Reply::Integer(number.cast_signed()),

@@ -2,6 +2,7 @@
 
 use crate::Key;
 use bytes::Bytes;
+use wire::cache::redis::KeyLayout;
 
 /// A parsed `EVAL` command, or one of its variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +16,8 @@ pub struct Eval {
     pub is_read_only: bool,
     /// The caller's database.
     pub database: u8,
+    /// The layout of the databases.
+    pub layout: KeyLayout,
     /// The declared keys, as the script sees them.
     pub keys: Vec<Bytes>,
     /// The declared keys in their stored form, without duplicates.

@@ -1,6 +1,7 @@
-//! The parts of the status document that describe the number of shards and its growth.
+//! The parts of the status document that describe the number of shards, its growth, and the Redis databases' layout.
 
 use super::{Facts, Gathered};
+use engine::machine::meta::RespLayout;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use wire::layout::{EPOCH_STRIDE, Layout};
@@ -17,6 +18,20 @@ pub(super) struct GrowthRow {
     host_cpus: Option<usize>,
     /// The connected clients that are too old to adapt to a change in the number of shards.
     old_clients: Vec<OldClientRow>,
+    /// The layout of the Redis databases.
+    resp_layout: RespLayoutRow,
+}
+
+#[derive(Serialize, Debug)]
+struct RespLayoutRow {
+    /// The layout in which commands are served, or `null` during a conversion.
+    serving: Option<&'static str>,
+    /// The layout that the operator has asked for.
+    wanted: &'static str,
+    /// The reason why the last conversion was refused, if it was.
+    refusal: Option<String>,
+    /// The version of the cluster's settings. It rises with each step of a conversion.
+    version: u64,
 }
 
 #[derive(Serialize, Debug)]
@@ -69,7 +84,14 @@ impl GrowthRow {
             connections,
         });
         let target = gathered.nodes.target_shards();
+        let RespLayout { epoch, wanted, refusal } = gathered.nodes.resp_layout();
         GrowthRow {
+            resp_layout: RespLayoutRow {
+                serving: epoch.is_serving().then(|| epoch.layout().name()),
+                wanted: wanted.name(),
+                refusal: (!refusal.is_empty()).then(|| refusal.clone()),
+                version: gathered.nodes.settings().version,
+            },
             shards: gathered.layout(facts).count(),
             birth_shards: facts.shards,
             split: gathered.nodes.splitting().map(|range| SplitRow {

@@ -20,7 +20,7 @@ const CONFLICT: ops::Outcome = Err(Failure::Conflict);
 type Group<'a> = &'a [(&'a str, Op<&'a [u8]>)];
 
 /// Creates a test kit for shard 0 of a cluster that was bootstrapped with `shards` shards.
-fn shard_of(shards: u32, cache_bytes_max: u64) -> Kit {
+pub fn shard_of(shards: u32, cache_bytes_max: u64) -> Kit {
     shard_at(Level::NEWEST, shards, cache_bytes_max)
 }
 
@@ -76,7 +76,7 @@ pub fn fetch(kit: &Kit, keys: &[&str]) -> Result<Vec<(u64, u64, Vec<u8>)>, Code>
     }
 }
 
-fn value(kit: &Kit, key: &str) -> Option<Vec<u8>> {
+pub fn value(kit: &Kit, key: &str) -> Option<Vec<u8>> {
     kit.get(key.as_bytes()).map(|(_, value)| value)
 }
 
@@ -88,7 +88,7 @@ fn policy(kit: &Kit, namespace: &str) -> Option<Policy> {
     rows.iter().find(|row| row.name == namespace.as_bytes()).map(|row| row.policy)
 }
 
-fn restart(kit: &mut Kit) {
+pub fn restart(kit: &mut Kit) {
     kit.machine = Machine::restore(kit.machine.config, &kit.snapshot()).unwrap();
 }
 

@@ -105,6 +105,7 @@ fn a_cache_below_its_namespaces_budgets_keeps_their_keys_and_room_for_others() {
 fn the_limits_on_locks_queues_and_waiters_follow_their_settings() {
     let mut kit = whole();
     let limits = ShardSettings {
+        resp_epoch: Default::default(),
         version: 1,
         cache_total_bytes: 0,
         locks_max: 1,

@@ -11,7 +11,7 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     let request = &without_key(request);
     let (writes, ops): (&[u8], &[u8]) = match request {
         Request::Cache(CacheRequest::CacheBatch(it)) => (it.writes, &[]),
-        Request::Cache(CacheRequest::CacheApply(it)) => (&[], it.ops),
+        Request::Cache(it) => (&[], it.operations().unwrap_or_default()),
         _ => (&[], &[]),
     };
     let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
@@ -37,6 +37,8 @@ fn key_written(write: Request<'_>) -> Option<&[u8]> {
     match write {
         // A write-back needs no invalidation, because an owned key is in no other near cache.
         Request::Cache(CacheRequest::CacheWriteBack(_)) => None,
+        // A hold writes only the keys that it stages.
+        Request::Cache(CacheRequest::CacheHold(_)) => None,
         Request::Cache(_) if write.facts().is_call => write.name(),
         Request::Lock(LockRequest::LockGuarded(it)) => {
             let Request::Cache(inner) = Request::read(Kind(it.kind), it.request).ok()? else {

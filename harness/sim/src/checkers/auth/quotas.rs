@@ -7,8 +7,8 @@ use engine::time::Time;
 use wire::Request;
 use wire::auth::Quota;
 use wire::message::{
-    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver,
-    LockWatch, OwnerRenew,
+    CacheAnnounce, CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheFollow, CacheHold,
+    CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver, LockWatch, OwnerRenew,
 };
 use wire::request::{Facts, Family};
 
@@ -30,10 +30,15 @@ pub(super) fn is_reserved(facts: &Facts) -> bool {
 /// The number of requests that `request` is charged as: one for each operation or key in a list.
 pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     match request {
-        Request::Cache(CacheRequest::CacheApply(it)) => operations(it.ops).count() as u32,
-        Request::Cache(CacheRequest::CacheFetch(it)) => {
-            1 + wire::cache::read_keys(it.more).map_or(0, |keys| keys.len() as u32)
-        }
+        Request::Cache(
+            CacheRequest::CacheApply(CacheApply { ops, .. })
+            | CacheRequest::CacheExecute(CacheExecute { ops, .. })
+            | CacheRequest::CacheHold(CacheHold { ops, .. }),
+        ) => operations(ops).count() as u32,
+        Request::Cache(
+            CacheRequest::CacheFetch(CacheFetch { more, .. })
+            | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
+        ) => 1 + wire::cache::read_keys(more).map_or(0, |keys| keys.len() as u32),
         _ => 1,
     }
 }

@@ -70,6 +70,10 @@ impl<'p> Subject<'p> {
         self.has(verbs, |prefix| name.starts_with(prefix))
     }
 
+    fn may_apply(self, ops: &[u8]) -> bool {
+        operations(ops).all(|it| self.may(verbs_of_op(it.op), it.key))
+    }
+
     fn may_some_under(self, verbs: &[Verb], asked: &[u8]) -> bool {
         self.has(verbs, |prefix| prefix.iter().zip(asked).all(|(a, b)| a == b))
     }
@@ -94,9 +98,19 @@ impl<'p> Subject<'p> {
             Request::Cache(C::CacheBatch(it)) => {
                 wire::batch::read(it.writes).all(|write| write.is_ok_and(|it| self.allows(&it)))
             }
-            Request::Cache(C::CacheApply(it)) => {
-                operations(it.ops).all(|it| self.may(verbs_of_op(it.op), it.key))
+            Request::Cache(C::CacheApply(it)) => self.may_apply(it.ops),
+            // The workload's conditions are on the first operation.
+            Request::Cache(C::CacheExecute(it)) => {
+                self.may_apply(it.ops)
+                    && (it.conditions.is_empty() || self.may(&[Verb::CacheRead], name))
             }
+            Request::Cache(C::CacheHold(it)) => {
+                self.may(&[Verb::CacheRead, Verb::CacheWrite], name) && self.may_apply(it.ops)
+            }
+            Request::Cache(C::CacheUsage(it)) => (0..16).all(|at| {
+                it.databases >> at & 1 == 0
+                    || self.may_some_under(ANY_CACHE, format!("redis{at}/").as_bytes())
+            }),
             _ if verbs.is_empty() => true,
             Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
                 self.may(verbs, name) && encloses(kind, request)
@@ -114,7 +128,9 @@ impl<'p> Subject<'p> {
                 self.may(verbs, name) && (it.when.is_empty() || self.may(&[Verb::QueuePush], name))
             }
             Request::Cache(
-                C::CacheRead(CacheRead { more, .. }) | C::CacheFetch(CacheFetch { more, .. }),
+                C::CacheRead(CacheRead { more, .. })
+                | C::CacheFetch(CacheFetch { more, .. })
+                | C::CacheFetchIn(CacheFetchIn { more, .. }),
             ) => {
                 let more = wire::cache::read_keys(more).unwrap_or_default();
                 self.may(verbs, name) && more.iter().all(|key| self.may(verbs, key))

@@ -76,8 +76,8 @@ impl Recipe<'_> {
                 rows = self.draw_for(if differs { &other } else { name }, inner, names, rng);
             }
             CacheRead::KIND => wire::cache::put_key(&mut rows, &other),
-            CacheFetch::KIND => wire::cache::put_key(&mut rows, or_script),
-            CacheApply::KIND => {
+            CacheFetch::KIND | CacheFetchIn::KIND => wire::cache::put_key(&mut rows, or_script),
+            CacheApply::KIND | CacheExecute::KIND | CacheHold::KIND => {
                 let ops = [Op::Check(0), Op::Ttl, Op::Length, Op::Delete, Op::Append(&b"1"[..])];
                 for key in [name, or_script] {
                     push(&mut rows, rng.bool(), key, ops[rng.usize(..ops.len())]);
@@ -111,6 +111,9 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
             "kind" => self.inner.0.into(),
+            // The model has no conditions, so the request is for an epoch that never comes.
+            "epoch" if self.kind == CacheExecute::KIND => max,
+            "after" if self.kind == CacheExecute::KIND => min,
             "fence" if self.rng.bool() => self.recipe.fence,
             "cursor" if self.kind == CacheWatch::KIND => self.rng.u64(..=1),
             "id" | "fence" | "cursor" | "owner" | "at_least" | "bytes_max" => min,
@@ -140,7 +143,8 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
             "prefix" => &self.name[..namespace.len() + self.rng.usize(..2)],
             "namespace" => namespace,
             "request" | "writes" | "ops" | "more" | "drafts" | "receipts" => self.rows,
-            "group" | "tag" | "zone" | "policy" | "quota" => b"",
+            "conditions" if self.rng.bool() => b"\0\0\xff\xff\xff\xff",
+            "conditions" | "group" | "tag" | "zone" | "policy" | "quota" => b"",
             _ => b"1",
         }
     }

@@ -324,9 +324,10 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
-            let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&facts.kind());
+            let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&facts.kind())
+                || facts.level >= engine::level::Level::LAYOUTS.0;
             mixed
-                || (is_list && matches!(code, BadMessage | BatchApart))
+                || (is_list && matches!(code, BadMessage | BatchApart | HoldEnded))
                 || led
                 || of_calls
                 || of_cache
@@ -369,6 +370,9 @@ impl<'a> Draw<'a> for Fields<'_> {
             // Always use 0 as the fencing token. Another value might happen to be the token of one of the fuzzer's
             // grants. The reference model never learns those tokens, so it could not predict the outcome.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
+            "after" if self.kind == wire::message::CacheExecute::KIND => {
+                [min, max][self.rng.usize(..2)]
+            }
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
             "group" => self.rng.u64(0..u64::from(self.shards) + 2),
             _ if field.ends_with("_ms") => self.rng.u64(min..=max.min(min + MILLIS_MAX)),

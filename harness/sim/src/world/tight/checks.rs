@@ -5,11 +5,10 @@
 //! - No increase takes the sum of the committed limits past the budget.
 
 use super::BUDGET;
-use super::cluster::{Cluster, NODES, machine};
 use crate::Coverage;
+use crate::world::stepped::Cluster;
 use engine::budget::node::Shortage;
 use engine::budget::{CACHE, QUEUE_DISK, Report};
-use engine::ids::GroupId;
 use engine::shard::Shard;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,16 +119,4 @@ impl Checks {
             self.cells.add("tight", what);
         }
     }
-}
-
-/// True if all replicas of each shard have the same state.
-pub(super) fn have_converged(cluster: &Cluster) -> bool {
-    (0..cluster.layout.count()).all(|shard| {
-        let states = Vec::from_iter(cluster.replicas(GroupId::of_shard(shard)).map(|(_, it)| {
-            let mut bytes = Vec::new();
-            machine(it).snapshot(&mut bytes);
-            bytes
-        }));
-        states.len() == NODES && states.iter().all(|it| *it == states[0])
-    })
 }

@@ -9,14 +9,13 @@
 //!    first refusal, although another name has just borrowed it.
 
 mod checks;
-mod cluster;
 mod worker;
 
 use super::World;
+use super::stepped::{Cluster, Host, NODES};
 use crate::layout::EngineId;
 use crate::{Failure, Options, Report};
 use checks::Checks;
-use cluster::{Cluster, Host, NODES};
 use engine::engine::{EngineConfig, QueueBudget};
 use engine::ids::GroupId;
 use engine::level::{Kinds, Level};
@@ -83,7 +82,7 @@ pub(super) fn run(options: Options) -> Result<Report, Failure> {
     run.suffer_faults(options.faulty)?;
     run.fill_one_disk()?;
     run.borrow_most()?;
-    run.until("the replicas converge", |run| checks::have_converged(&run.cluster))?;
+    run.until("the replicas converge", |run| run.cluster.has_converged())?;
     Ok(Report {
         trace: run.cluster.trace,
         operations: run.workers.iter().map(|it| it.calls).sum(),

@@ -3,7 +3,7 @@
 //! It knows exactly what it has stored. So it detects data that was lost, a refused write that took effect, and a removal
 //! that was refused.
 
-use super::cluster::Cluster;
+use crate::world::stepped::Cluster;
 use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 use std::collections::VecDeque;

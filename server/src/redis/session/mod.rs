@@ -4,15 +4,19 @@
 //! scripts, and blind writes, which need no prior read. A batch completes before a command of another kind starts, so
 //! the commands on one key take effect in the order in which they were sent.
 
+mod visiting;
+
 use super::batch::Size;
 use super::clients::{self, Registration, Replies};
 use super::deadline::Breaker;
+use super::host::visit::Patience;
 use super::job::Watched;
+use super::layout::View;
 use super::link::{FREE_BYTES, Link};
 use super::login::Login;
 use super::multi::{self, Multi, READ_BYTES_MAX, Step};
-use super::store::{Store, size_of_parts};
-use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, pipeline, scripts};
+use super::store::{Store, Stores, size_of_parts};
+use super::{LOGIN_WITHIN, Port, failure, info, keyspace, pipeline, scripts};
 use crate::gateway::Tenants;
 use crate::http::Stream;
 use bytes::Bytes;
@@ -32,7 +36,7 @@ const USE_TLS: &str =
 /// A connection's state.
 pub struct Session<'a> {
     port: &'a Port,
-    stores: Rc<Tenants<Store>>,
+    stores: Rc<Tenants<Stores>>,
     client: &'a Registration,
     link: Link<'a>,
     login: Login<'a>,
@@ -45,6 +49,10 @@ pub struct Session<'a> {
     multi: Option<Multi>,
     watches: Watches,
     breaker: Breaker,
+    /// The state of the databases for which the pending commands were parsed.
+    view: View,
+    patience: Patience,
+    shortcuts: visiting::Shortcuts,
     is_closing: bool,
 }
 
@@ -71,7 +79,7 @@ struct Run {
 impl<'a> Session<'a> {
     pub fn new(
         port: &'a Port,
-        stores: Rc<Tenants<Store>>,
+        stores: Rc<Tenants<Stores>>,
         client: &'a Registration,
         stream: Stream,
     ) -> Self {
@@ -92,6 +100,9 @@ impl<'a> Session<'a> {
             multi,
             watches,
             breaker: Breaker::default(),
+            view: View::default(),
+            patience: Patience::default(),
+            shortcuts: visiting::Shortcuts::default(),
             is_closing,
         }
     }
@@ -126,6 +137,13 @@ impl<'a> Session<'a> {
             if self.port.site.guard.tls().is_some() {
                 self.login.refresh();
             }
+            if !parser.is_inside_command()
+                && let Some(visitor) = self.visitor()
+            {
+                Box::pin(self.visit(visitor)).await?;
+                has_input = !self.link.input.is_empty();
+                continue;
+            }
             self.run_input(&mut parser).await?;
             let unparsed = self.link.input.len();
             self.finish_run().await?;
@@ -143,7 +161,7 @@ impl<'a> Session<'a> {
     }
 
     async fn run_input(&mut self, parser: &mut Parser) -> io::Result<()> {
-        let mut context = context(self.database);
+        let mut context = self.refresh_view();
         while !self.is_closing {
             parser.is_restricted = !self.note_login();
             let parsed = match parser.next(&mut self.link.input) {
@@ -165,11 +183,26 @@ impl<'a> Session<'a> {
                 other => Box::pin(self.run_alone(other)).await.map(|()| true)?,
             };
             if has_waited {
-                context = super::context(self.database);
+                context = self.refresh_view();
                 self.login.refresh();
             }
         }
         Ok(())
+    }
+
+    /// Returns the context for the next command. It follows the databases' layout unless parsed commands are pending.
+    fn refresh_view(&mut self) -> Context {
+        if self.run.parts.is_empty() && self.scripts.is_empty() {
+            let before = std::mem::replace(&mut self.view, self.port.keeper.view());
+            // A conversion rewrites every key.
+            self.watches.has_failed |=
+                before.epoch != self.view.epoch && !self.watches.keys.is_empty();
+        }
+        self.context()
+    }
+
+    fn context(&self) -> Context {
+        super::context(self.database, self.view.epoch.layout())
     }
 
     /// Returns true if the client is logged in, and so may run commands.
@@ -196,6 +229,7 @@ impl<'a> Session<'a> {
                 [&b"post"[..], b"host:"].iter().any(|it| args[0].eq_ignore_ascii_case(it));
         })?;
         self.client.count();
+        self.patience.count();
         if !spec.has(Flag::NoAuth) {
             self.login.check_command()?;
         }
@@ -245,8 +279,8 @@ impl<'a> Session<'a> {
     async fn finish_scripts(&mut self) -> io::Result<()> {
         let parts = std::mem::take(&mut self.scripts);
         let replies = match self.store() {
-            Ok(store) if parts.len() > 1 => pipeline::run(&store, &self.login.permit, &parts).await,
-            _ => vec![None; parts.len()],
+            Ok(store) => pipeline::run(&store, &self.login.permit, &parts).await,
+            Err(error) => vec![Some(error); parts.len()],
         };
         for (part, reply) in parts.into_iter().zip(replies) {
             let reply = match reply {
@@ -338,8 +372,7 @@ impl<'a> Session<'a> {
                 Step::Done(reply) => reply,
                 Step::Due(..) if due_bytes > READ_BYTES_MAX => errors::REPLY_TOO_LARGE,
                 Step::Due(spec, args) => {
-                    let run =
-                        async { self.execute(spec.parse(&args, context(self.database))?).await };
+                    let run = async { self.execute(spec.parse(&args, self.context())?).await };
                     let reply = run.await.unwrap_or_else(|error| error);
                     self.breaker.observe(&reply, Instant::now);
                     due_bytes += reply.size();
@@ -356,7 +389,8 @@ impl<'a> Session<'a> {
         match command {
             Command::Reply(reply) => return Ok(reply),
             Command::Probe(reply) => {
-                return self.port.health.check(&self.stores.gateway).await.map(|()| reply);
+                self.port.health.check(&self.stores.gateway).await?;
+                return if self.view.is_converting { Err(errors::CONVERTING) } else { Ok(reply) };
             }
             Command::Wait => return self.port.health.wait(&self.stores.gateway).await,
             Command::Data(Data { parts, combine }) => {
@@ -385,13 +419,14 @@ impl<'a> Session<'a> {
                 return clients::command(self.client, &self.login.permit, &mut self.replies, &args);
             }
             Command::Config(args) => {
-                let policy = async || {
-                    self.port.health.check(&self.stores.gateway).await?;
-                    info::policy(&*self.store()?, permit, self.database).await
-                };
-                return info::config(self.port, &args, policy).await;
+                return info::config(self.port, &args, async || self.figures().await).await;
             }
-            Command::Info(sections) => return Ok(info::info(self.port, self.client, &sections)),
+            Command::Info(sections) => {
+                return info::info(self.port, self.client, &sections, async || {
+                    self.figures().await
+                })
+                .await;
+            }
             Command::Multi if self.multi.is_some() => {
                 return Err(Reply::error("ERR MULTI calls can not be nested"));
             }
@@ -414,6 +449,11 @@ impl<'a> Session<'a> {
             }
         }
         Ok(Reply::OK)
+    }
+
+    async fn figures(&self) -> Result<info::Figures, Reply> {
+        self.port.health.check(&self.stores.gateway).await?;
+        info::Figures::read(&*self.store()?, &self.login.permit, self.database).await
     }
 
     fn hello(&mut self, hello: Hello) -> Result<Reply, Reply> {
@@ -442,7 +482,11 @@ impl<'a> Session<'a> {
         if !self.breaker.admits(Instant::now()) {
             return Err(errors::SKIPPED);
         }
-        self.stores.of(&self.login.permit.caller).map_err(failure::of)
+        if self.view.is_converting {
+            self.stores.gateway.serving().map_err(failure::of)?;
+            return Err(errors::CONVERTING);
+        }
+        Ok(self.stores.of(&self.login.permit.caller).map_err(failure::of)?.at(self.view))
     }
 
     /// Updates this connection's entry in the `CLIENT LIST` output.

@@ -1,9 +1,10 @@
-//! The cluster of a tight run: three nodes with measured memory and disks, and a network that delays budget messages.
+//! A cluster that runs in fixed steps: three nodes with measured memory and disks, and a network that delays budget messages.
 
-use crate::world::member::{Member, frames};
+use crate::world::member::{CONN, Member, frames};
 use engine::budget::node::{Footprint, Measurement};
+use engine::effects::EngineUpdate;
 use engine::engine::{Engine, EngineConfig, Input};
-use engine::ids::{GroupId, Incarnation, NodeId};
+use engine::ids::{ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::Machine;
 use engine::shard::Shard;
 use engine::shard::state::State;
@@ -31,6 +32,8 @@ pub(super) struct Host {
 
 pub(super) struct Node {
     pub engines: Vec<Member>,
+    /// The number of times that the node has started.
+    pub starts: u32,
     start_at: Time,
     cut_until: Time,
 }
@@ -54,8 +57,11 @@ pub(super) struct Cluster {
     pub now: Time,
     /// The newest layout that any engine has known.
     pub layout: Layout,
-    /// The replies to clients, by request id.
+    /// The replies to [`Cluster::send`], by request id.
     pub replies: BTreeMap<u64, (Kind, Vec<u8>)>,
+    /// The output for each other open connection, by its index.
+    pub outputs: BTreeMap<u32, Vec<u8>>,
+    conns_opened: u32,
     pub trace: u64,
     pub crashes: u64,
     packets: Vec<(Time, Packet)>,
@@ -89,6 +95,11 @@ impl Node {
             self.engines[at].turn(now);
             let effects = &mut self.engines[at].effects;
             let (across, nodes) = (take(&mut effects.across), effects.nodes.take());
+            let hints =
+                Vec::from_iter(take(&mut effects.notes).iter().filter_map(EngineUpdate::of));
+            for (_, member) in self.engines.iter_mut().enumerate().filter(|it| it.0 != at) {
+                hints.iter().for_each(|it| member.on(now, Input::of(it)));
+            }
             for (to, bytes) in across {
                 for (header, body) in frames(&bytes) {
                     self.engines[to as usize].on(now, Input::Across { header, body });
@@ -112,12 +123,14 @@ impl Cluster {
             };
             Node {
                 engines: (0..base.engines).map(member).collect(),
+                starts: 0,
                 start_at: Time::ZERO,
                 cut_until: Time::ZERO,
             }
         }));
         let (layout, now) = (Layout::even(base.shards), Time::ZERO);
-        let (filled, is_lossy, replies, trace, crashes, packets) = Default::default();
+        let (filled, is_lossy, replies, outputs, conns_opened, trace, crashes, packets) =
+            Default::default();
         Cluster {
             nodes,
             host,
@@ -126,6 +139,8 @@ impl Cluster {
             now,
             layout,
             replies,
+            outputs,
+            conns_opened,
             trace,
             crashes,
             packets,
@@ -186,6 +201,25 @@ impl Cluster {
         engines[at].request(self.now, group.shard().unwrap_or(0), id, request);
     }
 
+    /// Returns the id for a client's new connection, and starts to collect its output.
+    pub fn new_conn(&mut self) -> ConnId {
+        self.conns_opened += 1;
+        self.outputs.insert(self.conns_opened, Vec::new());
+        ConnId { index: self.conns_opened, generation: 1 }
+    }
+
+    /// True if all replicas of each shard have the same state.
+    pub fn has_converged(&self) -> bool {
+        (0..self.layout.count()).all(|shard| {
+            let states = Vec::from_iter(self.replicas(GroupId::of_shard(shard)).map(|(_, it)| {
+                let mut bytes = Vec::new();
+                machine(it).snapshot(&mut bytes);
+                bytes
+            }));
+            states.len() == NODES && states.iter().all(|it| *it == states[0])
+        })
+    }
+
     pub fn crash(&mut self, node: usize, down_for: Duration) {
         self.nodes[node].engines.iter_mut().for_each(|it| it.engine = None);
         (self.nodes[node].start_at, self.crashes) = (self.now + down_for, self.crashes + 1);
@@ -236,6 +270,7 @@ impl Cluster {
 
     fn start(&mut self, at: usize) -> Result<(), String> {
         self.nodes[at].start_at = Time::MAX;
+        self.nodes[at].starts += 1;
         for engine in 0..self.nodes[at].engines.len() {
             let member = &mut self.nodes[at].engines[engine];
             member.config.seed = self.rng.u64(..);
@@ -283,10 +318,12 @@ impl Cluster {
                 }
             }
         });
-        effects.clients.drain(|_, bytes| {
-            self.replies
-                .extend(frames(bytes).map(|(it, body)| (it.request, (it.kind, body.into()))));
+        effects.clients.drain(|to, bytes| match self.outputs.get_mut(&to) {
+            Some(output) => output.append(bytes),
+            None if to == CONN.index => self
+                .replies
+                .extend(frames(bytes).map(|(it, body)| (it.request, (it.kind, body.into())))),
+            None => {}
         });
-        effects.notes.clear();
     }
 }

@@ -1,0 +1,75 @@
+//! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion and follows it.
+
+use super::{Outcome, Tool, check_meta_majority};
+use crate::args::growth::RespLayout as Command;
+use crate::output::{Failure, exit};
+use client::survey::RespLayout;
+use serde_json::json;
+use std::time::Duration;
+use wire::cluster::Change;
+use wire::text::Readable;
+
+impl Tool<'_> {
+    pub(super) fn resp_layout(&mut self, command: &Command) -> Result<Outcome, Failure> {
+        let failed = |text: String| Failure::Other(exit::FAILED, text);
+        let (view, growth) = self.survey()?;
+        let before = growth.resp_layout.ok_or_else(|| {
+            failed("the nodes' release has only the spread layout. Upgrade them".into())
+        })?;
+        let Some(wanted) =
+            command.layout.filter(|it| (Some(*it), *it) != (before.serving, before.wanted))
+        else {
+            return Ok(outcome(&before));
+        };
+        let mut version = before.version;
+        if wanted != before.wanted {
+            check_meta_majority(&view)?;
+            if !command.yes
+                && !self
+                    .output
+                    .confirm("Redis commands fail until all keys are renamed. Convert now?")?
+            {
+                return Err(failed("nothing was done".into()));
+            }
+            self.explained(
+                self.transport.cluster_configure(&self.servers, &[Change::RespLayout(wanted)]),
+            )?;
+            version += 1;
+        }
+        let what = format!("the conversion to the {wanted} layout was requested");
+        let (_, growth) = self.watch(
+            &what,
+            command.timeout,
+            |_| Duration::ZERO,
+            |_, growth| match growth.resp_layout.as_ref().filter(|it| it.version >= version) {
+                Some(now) if command.no_wait || now.serving == Some(now.wanted) => Ok(()),
+                _ => Err(format!("converting the Redis databases to the {wanted} layout")),
+            },
+        )?;
+        let after = growth.resp_layout.expect("the wait ends with a report");
+        if after.wanted != wanted {
+            let why = after.refusal.as_deref().unwrap_or("another command withdrew the request");
+            return Err(failed(format!(
+                "the Redis databases keep the {} layout: {}",
+                after.wanted,
+                why.readable()
+            )));
+        }
+        Ok(outcome(&after))
+    }
+}
+
+fn outcome(state: &RespLayout) -> Outcome {
+    let RespLayout { serving, wanted, refusal, .. } = state;
+    let mut text = match *serving == Some(*wanted) {
+        true => format!("the Redis databases have the {wanted} layout"),
+        false => format!("the Redis databases are being converted to the {wanted} layout"),
+    };
+    text.extend(
+        refusal
+            .as_ref()
+            .map(|why| format!(". The last conversion was refused: {}", why.readable())),
+    );
+    let document = json!({ "layout": serving.map(|it| it.name()), "wanted": wanted.name(), "refusal": refusal });
+    Outcome { document, text }
+}

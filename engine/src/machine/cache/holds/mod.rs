@@ -1,0 +1,232 @@
+//! Holds, with which a gateway runs an atomic group that is too large for one log entry.
+//!
+//! A hold covers the keys of one Redis database that share a hash tag, and only its owner can use them. The owner reads them
+//! in any number of requests, stages writes in bounded entries, and commits. Ticks then apply the writes, and end the hold.
+//!
+//! # Invariants
+//!
+//! - No reader sees a part of the writes, because the hold lasts until all are applied.
+//! - A committed hold is finished without its owner. Any other hold ends without effect once its owner is silent.
+//! - Room is checked when a write is staged, so a commit cannot fail.
+//! - No near cache has a staged key. Staging invalidates it like any write, and the hold prevents a new copy.
+
+mod codec;
+
+use super::Cache;
+use super::budget::Growth;
+use super::ops::decode_list;
+use crate::ids::SessionId;
+use crate::limits::{HOLDS_MAX, STAGED_BYTES_PER_ENTRY_MAX, STAGED_LISTS_PER_ENTRY_MAX};
+use crate::machine::Outcome;
+use crate::machine::context::Verdict;
+use crate::machine::sessions::SessionRegistry;
+use crate::time::{Elapsed, millis};
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use wire::cache::ops::{self, Keyed, Op, Ttl, When};
+use wire::cache::redis;
+use wire::limits::{HOLD_IDLE_MS, HOLD_TOTAL_MS, STAGED_BYTES_MAX};
+use wire::message::{CacheHold, HoldStep};
+use wire::{Code, name};
+
+/// One shard's holds, oldest first.
+#[derive(Default)]
+pub(in crate::machine) struct Holds {
+    all: Vec<Hold>,
+    /// The rows that the running snapshot has yet to write.
+    walk: VecDeque<codec::Row>,
+}
+
+struct Hold {
+    head: Head,
+    /// The staged lists of operations that are not applied yet, and their total size.
+    lists: VecDeque<Arc<[u8]>>,
+    bytes: usize,
+}
+
+#[derive(Clone)]
+struct Head {
+    id: u64,
+    session: SessionId,
+    /// One of the covered keys.
+    name: Arc<[u8]>,
+    /// The time at which the hold ends unless it is renewed or committed, and the latest that it can be.
+    until: Elapsed,
+    until_max: Elapsed,
+    is_committed: bool,
+    /// The entries and bytes that the staged writes add to the cache.
+    growth: (u64, u64),
+}
+
+impl Head {
+    fn covers(&self, key: &[u8]) -> bool {
+        name::namespace(key) == name::namespace(&self.name)
+            && name::tag(key) == name::tag(&self.name)
+    }
+}
+
+impl Holds {
+    #[inline]
+    pub(in crate::machine) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// True if some committed writes are not applied yet. A listing would then miss acknowledged keys.
+    pub(super) fn is_applying(&self) -> bool {
+        self.all.iter().any(|it| it.head.is_committed)
+    }
+
+    pub(super) fn cover(&self, key: &[u8]) -> bool {
+        self.all.iter().any(|it| it.head.covers(key))
+    }
+
+    /// True if hold `id` is not committed yet, and covers all of `keys`.
+    pub(super) fn admit(&self, id: u64, keys: &[&[u8]]) -> bool {
+        let head = self.all.iter().map(|it| &it.head).find(|it| it.id == id && !it.is_committed);
+        head.is_some_and(|it| keys.iter().all(|key| it.covers(key)))
+    }
+
+    /// The time at which a tick is needed, to end a hold or to apply its writes.
+    #[inline]
+    pub(in crate::machine) fn next_deadline(&self, now: Elapsed) -> Option<Elapsed> {
+        self.all.iter().map(|it| if it.head.is_committed { now } else { it.head.until }).min()
+    }
+
+    /// The memory of the staged writes, in bytes.
+    pub(in crate::machine) fn bytes(&self) -> usize {
+        self.all.iter().map(|it| it.bytes).sum()
+    }
+
+    /// The entries and bytes that all staged writes add to the cache.
+    pub(super) fn growth(&self) -> (u64, u64) {
+        self.all.iter().fold((0, 0), |sum, it| (sum.0 + it.head.growth.0, sum.1 + it.head.growth.1))
+    }
+}
+
+impl Cache {
+    /// Applies a step of a hold.
+    #[cold]
+    pub(in crate::machine) fn step_hold(
+        &mut self,
+        registry: &mut SessionRegistry,
+        request: &CacheHold<'_>,
+    ) -> Verdict {
+        let &CacheHold { call, epoch, hold, step, name, ops } = request;
+        if redis::database_of(name).is_none() || (step != HoldStep::Stage && !ops.is_empty()) {
+            return Verdict::Now(Outcome::refused(Code::BadMessage));
+        }
+        if let Err(code) = self.check_epoch(redis::Epoch(epoch)) {
+            return Verdict::refused(code);
+        }
+        let session = SessionId(call.session);
+        if step == HoldStep::Begin {
+            return self.begin_hold(registry, session, name);
+        }
+        let is_own = |Hold { head, .. }: &Hold| {
+            head.id == hold && head.session == session && head.covers(name) && !head.is_committed
+        };
+        let Some(at) = self.holds.all.iter().position(is_own) else {
+            return Verdict::refused(Code::HoldEnded);
+        };
+        let head = &mut self.holds.all[at].head;
+        head.until = head.until_max.min(registry.clock() + millis(HOLD_IDLE_MS));
+        match step {
+            HoldStep::Stage if !ops.is_empty() => return self.stage(registry, at, ops),
+            HoldStep::Begin | HoldStep::Stage => {}
+            HoldStep::Commit => {
+                head.is_committed = true;
+                self.advance_holds(registry);
+            }
+            HoldStep::Abort => _ = self.holds.all.remove(at),
+        }
+        results([hold])
+    }
+
+    fn begin_hold(
+        &mut self,
+        registry: &mut SessionRegistry,
+        session: SessionId,
+        name: &[u8],
+    ) -> Verdict {
+        if self.is_blocked(name) || self.holds.all.len() == HOLDS_MAX {
+            return Verdict::NotYet;
+        }
+        let (id, now) = (registry.issue(), registry.clock());
+        let (until, until_max) = (now + millis(HOLD_IDLE_MS), now + millis(HOLD_TOTAL_MS));
+        let head = Head {
+            id,
+            session,
+            name: name.into(),
+            until,
+            until_max,
+            is_committed: false,
+            growth: (0, 0),
+        };
+        self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
+        results([id])
+    }
+
+    fn stage(&mut self, registry: &mut SessionRegistry, at: usize, list: &[u8]) -> Verdict {
+        let may_stage = |it: &Keyed<'_>| {
+            matches!(it.op, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always))
+                && self.holds.all[at].head.covers(it.key)
+        };
+        let Some(ops) = decode_list(list).filter(|ops| ops.iter().all(may_stage)) else {
+            return Verdict::refused(Code::BadMessage);
+        };
+        if self.holds.bytes() + list.len() > STAGED_BYTES_MAX {
+            return Verdict::refused(Code::TooLarge);
+        }
+        if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
+            return Verdict::NotYet;
+        }
+        let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind(registry, it)));
+        let mut growth = Growth::after(self.holds.growth());
+        if self.find_room(registry, &drafts, Some(&mut growth)).is_err() {
+            return Verdict::refused(Code::StateFull);
+        }
+        let (Hold { head, lists, bytes }, added) = (&mut self.holds.all[at], growth.added());
+        head.growth = (head.growth.0 + added.0, head.growth.1 + added.1);
+        lists.push_back(list.into());
+        *bytes += list.len();
+        results(drafts.iter().map(|it| it.found.is_some().into()))
+    }
+
+    /// Ends the holds that have timed out, and applies the next writes of those that are committed.
+    #[inline(never)]
+    pub(in crate::machine) fn advance_holds(&mut self, registry: &mut SessionRegistry) {
+        let mut bytes = 0;
+        for _ in 0..STAGED_LISTS_PER_ENTRY_MAX {
+            let mut committed = self.holds.all.iter_mut().filter(|it| it.head.is_committed);
+            let Some(hold) = committed.find(|it| !it.lists.is_empty()) else { break };
+            let list = hold.lists.pop_front().expect("it has a list");
+            hold.bytes -= list.len();
+            for keyed in Keyed::each(&list).map_while(Result::ok) {
+                let draft = self.draft_blind(registry, &keyed);
+                self.store(registry, &draft);
+            }
+            bytes += list.len();
+            if bytes >= STAGED_BYTES_PER_ENTRY_MAX {
+                break;
+            }
+        }
+        let now = registry.clock();
+        self.holds.all.retain(|it| {
+            if it.head.is_committed { !it.lists.is_empty() } else { it.head.until > now }
+        });
+    }
+
+    /// Finishes the committed holds at once, and drops the others.
+    pub(in crate::machine) fn settle_holds(&mut self, registry: &mut SessionRegistry) {
+        self.holds.all.retain(|it| it.head.is_committed);
+        while !self.holds.is_empty() {
+            self.advance_holds(registry);
+        }
+    }
+}
+
+fn results(numbers: impl IntoIterator<Item = u64>) -> Verdict {
+    let receipts = Vec::from_iter(numbers.into_iter().map(|it| ops::to_receipt(Ok(it))));
+    Verdict::Now(Outcome::Receipts(receipts[..].into()))
+}

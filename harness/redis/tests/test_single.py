@@ -1,0 +1,88 @@
+"""In the single layout, any keys of a database can be used together, in groups of any size."""
+
+import pytest
+
+from harness.redis.cluster import running
+from harness.redis.tests.support import MIB, NEEDS_LUA, SHARDS, Raw, in_parallel, key_in, repeating
+
+APART = [key_in(shard) for shard in range(SHARDS)]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster():
+    with running(SHARDS, "--cache-size 128MiB", layout="single") as cluster:
+        yield cluster
+
+
+def test_commands_and_scripts_use_any_keys(raw):
+    a, b, c = APART
+    assert raw.pipeline(("MSETNX", a, b, b, 2), ("RENAME", b, c), ("WATCH", a, b, c)) == [1, "+OK", "+OK"]
+    assert raw.transaction(("RENAME", c, b)) == ["+OK"]
+    assert raw("EVAL", "return redis.call('incr', redis.call('get', ARGV[1]))", 0, a) == 3
+    assert sorted(raw("KEYS", "*")) == sorted([a.encode(), b.encode()])
+
+
+@pytest.mark.parametrize("count", [3, 700])
+def test_readers_never_see_a_part_of_a_transaction(cluster, raw, count):
+    keys, seen = [f"account{n}" for n in range(count)], set()
+    script = NEEDS_LUA + "for n = 0, ARGV[1] - 1 do redis.call('incr', 'account' .. n) end return 1"
+    with Raw(cluster.nodes[1]) as one, Raw(cluster.nodes[2]) as other:
+
+        def by_transaction():
+            assert len(set(one.transaction(*[("INCR", key) for key in keys]))) == 1
+
+        def by_script():
+            assert other("EVAL", script, 0, count) == 1
+
+        with repeating([by_transaction, by_script]):
+            while len(seen) < 10:
+                (value,) = set(raw("MGET", *keys))
+                seen.add(value)
+
+
+def test_ten_thousand_keys_are_written_read_and_deleted_at_once(raw):
+    keys = [f"key{n}" for n in range(10_000)]
+    assert raw("MSET", *[it for key in keys for it in (key, key)]) == "+OK"
+    assert raw("MGET", "absent", *keys[1:]) == [None, *(key.encode() for key in keys[1:])]
+    assert raw.pipeline(("DEL", keys[1], *keys[1:]), ("DBSIZE",)) == [len(keys) - 1, 1]
+
+
+def test_a_transaction_may_write_tens_of_megabytes(raw):
+    value = b"x" * (MIB - 100)
+    assert raw.transaction(*[("SET", n, value) for n in range(30)], ("STRLEN", 29)) == ["+OK"] * 30 + [len(value)]
+    assert raw("DBSIZE") == 30
+
+
+def test_a_large_transaction_honours_watch(raw, clients):
+    commands = [("INCR", n) for n in range(500)]
+    assert raw("WATCH", "guard") == "+OK"
+    clients[1].set("guard", 1)
+    assert (raw.transaction(*commands), raw("DBSIZE")) == (None, 1)
+    assert (raw("WATCH", "guard"), raw.transaction(*commands)) == ("+OK", [1] * 500)
+
+
+def test_a_group_that_does_not_fit_writes_nothing():
+    with running(1, "--cache-size 4MiB", layout="single") as cluster, Raw(cluster.nodes[0]) as raw:
+        assert raw("MSET", *[it for n in range(2000) for it in (n, b"x" * 4000)]).startswith("-OOM")
+        assert raw.pipeline(("DBSIZE",), ("SET", "key", 1)) == [0, "+OK"]
+
+
+def test_a_flag_never_overtakes_its_data(cluster, raw):
+    data, flag, _ = APART
+    with Raw(cluster.nodes[1]) as writer:
+        rounds = iter(range(1, 10**9))
+
+        def write():
+            writer.pipeline(*[("SET", key, n) for n in [next(rounds) for _ in range(200)] for key in (data, flag)])
+
+        with repeating([write]):
+            while int(raised := raw("GET", flag) or 0) < 4000:
+                assert int(raw("GET", data) or 0) >= int(raised)
+
+
+def test_contended_transactions_all_succeed(cluster):
+    def work(n):
+        with Raw(cluster.nodes[n % 3]) as raw:
+            return [raw.transaction(("GET", "other"), ("INCR", "count"))[1] for _ in range(20)]
+
+    assert sorted(sum(in_parallel(work, range(9)), [])) == list(range(1, 181))

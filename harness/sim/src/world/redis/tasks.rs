@@ -1,0 +1,159 @@
+//! Runs the asynchronous procedures of the `resp` crate on a client core, in simulated time.
+
+use super::wires::{Wires, settings};
+use crate::clients::encoded::Encoded;
+use crate::world::stepped::Cluster;
+use bytes::Bytes;
+use client::core::{
+    CallId, Caller, Core, Failure, Finished, Moment, Outcome, Reply, SessionKey, Submission,
+};
+use resp::{Fault, Shards};
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use wire::message::CacheRequest;
+use wire::random::Random;
+use wire::{Code, Request};
+
+const CALL_LIMIT: Duration = Duration::from_millis(1_500);
+
+type Answer = Result<(u64, Bytes), Fault>;
+
+/// A client that runs at most one task, which yields a `T`.
+pub(super) struct Runner<T> {
+    pub client: Client,
+    wires: Wires,
+    task: Option<Pin<Box<dyn Future<Output = T>>>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Client(Rc<RefCell<Calls>>);
+
+struct Calls {
+    core: Core<Encoded>,
+    now: Moment,
+    /// The calls that a task still awaits, with their results.
+    awaited: Vec<(CallId, Option<Answer>)>,
+}
+
+/// A call in flight. Dropping it abandons the call.
+struct Pending(Client, CallId);
+
+impl<T> Runner<T> {
+    pub fn new(rng: &mut Random) -> Runner<T> {
+        let calls = Calls {
+            core: Core::new(Moment(0), settings(rng)),
+            now: Moment(0),
+            awaited: Vec::new(),
+        };
+        Runner { client: Client(Rc::new(calls.into())), wires: Wires::new(rng.u64(..)), task: None }
+    }
+
+    /// True if the client knows the cluster, and has no task.
+    pub fn is_idle(&self) -> bool {
+        self.task.is_none() && self.client.0.borrow().core.map().is_some()
+    }
+
+    pub fn start(&mut self, task: impl Future<Output = T> + 'static) {
+        self.task = Some(Box::pin(task));
+    }
+
+    /// Drops the task, as a server's crash would. Returns false if there was none.
+    pub fn kill(&mut self) -> bool {
+        self.task.take().is_some()
+    }
+
+    /// Runs the client and its task. Returns the task's result once it has one.
+    pub fn step(&mut self, cluster: &mut Cluster) -> Option<T> {
+        let now = Moment(cluster.now.0);
+        {
+            let Calls { core, awaited, now: clock } = &mut *self.client.0.borrow_mut();
+            let mut finish = |Finished { call, outcome, .. }: Finished<'_, Encoded>| {
+                awaited
+                    .iter_mut()
+                    .filter(|it| it.0 == call)
+                    .for_each(|it| _ = it.1.get_or_insert_with(|| answer(&outcome)));
+            };
+            *clock = now;
+            core.tick(now);
+            for (link, header, body) in self.wires.exchange(cluster, core) {
+                core.on_frame(now, link, &header, &body).map(&mut finish);
+            }
+            std::iter::from_fn(|| core.next_finished()).for_each(finish);
+        }
+        let Poll::Ready(result) =
+            self.task.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        else {
+            return None;
+        };
+        self.task = None;
+        Some(result)
+    }
+}
+
+fn answer(outcome: &Outcome<'_>) -> Answer {
+    let code = match outcome {
+        Outcome::Done { reply, .. } => {
+            let (number, rows) = match reply {
+                Reply::Queue(it) => (it.cursor, it.rows),
+                Reply::Lines(it) => (it.cursor, it.rows),
+                Reply::Values(it) => (it.mark, it.rows),
+                Reply::Value { version, value } => (*version, *value),
+                other => panic!("no procedure asks for {other:?}"),
+            };
+            return Ok((number, Bytes::copy_from_slice(rows)));
+        }
+        Outcome::Refused { code, .. } => *code,
+        Outcome::Failed(Failure::Unknown(_)) => Code::OutcomeUnknown,
+        Outcome::Failed(_) => Code::DeadlineExceeded,
+    };
+    Err(Fault { code, text: format!("{outcome:?}") })
+}
+
+impl Shards for Client {
+    fn request(
+        &self,
+        shard: Option<u32>,
+        request: CacheRequest<'_>,
+    ) -> impl Future<Output = Answer> + use<> {
+        let (calls, ask) = (&mut *self.0.borrow_mut(), Encoded::of(Request::Cache(request)));
+        let call = calls.core.submit(
+            calls.now,
+            Submission {
+                ask,
+                session: SessionKey(0),
+                shard,
+                limit: CALL_LIMIT,
+                bound: None,
+                caller: Caller::Waits,
+            },
+        );
+        calls.awaited.push((call, None));
+        let pending = Pending(self.clone(), call);
+        poll_fn(move |_| pending.answer().map_or(Poll::Pending, Poll::Ready))
+    }
+
+    async fn pause(&self, duration: Duration) {
+        let until = self.0.borrow().now + duration;
+        poll_fn(|_| if self.0.borrow().now < until { Poll::Pending } else { Poll::Ready(()) })
+            .await;
+    }
+}
+
+impl Pending {
+    fn answer(&self) -> Option<Answer> {
+        self.0.0.borrow().awaited.iter().find(|it| it.0 == self.1)?.1.clone()
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        let Calls { core, now, awaited } = &mut *self.0.0.borrow_mut();
+        if awaited.extract_if(.., |it| it.0 == self.1).any(|it| it.1.is_none()) {
+            core.abandon(*now, self.1);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The interface to a *front*: code that serves another protocol on a data thread, and is a client of the engines.
+//!
+//! A front adopts sockets that another thread has opened. It reaches its own thread's engines through local connections, which
+//! pass the same frames as a socket would, so the engines apply their usual checks.
+
+use super::hosted::Hosted;
+use super::{Broken, Worker};
+use crate::io::ring::{Completion, Ring};
+use crate::net::{Net, Role, Socket};
+use engine::engine::Input;
+use engine::ids::{ConnId, SessionId};
+use engine::time::Time;
+use std::io;
+use std::task::Poll;
+use wire::auth::Credential;
+use wire::header::PROTOCOL_MAX;
+use wire::limits::FRAME_BYTES_MAX;
+
+/// A protocol that runs on a data thread. Its methods must not block, and must do bounded work.
+pub trait Front {
+    /// Handles bytes from a stream, or whole frames from a local connection.
+    fn on_input(&mut self, now: Time, conn: ConnId, bytes: &[u8]);
+    /// Handles the end of a connection's input. The front must close the connection or give it back, unless it is closed.
+    fn on_ended(&mut self, now: Time, conn: ConnId);
+    /// Runs before the engines end their turn. Requests that it sends now are part of that turn.
+    fn before_engines(&mut self, io: &mut FrontIo<'_>);
+    /// Runs after the engines' replies have arrived, and before the thread sends.
+    fn after_engines(&mut self, io: &mut FrontIo<'_>);
+    /// The time at which the front needs another iteration.
+    fn wake_at(&self) -> Time;
+}
+
+/// Makes the front of the data thread with this index.
+pub type MakeFront = dyn Fn(usize) -> Box<dyn Front> + Send + Sync;
+
+/// A front's access to its thread. Calls for a closed connection have no effect.
+pub struct FrontIo<'a> {
+    /// The time of this iteration.
+    pub now: Time,
+    /// True if the thread was woken through its mailbox, as [`DataPlane::ring`](crate::data_plane::DataPlane::ring) does.
+    pub was_rung: bool,
+    net: &'a mut Net,
+    ring: &'a mut Ring,
+    engines: &'a mut [Hosted],
+    broken: io::Result<()>,
+}
+
+impl FrontIo<'_> {
+    /// Starts to receive from a socket.
+    pub fn adopt(&mut self, socket: Socket) -> ConnId {
+        let index = self.net.adopt(self.now, socket);
+        self.net.id(index)
+    }
+
+    /// Connects to an engine, if it runs on this thread. Its first frame is the answer to a hello.
+    pub fn connect(
+        &mut self,
+        engine: u32,
+        credential: &Credential,
+        session: SessionId,
+        name: &str,
+    ) -> Option<ConnId> {
+        let local = self.engines.iter().position(|it| it.index == engine)?;
+        let index = self.net.insert_local(self.now, local);
+        let (conn, request, version, hosted) =
+            (self.net.id(index), 1, PROTOCOL_MAX, &mut self.engines[local]);
+        hosted.engine.set_client_slots(self.net.client_slots());
+        hosted.on(
+            self.now,
+            match credential {
+                Credential::Anonymous => Input::Opened { conn, request, version },
+                credential => Input::OpenedAs { conn, request, version, credential, session },
+            },
+        );
+        hosted.on(self.now, Input::Named { conn, name, host: "" });
+        Some(conn)
+    }
+
+    /// Sends `bytes`, and leaves the buffer empty. For a local connection, they must be whole frames.
+    #[inline]
+    pub fn send(&mut self, conn: ConnId, bytes: &mut Vec<u8>) {
+        match self.net.role(conn.index) {
+            _ if !self.net.is(conn) => {}
+            Role::Local { local } => {
+                let mut rest = &bytes[..];
+                while let Some(frame) =
+                    wire::split(rest, FRAME_BYTES_MAX).expect("a front sends valid frames")
+                {
+                    self.engines[local].on(
+                        self.now,
+                        Input::Frame { conn, header: frame.header, body: frame.body },
+                    );
+                    rest = &rest[frame.used..];
+                }
+            }
+            _ => {
+                self.net.queue(self.now, conn.index, bytes, usize::MAX).expect("there is no limit")
+            }
+        }
+        bytes.clear();
+    }
+
+    /// The number of bytes that wait to be sent on a stream.
+    #[inline]
+    pub fn unsent(&self, conn: ConnId) -> usize {
+        if self.net.is(conn) { self.net.unsent(conn.index) } else { 0 }
+    }
+
+    /// Stops or resumes the receiving on a stream. Bytes that are on their way still arrive.
+    #[inline]
+    pub fn set_paused(&mut self, conn: ConnId, is_paused: bool) {
+        if self.net.is(conn)
+            && let Err(error) = self.net.set_paused(self.ring, conn.index, is_paused)
+        {
+            self.broken = Err(error);
+        }
+    }
+
+    /// Pauses a stream, and returns its socket once its output is sent. The socket is `None` if the stream was closed.
+    pub fn give_back(&mut self, conn: ConnId) -> Poll<Option<Socket>> {
+        if !self.net.is(conn) {
+            return Poll::Ready(None);
+        }
+        self.set_paused(conn, true);
+        self.net.give_back(self.now, conn.index).map_or(Poll::Pending, |it| Poll::Ready(Some(it)))
+    }
+
+    /// Closes a connection at once.
+    pub fn close(&mut self, conn: ConnId) {
+        if !self.net.is(conn) {
+            return;
+        }
+        if let Role::Local { local } = self.net.role(conn.index) {
+            self.engines[local].on(self.now, Input::Closed { conn });
+        }
+        if let Err(error) = self.net.close(self.now, self.ring, conn.index) {
+            self.broken = Err(error);
+        }
+    }
+}
+
+impl Worker {
+    /// Calls one of the front's methods, if the thread has a front.
+    #[inline]
+    pub(super) fn run_front(
+        &mut self,
+        now: Time,
+        run: impl FnOnce(&mut dyn Front, &mut FrontIo<'_>),
+    ) -> Result<(), Broken> {
+        let Worker { front: Some(front), net, ring, engines, rung, .. } = self else {
+            return Ok(());
+        };
+        let mut io = FrontIo { now, was_rung: *rung, net, ring, engines, broken: Ok(()) };
+        run(&mut **front, &mut io);
+        io.broken.map_err(|error| self.ring_failed(error))
+    }
+
+    pub(super) fn on_stream_receive(
+        &mut self,
+        now: Time,
+        completion: &Completion,
+        index: u32,
+    ) -> io::Result<()> {
+        let (conn, front) =
+            (self.net.id(index), self.front.as_mut().expect("only a front has streams"));
+        if self
+            .net
+            .on_stream_receive(now, completion, index, |bytes| front.on_input(now, conn, bytes))
+        {
+            return Ok(());
+        }
+        front.on_ended(now, conn);
+        self.net.set_paused(&mut self.ring, index, true)
+    }
+}

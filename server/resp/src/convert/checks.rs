@@ -1,0 +1,165 @@
+//! The reasons to refuse a conversion. Each is a message for the operator, with its remedy.
+
+use super::Conversion;
+use crate::{Fault, Shards, errors};
+use wire::auth::{Policy, Verb};
+use wire::cache::Row;
+use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
+use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use wire::text::Readable;
+
+impl<S: Shards> Conversion<'_, S> {
+    /// Returns the reason why the databases cannot get the wanted layout, if there is one.
+    pub(super) async fn objection(&self) -> Result<Option<String>, Fault> {
+        let (mut objection, mut growth) =
+            (changed_permission(self.policy, self.wanted), [0; DATABASES as usize]);
+        self.list(async |rows| {
+            for (database, row) in rows {
+                objection = objection.take().or_else(|| unmovable(database, &row, self.wanted));
+                let length = row.key.len() + row.value_bytes as usize;
+                let added = self
+                    .wanted
+                    .prefix(database)
+                    .len()
+                    .saturating_sub(redis::prefix(database).len());
+                growth[usize::from(database)] +=
+                    (self.entry_cost)(length + added) - (self.entry_cost)(length);
+            }
+            Ok(())
+        })
+        .await?;
+        let usage = self.shards.usage(self.layout.count(), u16::MAX).await?;
+        Ok(objection.or_else(|| {
+            (0..DATABASES).find_map(|database| {
+                let by_shard =
+                    Vec::from_iter(usage.iter().map(|(_, it)| it[usize::from(database)]));
+                self.lack_of_room(database, &by_shard, growth[usize::from(database)])
+            })
+        }))
+    }
+
+    fn lack_of_room(&self, database: u8, by_shard: &[Usage], growth: u64) -> Option<String> {
+        let all = by_shard.iter().fold(Usage::default(), |sum, it| sum + *it);
+        let home = by_shard[self.layout.shard(KeyLayout::Single.prefix(database)) as usize];
+        let (room, remedy) = match (all.budget, self.wanted) {
+            (1.., KeyLayout::Spread) => return None,
+            (1.., KeyLayout::Single) => (
+                home.capacity,
+                format!(
+                    "raise its budget, which is per shard, with tercet cache namespace set redis{database} --budget"
+                ),
+            ),
+            // The shards lend their room to each other, but each keeps a margin above what it holds.
+            (0, _) => (
+                (all.capacity / 3 * 2).max(home.capacity),
+                "raise the cache with tercet cluster config set cache-total".into(),
+            ),
+        };
+        let [needs, room] = [all.bytes + growth, room].map(|it| it.div_ceil(1 << 10));
+        (needs > room).then(|| format!("database {database} needs {needs} KiB in the new layout, and there is room for {room} KiB. Delete keys, or {remedy}"))
+    }
+}
+
+/// Objects to a key whose name could be mistaken for one of the other layout, or whose entry would become too large.
+fn unmovable(database: u8, row: &Row<'_>, to: KeyLayout) -> Option<String> {
+    let (name, tag) = (errors::quote(row.key).as_bytes().readable().to_string(), tag_of(database));
+    let Some(key) = row.key.strip_prefix(to.other().prefix(database)) else {
+        return Some(format!(
+            "the cache key \"{name}\" is no Redis key now, and could collide with one afterwards. Delete or rename it with tercet cache"
+        ));
+    };
+    if key.starts_with(tag) {
+        let tag = tag.readable();
+        return Some(format!(
+            "the Redis key that is stored as \"{name}\" starts with {tag}, so its name could collide with another key's. Delete or rename it"
+        ));
+    }
+    let is_abbreviated = to.prefix(database).len() + key.len() > NAME_BYTES_MAX;
+    (is_abbreviated && size_of::<u16>() + key.len() + row.value_bytes as usize > VALUE_BYTES_MAX)
+        .then(|| format!("the key \"{name}\" and its value would exceed 1 MiB together. Delete it, or shorten either"))
+}
+
+/// Objects if a principal would gain or lose access to some Redis keys, because permissions apply to stored names.
+fn changed_permission(policy: &Policy, to: KeyLayout) -> Option<String> {
+    policy.principals.iter().find_map(|principal| {
+        let rights = policy.rights(principal.id);
+        policy.grants(principal).find_map(|(role, permission)| {
+            let database = redis::database_of(&permission.prefix)?;
+            let starts = KeyLayout::ALL.into_iter().filter_map(|it| permission.prefix.strip_prefix(it.prefix(database)));
+            let starts = starts.chain([&b""[..]]).filter(|it| !it.starts_with(tag_of(database)));
+            starts.flat_map(|start| [Verb::CacheRead, Verb::CacheWrite].map(|verb| (start, verb))).find_map(|(start, verb)| {
+                let [old, new] = [to.other(), to].map(|it| [it.prefix(database), start].concat());
+                let (name, verb_name, prefix) = (&principal.name, verb.slug(), new.readable());
+                match (rights.allows(verb, &old), rights.allows(verb, &new)) {
+                    (true, false) => Some(format!("principal {name:?} would lose access to keys, because permissions apply to stored names. First add {verb_name}={prefix} to role {:?}", role.name)),
+                    (false, true) => Some(format!("principal {name:?} would gain {verb_name} on the keys under {prefix}, because permissions apply to stored names. First remove that from role {:?}", role.name)),
+                    _ => None,
+                }
+            })
+        })
+    })
+}
+
+/// The hash tag that the single layout puts before each key, with its braces.
+fn tag_of(database: u8) -> &'static [u8] {
+    &KeyLayout::Single.prefix(database)[redis::prefix(database).len()..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::auth::Permission;
+
+    #[test]
+    fn permissions_must_cover_the_same_redis_keys_in_both_layouts() {
+        let objection = |prefixes: &[&str], to| {
+            let mut policy = Policy::default();
+            policy.set_role(
+                "shop",
+                prefixes.iter().map(|it| Permission::new(Verb::CacheRead, it)).collect(),
+            );
+            policy.add_principal("shop").unwrap().roles = vec!["shop".into()];
+            changed_permission(&policy, to).unwrap_or_default()
+        };
+        for to in KeyLayout::ALL {
+            for same in [
+                &["redis0/"][..],
+                &["redis"],
+                &["other/a"],
+                &["redis1/pages/", "redis1/{db1}pages/"],
+            ] {
+                assert_eq!(objection(same, to), "");
+            }
+        }
+        assert!(
+            objection(&["redis1/pages/"], KeyLayout::Single)
+                .contains("add cache:read=redis1/{db1}pages/")
+        );
+        assert!(
+            objection(&["redis1/{db1}"], KeyLayout::Spread).contains("add cache:read=redis1/ ")
+        );
+        assert!(objection(&["redis1/{d"], KeyLayout::Single).contains("would gain cache:read"));
+    }
+
+    #[test]
+    fn a_name_must_belong_to_the_old_layout_alone() {
+        let objects = |key: &str, value_bytes, to| {
+            unmovable(0, &Row { key: key.as_bytes(), version: 1, left_ms: 0, value_bytes }, to)
+                .is_some()
+        };
+        let cases = [
+            ("redis0/a", [true, false]),
+            ("redis0/{db0}a", [false, true]),
+            ("redis0/{db0}{db0}a", [true, true]),
+            ("redis0/{db1}a", [true, false]),
+        ];
+        for (key, expected) in cases {
+            assert_eq!(KeyLayout::ALL.map(|to| objects(key, 1, to)), expected, "{key}");
+        }
+        let long = format!("redis0/{}", "k".repeat(503));
+        assert_eq!(
+            [1 << 19, 1 << 20].map(|bytes| objects(&long, bytes, KeyLayout::Single)),
+            [false, true]
+        );
+    }
+}
