@@ -174,14 +174,13 @@ def test_atomic_commands_work_within_a_hash_tag(raw):
 
 
 @pytest.mark.parametrize(("count", "size"), [(1000, 1), (3, MIB // 2)])
-def test_a_group_over_the_limits_of_a_request_needs_one_tag(raw, count, size):
-    pairs = [(f"{{t}}{n}", b"x" * size) for n in range(count)]
-    assert raw("MSET", *(word for pair in pairs for word in pair), "other", 1).startswith("-ERR ")
-    assert raw.transaction(*(("SET", *pair) for pair in pairs), ("SET", "other", 1))[0] == "-"
+def test_the_keys_of_one_tag_may_exceed_the_limits_of_a_request(raw, count, size):
+    values = {**{f"{{t}}{n}": b"x" * size for n in range(count)}, "other": b"y"}
+    assert raw("MSET", *(word for pair in values.items() for word in pair)) == "+OK"
+    assert raw("MGET", *values) == list(values.values())
+    assert raw("DEL", *values) == count + 1
+    assert raw.transaction(*(("GETSET", *pair) for pair in values.items())).startswith("-ERR ")
     assert raw("DBSIZE") == 0
-    assert raw("MSET", *(word for pair in pairs for word in pair)) == "+OK"
-    assert raw("MGET", *dict(pairs)) == [b"x" * size] * count
-    assert raw("DEL", *dict(pairs)) == count
 
 
 @pytest.mark.parametrize(

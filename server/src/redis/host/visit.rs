@@ -1,5 +1,5 @@
 //! A connection's *visit* to a data thread, as its task on the gateway thread sees it. The task lends its socket, and waits
-//! until a [`Host`](super::host::Host) gives it back with the input that is not answered.
+//! until a [`Host`](super::Host) gives it back with the input that is not answered.
 //!
 //! A move costs as much as several commands, so a connection whose visits are short tries less and less often.
 
