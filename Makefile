@@ -275,10 +275,10 @@ console-pictures: ### Take the pictures of docs/operate/console.md anew (needs c
 ##@ Search for faults
 
 SIMULATE = $(CARGO) run --release -p simulator --
-MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight) $(if $(REDIS),--redis)
+MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight) $(if $(REDIS),--redis) $(if $(SUBSCRIPTIONS),--subscriptions)
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; REDIS=1: the Redis port; VERBOSE=1)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; REDIS=1: the Redis port; SUBSCRIPTIONS=1: topics that fan out; VERBOSE=1)
 	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
 
 .PHONY: sims

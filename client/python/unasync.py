@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "tercet"
-HANDWRITTEN = {"__init__.py", "_runtime.py"}
+HANDWRITTEN = {"__init__.py", "_runtime.py", "_worker.py"}
 HEADER = """\
 # Generated from tercet/asyncio/{name} by client/python/unasync.py. Edit that file instead.
 # ruff: noqa: I001, UP028
@@ -17,8 +17,9 @@ REPLACEMENTS = {
     r"\bawait ": "",
     r"__a(enter|exit|iter)__": r"__\1__",
     r"\bAsync(Generator|ExitStack)\b": r"\1",
+    r"\ba(close|send|throw)\b": r"\1",
     r"\bpush_async_callback\b": "callback",
-    r"\bAwaitable\[(\w+)\]": r"\1",
+    r"\bAwaitable\[([\w.]+)\]": r"\1",
     r"\bAwaitable, ": "",
 }
 

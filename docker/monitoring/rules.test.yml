@@ -52,6 +52,11 @@ tests:
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetQueueHalted", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
   - interval: 15s
     input_series:
+      - { series: 'tercet_subscription_refused_total{topic="orders", subscription="billing"}', values: '0x40 1+1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetSubscriptionFull, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetSubscriptionFull", subscription="billing", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
       - { series: 'tercet_queue_pages_lacking', values: '40-1x40 1x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetPagesLacking, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetPagesLacking", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -115,6 +115,13 @@ groups:
           summary: "A partition of Raft group {{ $labels.group }} delivers nothing."
           description: tercet queue ls says which. Fix its consumers, then redrive its dead letters.
 
+      - alert: TercetSubscriptionFull
+        expr: sum by (topic, subscription) (increase(tercet_subscription_refused_total[2m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The subscription {{ $labels.subscription }} is full, so sends to {{ $labels.topic }} are refused."
+          description: Start its consumers, raise its limits, or delete it. tercet queue subscriptions shows its backlog.
+
       - alert: TercetPagesLacking
         expr: tercet_queue_pages_lacking > 0 and delta(tercet_queue_pages_lacking[2m]) >= 0
         for: 5m

@@ -118,6 +118,9 @@ pub mod kind {
     pub const BUDGET: Kind = Kind(0x801f);
     /// Sets the kinds of state that must not grow. Payload: u8 [`Shortage`](crate::budget::node::Shortage).
     pub const SHORTAGE: Kind = Kind(0x8020);
+    /// Applies a new subscription's filter to its copies of retained messages, and assigns them to their groups. The
+    /// payload is described in `machine/queues/topics/subscriptions/backfill.rs`.
+    pub const BACKFILL: Kind = Kind(0x8021);
 }
 
 /// True for the kinds from `NOOP` upwards, which the leader proposes on its own behalf. Such entries may use reserved

@@ -33,6 +33,7 @@
 //! | 20 | budgets that shards lend, namespaces that never evict without a budget, shortages of memory and disk, paused splits; snapshots of version 18 |
 //! | 21 | log entries that hold several calls |
 //! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
+//! | 23 | subscriptions of topics; snapshots of version 20 |
 //!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
 //! the level with `--level-max` until the new build has proved itself.
@@ -65,7 +66,7 @@ impl Level {
     /// own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level(22);
+    pub const NEWEST: Level = Level(23);
     /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
     /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
@@ -156,6 +157,9 @@ impl Level {
 
     /// From this level on, the Redis databases can change their layout, and large atomic groups are staged under holds.
     pub const LAYOUTS: Level = Level(22);
+
+    /// From this level on, topics have subscriptions, which share message bodies.
+    pub const SUBSCRIPTIONS: Level = Level(23);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {
@@ -255,6 +259,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::META_SPLIT | kind::META_PROFILE | kind::META_SETTINGS => Level::SCALING,
         kind::BUDGET | kind::SHORTAGE => Level::LENDING,
         kind::RUN => Level::RUNS,
+        kind::BACKFILL => Level::SUBSCRIPTIONS,
         kind::STATE_CHECK => Level::SCALING,
         kind::META_REDIRECT | kind::META_REBALANCE => Level::ZONE_SHARING,
         kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::SCALING,

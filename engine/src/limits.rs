@@ -277,6 +277,8 @@ pub const QUEUE_IN_FLIGHT_MIN: u64 = 256;
 /// A session receives no more messages from a shard once it holds this many in-flight messages and lock grants there,
 /// counted together.
 pub const SESSION_IN_FLIGHT_MAX: usize = 16_384;
+/// The maximum number of subscriptions that belong to one session in one shard.
+pub const SESSION_SUBSCRIPTIONS_MAX: usize = 256;
 /// The number of most recent failures that a message's history records.
 pub const FAILURES_KEPT_MAX: usize = 8;
 /// The maximum time for which a message may be kept beyond its retention period, in milliseconds.

@@ -10,6 +10,7 @@ mod partitions;
 mod queues;
 mod schema;
 mod standards;
+mod subscriptions;
 mod threads;
 
 use crate::common::three_nodes;
@@ -124,6 +125,7 @@ fn any_node_answers_for_any_name() {
         scope.spawn(|| queues::check_guarantees(&any));
         scope.spawn(|| messages::are_managed(&any));
         scope.spawn(|| partitions::are_one_queue(&any));
+        scope.spawn(|| subscriptions::each_get_a_copy(&any));
         scope.spawn(|| cache::check_guarantees(&any));
         scope.spawn(|| conditions::follow_rfc_9110(&any));
         scope.spawn(|| standards::are_followed(&any));

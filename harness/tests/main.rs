@@ -37,6 +37,7 @@ mod schedules;
 mod security;
 mod settings;
 mod spans;
+mod subscriptions;
 mod top;
 mod upgrade;
 mod watches;

@@ -90,7 +90,7 @@ pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> TestResult {
 }
 
 /// Runs `tercet queue`, checks its exit status, and returns its output.
-fn text(on: &Servers, words: &str, status: i32) -> String {
+pub fn text(on: &Servers, words: &str, status: i32) -> String {
     let mut command = Command::new(program("tercet"));
     command.args(["--servers", &on.0.join(","), "queue"]).args(words.split(' '));
     let output = command.output().expect("the tool runs");
@@ -100,6 +100,6 @@ fn text(on: &Servers, words: &str, status: i32) -> String {
     text.trim_end().into()
 }
 
-fn json(on: &Servers, words: &str) -> Value {
+pub fn json(on: &Servers, words: &str) -> Value {
     serde_json::from_str(&text(on, &format!("{words} --json"), 0)).expect("it is one document")
 }

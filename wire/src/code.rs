@@ -173,6 +173,16 @@ codes! {
     91 NotUnique "not-unique" "a message with this key is already queued, so this one was refused. Wait until that one is delivered, or replace it",
     /// The queue has used its share of the disk.
     92 QueueDisk "queue-disk" "the queue has used its share of the disk budget for queues. Consume messages, or raise --queue-disk",
+    /// The subscription does not exist.
+    93 SubscriptionUnknown "subscription-unknown" "the topic has no subscription with this name: it was never created, was deleted, or ended with its session. Subscribe first",
+    /// The request is invalid for a subscription.
+    94 SubscriptionUnfit "subscription-unfit" "the subscription's name, filter or policy is invalid, another queue has the name of one of its partitions, or the request works only on a topic. Nothing was changed",
+    /// The topic has its maximum number of subscriptions.
+    95 SubscriptionsFull "subscriptions-full" "the topic has 1,000 subscriptions, or the session has 256 in this shard. Delete one first",
+    /// The subscription has another owner.
+    96 SubscriptionOwned "subscription-owned" "a subscription with this name exists, and belongs to another session or to none. Choose another name",
+    /// A send would make too many copies.
+    97 SendTooWide "send-too-wide" "the number of messages multiplied by the topic's subscriptions exceeds 32,000, and nothing was sent. Send fewer messages at once",
     /// The request needs a credential, and has none.
     100 CredentialMissing "credential-missing" "a credential is missing. Connect over TLS with a token, a client certificate or a JWT; tercet auth token create prints a connection string",
     /// The credential has expired.

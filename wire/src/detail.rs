@@ -9,6 +9,7 @@
 //! 4  taken: u32 | permits: u32    a semaphore's permits in use, and its total
 //! 5  reason                       the reason for a revocation, in UTF-8
 //! 6  place: u16 | version: u64    the index of a batch's rejected write, from 0; its entry's version, or 0
+//! 7  name                         the subscription that is full
 //! ```
 //!
 //! An owner number is the public identifier of a session ([`owner`]). A cycle may have more members than rows.
@@ -31,6 +32,7 @@ const CYCLE: u8 = 3;
 const PERMITS: u8 = 4;
 const REASON: u8 = 5;
 const IN_BATCH: u8 = 6;
+const SUBSCRIPTION: u8 = 7;
 /// The size of a cycle member's row, excluding the lock's name, in bytes.
 const MEMBER_BYTES: usize = 8 + 8 + 2;
 
@@ -95,6 +97,8 @@ pub enum Detail<'a> {
         /// reason other than its version.
         version: u64,
     },
+    /// The name of the subscription that has no room for the messages.
+    Subscription(Cow<'a, [u8]>),
     /// A detail that only a later release can decode.
     Later {
         /// The detail's tag.
@@ -153,6 +157,10 @@ impl<'a> Detail<'a> {
                 out.put_u16(*place);
                 out.put_u64(*version);
             }
+            Detail::Subscription(name) => {
+                out.put_u8(SUBSCRIPTION);
+                out.put(name);
+            }
             Detail::Later { tag, bytes } => {
                 out.put_u8(*tag);
                 out.put(bytes);
@@ -187,6 +195,7 @@ impl<'a> Detail<'a> {
             PERMITS => Detail::Permits { taken: from.u32()?, permits: from.u32()? },
             REASON => return Ok(Some(Detail::Reason(Cow::Borrowed(from.rest())))),
             IN_BATCH => Detail::InBatch { place: from.u16()?, version: from.u64()? },
+            SUBSCRIPTION => return Ok(Some(Detail::Subscription(Cow::Borrowed(from.rest())))),
             tag => {
                 let bytes = Cow::Borrowed(from.rest());
                 return Ok(Some(Detail::Later { tag, bytes }));
@@ -210,6 +219,7 @@ impl<'a> Detail<'a> {
             Detail::Permits { taken, permits } => Detail::Permits { taken, permits },
             Detail::Reason(reason) => Detail::Reason(Cow::Owned(reason.into_owned())),
             Detail::InBatch { place, version } => Detail::InBatch { place, version },
+            Detail::Subscription(name) => Detail::Subscription(Cow::Owned(name.into_owned())),
             Detail::Later { tag, bytes } => {
                 Detail::Later { tag, bytes: Cow::Owned(bytes.into_owned()) }
             }
@@ -249,6 +259,9 @@ impl fmt::Display for Detail<'_> {
                     "write {} of the batch was refused: its key has version {version}",
                     place + 1
                 )
+            }
+            Detail::Subscription(name) => {
+                write!(f, "the subscription \"{}\" is full", name.readable())
             }
             Detail::Later { tag, .. } => write!(f, "detail {tag}, which a later client can read"),
         }
@@ -290,6 +303,7 @@ mod tests {
             Detail::Reason(Cow::Borrowed(b"")),
             Detail::Reason(Cow::Borrowed(b"a b")),
             Detail::InBatch { place: 2, version: 7 },
+            Detail::Subscription(Cow::Borrowed(b"billing")),
             Detail::Later { tag: 200, bytes: Cow::Borrowed(b"abc") },
         ] {
             assert_eq!(Detail::decode(&bytes(&detail)), Ok(Some(detail)));

@@ -80,6 +80,16 @@ pub const HEADERS_BYTES_MAX: usize = 16 << 10;
 pub const DELAY_MS_MAX: u32 = 2_592_000_000;
 /// The maximum number of partitions of a topic.
 pub const PARTITIONS_MAX: u32 = 256;
+/// The maximum number of named subscriptions of a topic.
+pub const SUBSCRIPTIONS_MAX: usize = 1_000;
+/// The maximum length of a subscription's name, in bytes.
+pub const SUBSCRIPTION_NAME_BYTES_MAX: usize = 64;
+/// The maximum number of conditions in a subscription's filter.
+pub const FILTER_CONDITIONS_MAX: usize = 16;
+/// The maximum size of a subscription's encoded filter, in bytes.
+pub const FILTER_BYTES_MAX: usize = 1_024;
+/// The maximum of a request's messages multiplied by their topic's named subscriptions.
+pub const FAN_OUT_MAX: usize = 32_000;
 /// The maximum size of a schedule's payload, in bytes (4 KiB).
 pub const SCHEDULE_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of the encoded policy of principals and roles, in bytes (256 KiB).

@@ -121,7 +121,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 41] = [
+    let expected: [(&str, u64); 46] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -159,6 +159,11 @@ fn the_limits_are_the_documents() {
         ("HEADERS_BYTES_MAX", limits::HEADERS_BYTES_MAX as u64),
         ("DELAY_MS_MAX", limits::DELAY_MS_MAX.into()),
         ("PARTITIONS_MAX", limits::PARTITIONS_MAX.into()),
+        ("SUBSCRIPTIONS_MAX", limits::SUBSCRIPTIONS_MAX as u64),
+        ("SUBSCRIPTION_NAME_BYTES_MAX", limits::SUBSCRIPTION_NAME_BYTES_MAX as u64),
+        ("FILTER_CONDITIONS_MAX", limits::FILTER_CONDITIONS_MAX as u64),
+        ("FILTER_BYTES_MAX", limits::FILTER_BYTES_MAX as u64),
+        ("FAN_OUT_MAX", limits::FAN_OUT_MAX as u64),
         ("SCHEDULE_BYTES_MAX", limits::SCHEDULE_BYTES_MAX as u64),
         ("POLICY_BYTES_MAX", limits::POLICY_BYTES_MAX as u64),
         ("ERROR_TEXT_BYTES_MAX", limits::ERROR_TEXT_BYTES_MAX as u64),

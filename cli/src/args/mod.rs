@@ -10,6 +10,7 @@ pub mod init;
 pub mod queue;
 mod servers;
 mod top;
+pub mod subscription;
 pub mod topic;
 
 pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
@@ -118,8 +119,7 @@ pub enum Command {
     #[command(subcommand)]
     Lock(Lock),
     /// Push and consume messages; create, inspect and manage topics
-    #[command(subcommand)]
-    Queue(Box<queue::Queue>),
+    Queue(Box<queue::QueueCommand>),
     /// Read, write and inspect the cache
     #[command(subcommand)]
     Cache(Cache),

@@ -2,12 +2,24 @@
 
 use super::cache::choice;
 use super::parse_duration;
+use super::subscription::Subscriptions;
 use super::topic::{Change, Inspect, Manage, Schedule};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as Group, Subcommand};
 use client::topic::{MessageId, Unique};
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::time::Duration;
+
+#[derive(Group, Debug)]
+#[command(arg_required_else_help = true)]
+pub struct QueueCommand {
+    /// Receive, inspect or change this subscription of the topic, instead of the default one
+    #[arg(long, global = true, value_name = "NAME")]
+    pub subscription: Option<String>,
+    #[command(subcommand)]
+    pub command: Queue,
+}
 
 #[derive(Subcommand, Debug)]
 pub enum Queue {
@@ -89,16 +101,19 @@ pub enum Queue {
     /// visibility timeout is extended while it runs. If the delivery is lost anyway, the command
     /// and its descendants are killed.
     ///
-    /// After SIGHUP, SIGINT, SIGQUIT or SIGTERM, the worker lets the current command finish and
-    /// then exits. A second signal kills the command.
+    /// After SIGHUP, SIGINT, SIGQUIT or SIGTERM, the worker lets the running commands finish and
+    /// then exits. A second signal or the end of --grace kills them, and gives their messages back.
     ///
     /// The outcome of each message is printed to standard error. The exit status is nonzero if any
     /// ack or nack failed.
     #[command(after_help = "Examples:\n  tercet queue work mail -- ./send.sh\n  \
+        tercet queue work orders --subscription billing --concurrency 8 --time-limit 5m -- ./bill.sh\n  \
         tercet queue work images --idle 5s -- convert - out.jpg")]
     Work(Work),
     #[command(flatten)]
     Manage(Manage),
+    #[command(flatten)]
+    Subscriptions(Subscriptions),
     #[command(flatten)]
     Inspect(Inspect),
     #[command(flatten)]
@@ -154,6 +169,15 @@ pub struct Work {
     /// Visibility timeout, extended automatically while the command runs
     #[arg(long, default_value = "30s", value_parser = parse_duration)]
     pub visibility: Duration,
+    /// Number of commands that run at once
+    #[arg(long, default_value = "1", value_name = "N")]
+    pub concurrency: NonZeroUsize,
+    /// Kill a command that runs for longer than this, and count the delivery as failed
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    pub time_limit: Option<Duration>,
+    /// Time that running commands get after a signal; by default unlimited
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    pub grace: Option<Duration>,
     /// Exit after this many messages
     #[arg(long)]
     pub count: Option<u64>,

@@ -51,7 +51,7 @@ pub enum Manage {
         /// Queue or topic name
         name: OsString,
     },
-    /// Delete a topic with its schedules, messages and dead letters
+    /// Delete a topic with its subscriptions, schedules, messages and dead letters
     #[command(after_help = "Example:\n  tercet queue delete mail")]
     Delete {
         /// Queue or topic name

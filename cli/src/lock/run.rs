@@ -251,7 +251,7 @@ fn supervise(
             }
         }
     }
-    supervisor.finish()
+    supervisor.finish(&[])
 }
 
 fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {

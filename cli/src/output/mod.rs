@@ -128,6 +128,7 @@ pub fn document_of(detail: &Detail<'_>) -> Value {
         }
         Detail::Reason(reason) => json!({ "reason": String::from_utf8_lossy(reason) }),
         Detail::InBatch { place, version } => json!({ "place": place, "version": version }),
+        Detail::Subscription(full) => json!({ "subscription": name(full) }),
         // A kind of detail that this version does not know.
         _ => Value::Null,
     }
@@ -143,6 +144,7 @@ const NOT_THERE: &[Code] = &[
     Code::QueueEmpty,
     Code::TopicUnknown,
     Code::ScheduleUnknown,
+    Code::SubscriptionUnknown,
     Code::NotUnique,
     Code::MessageUnknown,
     Code::StaleDelivery,

@@ -1,10 +1,9 @@
 //! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
 
 use super::format::{self, HEAD};
-use super::{note_if_missing, topic};
+use super::{Scope, note_if_missing, topic};
 use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
-use client::Client;
 use client::text::{format_duration, kebab_case};
 use client::topic::{
     Breakdown, Event, MessageId, Reader, Selection, Stats, SubQueue, Topic, Totals,
@@ -19,7 +18,7 @@ const TAIL_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of priorities, consumers or groups in the text output of `stats`.
 const SHARES_MAX: usize = 20;
 
-pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(), Failure> {
+pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<(), Failure> {
     let peek = |topic: Topic, which, count| read(topic.peek(which), count, output, |_| Ok(()));
     if let Inspect::Stats { name, .. }
     | Inspect::Peek { name, .. }

@@ -1,17 +1,16 @@
 //! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages, and schedules.
 
 use super::format::{self, about, fields};
-use super::{missing, note_if_missing, payload_of, topic};
+use super::{Scope, missing, note_if_missing, payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
-use client::Client;
 use client::topic::{Halt, Policy, Quota, Schedule, Selection, SubQueue, Topic};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use wire::text::Readable;
 
-pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), Failure> {
+pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
     let tell = |name: &OsStr, policy: Policy, text: &str| {
         output.result(
             &about(name, format::policy(&policy)),
@@ -37,9 +36,12 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
         Manage::Delete { name } => {
             let missing = missing(client, &name)?;
             topic(client, &name).delete().wait()?;
+            let of = client.subscription.map(|it| format!("the subscription {it} of "));
             output.result(
                 &about(&name, json!({ "deleted": true, "existed": missing.is_none() })),
-                &missing.unwrap_or_else(|| format!("{} is deleted", name.as_bytes().readable())),
+                &missing.unwrap_or_else(|| {
+                    format!("{}{} is deleted", of.unwrap_or_default(), name.as_bytes().readable())
+                }),
             )
         }
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
@@ -76,7 +78,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
     }
 }
 
-pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), Failure> {
+pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
     let tell = |name: &OsStr, what: &str, count: u64| {
         output.result(&about(name, json!({ what: count })), &format!("{count} {what}"))
     };
@@ -114,7 +116,11 @@ pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), F
     }
 }
 
-pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Result<(), Failure> {
+pub fn schedule(
+    client: &Scope<'_>,
+    command: args::Schedule,
+    output: &Output,
+) -> Result<(), Failure> {
     let (name, label, what) = match command {
         args::Schedule::Set { name, label, payload, every, cron, zone, missed, priority } => {
             let schedule = match (every, payload_of(&payload)?) {

@@ -1,16 +1,18 @@
 //! `tercet queue`: dispatches its subcommands, and implements `push`, `pop`, `ack` and `nack`.
 //!
-//! `work` runs a command per message, `manage` and `schedule` change topics, `inspect` reads them, and `format` renders the results.
+//! `work` runs a command per message, `manage`, `subscription` and `schedule` change topics, `inspect` reads them, and `format` renders the results.
 
 mod work;
 mod manage;
+mod subscription;
 mod inspect;
 mod schedule;
 mod format;
 
 use crate::Done;
 use crate::args::Common;
-use crate::args::queue::{Extras, Queue};
+use crate::args::queue::{Extras, Queue, QueueCommand};
+use crate::args::topic::{Inspect, Manage};
 use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
 use client::text::kebab_case;
@@ -33,17 +35,37 @@ const SLACK: Duration = Duration::from_secs(5);
 /// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10 minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
-pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
+/// A client, and the subscription that the command is about.
+struct Scope<'a> {
+    client: &'a Client,
+    subscription: Option<&'a str>,
+}
+
+impl std::ops::Deref for Scope<'_> {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        self.client
+    }
+}
+
+pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done {
+    let (command, subscription) = (arguments.command, arguments.subscription.as_deref());
+    if subscription.is_some() && is_about_whole_topic(&command) {
+        let what = "this command is about the whole topic. Remove --subscription";
+        return Err(Failure::Usage(what.into()));
+    }
+    let to = (common, subscription);
     match command {
         Queue::Push { name, payload, priority, extras } => {
             let payload = given_or_piped(payload.as_deref())?;
-            connected(common, |client| push(client, &name, payload, priority, extras, output))
+            connected(to, |client| push(client, &name, payload, priority, extras, output))
         }
         Queue::Pop { name, wait, visibility, ack, dead } => {
             let after = if ack { After::Ack } else { After::Leave };
             let sub_queue = if dead { SubQueue::Dead } else { SubQueue::Live };
             pop(
-                common,
+                to,
                 &name,
                 wait,
                 ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT },
@@ -51,40 +73,61 @@ pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
                 output,
             )
         }
-        Queue::Ack { name, id, delivery } => connected(common, |client| {
+        Queue::Ack { name, id, delivery } => connected(to, |client| {
             partition_of(client, &name, id).ack(id.id, delivery).wait()?;
             let document = about(&name, json!({ "id": id_of(id), "acknowledged": true }));
             output.result(&document, &format!("{id} is acknowledged"))
         }),
-        Queue::Nack { name, id, delivery, delay } => connected(common, |client| {
+        Queue::Nack { name, id, delivery, delay } => connected(to, |client| {
             partition_of(client, &name, id).nack(id.id, delivery, delay).wait()?;
             let document = about(&name, json!({ "id": id_of(id), "given_back": true }));
             output.result(&document, &format!("{id} is nacked"))
         }),
-        Queue::Work(it) => connected(common, |client| work::work(client, &it, output)),
-        Queue::Manage(it) => connected(common, |client| manage::manage(client, it, output)),
-        Queue::Change(it) => connected(common, |client| manage::change(client, it, output)),
-        Queue::Schedule(it) => connected(common, |client| manage::schedule(client, it, output)),
-        Queue::Inspect(it) => connected(common, |client| inspect::inspect(client, it, output)),
+        Queue::Work(it) => connected(to, |client| work::work(client, &it, output)),
+        Queue::Manage(it) => connected(to, |client| manage::manage(client, it, output)),
+        Queue::Subscriptions(it) => connected(to, |client| subscription::run(client, it, output)),
+        Queue::Change(it) => connected(to, |client| manage::change(client, it, output)),
+        Queue::Schedule(it) => connected(to, |client| manage::schedule(client, it, output)),
+        Queue::Inspect(it) => connected(to, |client| inspect::inspect(client, it, output)),
     }
 }
 
-fn connected(common: &Common, command: impl FnOnce(&Client) -> Result<(), Failure>) -> Done {
+fn is_about_whole_topic(command: &Queue) -> bool {
+    matches!(
+        command,
+        Queue::Push { .. }
+            | Queue::Manage(Manage::Create { .. } | Manage::Quota { .. })
+            | Queue::Inspect(Inspect::Ls { .. })
+            | Queue::Subscriptions(_)
+            | Queue::Schedule(_)
+    )
+}
+
+fn connected(
+    (common, subscription): (&Common, Option<&str>),
+    command: impl FnOnce(&Scope<'_>) -> Result<(), Failure>,
+) -> Done {
     let client = common.connect()?;
-    command(&client)?;
+    command(&Scope { client: &client, subscription })?;
     client.close();
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a handle that does not create the topic on first use.
-fn topic(client: &Client, name: &OsStr) -> Topic {
-    client.topic(name.as_bytes()).without_creating()
+/// Returns a handle to the topic or its subscription, which does not create the topic on first use.
+fn topic(client: &Scope<'_>, name: &OsStr) -> Topic {
+    let topic = client.topic(name.as_bytes()).without_creating();
+    match client.subscription {
+        Some(name) => topic.subscription(name),
+        None => topic,
+    }
 }
 
 /// Returns a hint for the user if no queue has this name. Returns `None` if the queue exists, or if the check is
 /// refused, for example for lack of permission.
-fn missing(client: &Client, name: &OsStr) -> Result<Option<String>, Failure> {
+fn missing(client: &Scope<'_>, name: &OsStr) -> Result<Option<String>, Failure> {
     match topic(client, name).exists().wait() {
+        // The command itself reports a missing subscription.
+        _ if client.subscription.is_some() => Ok(None),
         Ok(false) => Ok(Some(format!(
             "{} does not exist, or is an empty plain queue. See `tercet queue ls`",
             name.as_bytes().readable()
@@ -94,15 +137,15 @@ fn missing(client: &Client, name: &OsStr) -> Result<Option<String>, Failure> {
     }
 }
 
-fn note_if_missing(client: &Client, name: &OsStr, output: &Output) -> Result<(), Failure> {
+fn note_if_missing(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
     missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
 /// Returns a plain queue handle for the partition that stores message `id`. `tercet queue ack` and `nack` run in a
 /// different session from the `pop` that received the message, and the plain queue API accepts an ack or nack from any
 /// session.
-fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
-    client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))
+fn partition_of(client: &Scope<'_>, name: &OsStr, id: MessageId) -> client::Queue {
+    client.queue(topic(client, name).partition_name(id.partition))
 }
 
 fn payload_of(payload: &OsStr) -> Result<Vec<u8>, Failure> {
@@ -123,7 +166,7 @@ fn given_or_piped(payload: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
 }
 
 fn push(
-    client: &Client,
+    client: &Scope<'_>,
     name: &OsStr,
     payload: Vec<u8>,
     priority: u8,
@@ -176,7 +219,7 @@ enum After {
 }
 
 fn pop(
-    common: &Common,
+    (common, subscription): (&Common, Option<&str>),
     queue: &OsStr,
     wait: Duration,
     how: ConsumerOptions,
@@ -195,7 +238,8 @@ fn pop(
     };
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
-    let done = pop_and_print(&client, queue, how, wait, after, output);
+    let done =
+        pop_and_print(&Scope { client: &client, subscription }, queue, how, wait, after, output);
     signals::park_if_terminating();
     match (&done, after) {
         // Closing the session returns an unacknowledged message to the queue.
@@ -207,7 +251,7 @@ fn pop(
 
 /// Pops a message and prints it. Any acknowledgement is sent only after the message is printed.
 fn pop_and_print(
-    client: &Client,
+    client: &Scope<'_>,
     queue: &OsStr,
     how: ConsumerOptions,
     wait: Duration,
@@ -228,7 +272,8 @@ fn pop_and_print(
     };
     let topic = topic(client, queue);
     // Use the plain queue API if the name is not a topic, because that API works at every cluster feature level.
-    let acknowledged = if how.side == SubQueue::Live && topic.policy().wait()?.is_none() {
+    let may_be_plain = how.side == SubQueue::Live && client.subscription.is_none();
+    let acknowledged = if may_be_plain && topic.policy().wait()?.is_none() {
         let message =
             client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
         let client::Message { id, delivery, priority, ref payload, .. } = message;

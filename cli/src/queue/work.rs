@@ -4,27 +4,27 @@
 //! again, even if this process is stopped or killed.
 
 use super::format::{about, id_of, term};
-use super::topic;
+use super::{Scope, topic};
 use crate::args::OnLost;
 use crate::args::queue::Work;
 use crate::output::{Failure, Output, exit};
 use crate::signals::{ENDING, not_ignored};
-use crate::supervisor::process_tree::{self, Reaped};
+use crate::supervisor::process_tree;
 use crate::supervisor::{Ended, Moment, Outcome, Report, Supervisor, Terms};
-use client::topic::{AckKind, ConsumerOptions, Received};
-use client::{Client, Error};
+use client::topic::{AckKind, Consumer, ConsumerOptions, Received};
+use client::{Error, Pending};
 use serde_json::json;
 use signal_hook::iterator::Signals;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use wire::text::Readable;
 
 /// The maximum interval between checks for a signal or for the command's exit.
 const POLL_EVERY: Duration = Duration::from_millis(100);
+/// The interval at which the exited processes that commands left behind are reaped.
+const REAP_EVERY: Duration = Duration::from_secs(1);
 /// The number of times that a delivery is extended per visibility timeout.
 const EXTENSIONS: u32 = 3;
 /// The supervisor's termination rules: a command whose delivery is lost is killed without a grace period.
@@ -34,100 +34,213 @@ const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linge
 struct Stops {
     signals: Signals,
     count: usize,
+    first_at: Option<Instant>,
 }
 
 impl Stops {
     fn count(&mut self) -> usize {
         self.count += self.signals.pending().count();
+        self.first_at = self.first_at.or_else(|| (self.count > 0).then(Instant::now));
         self.count
+    }
+
+    /// True after a second signal, or once the grace period after the first has ended.
+    fn must_kill(&mut self, grace: Option<Duration>) -> bool {
+        self.count() > 1
+            || self.first_at.zip(grace).is_some_and(|(at, grace)| at.elapsed() >= grace)
     }
 }
 
-pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure> {
-    let mut stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0 };
+/// A running command and its message.
+struct Job {
+    message: Received,
+    supervisor: Supervisor,
+    begun: Moment,
+    /// The time at which the last confirmed extension was requested.
+    extended_at: Moment,
+    extending: Option<(Moment, Pending<()>)>,
+    is_overdue: bool,
+}
+
+/// A job whose command has exited, and whose ack or nack is in flight.
+struct Ending {
+    message: Received,
+    status: Result<ExitStatus, &'static str>,
+    outcome: &'static str,
+    call: Pending<()>,
+}
+
+struct Worker<'a> {
+    work: &'a Work,
+    output: &'a Output,
+    stops: Stops,
+    jobs: Vec<Job>,
+    endings: Vec<Ending>,
+    /// The last time at which a job was running.
+    busy_at: Instant,
+    reaped_at: Instant,
+    ack_error: Option<Error>,
+}
+
+pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
+    let stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
     let how = ConsumerOptions {
         visibility: work.visibility,
         overflow: work.overflow,
         ..ConsumerOptions::DEFAULT
     };
-    let mut consumer = topic(client, &work.name).consumer(how);
-    let (mut left, mut busy_at) = (work.count.unwrap_or(u64::MAX), Instant::now());
-    let (mut ack_error, mut refusal) = (None, None);
-    let mut next = consumer.next_or_error(POLL_EVERY);
-    while left > 0 && stops.count() == 0 {
-        let Some(received) = client::wait_timeout(&mut next, POLL_EVERY) else { continue };
-        let note =
-            |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
-        if let Some(error) = consumer.take_error() {
-            note(&error)?;
-            refusal = Some(error).filter(|it| !it.is_transient()).or(refusal);
-        }
-        let is_idle = work.idle.is_some_and(|idle| busy_at.elapsed() >= idle);
-        match received {
-            Ok(Some(message)) if stops.count() > 0 => message.give_back().wait()?,
-            Ok(Some(message)) => {
-                ack_error = handle(work, &message, &mut stops, output)?.or(ack_error);
-                (left, busy_at, refusal) = (left - 1, Instant::now(), None);
-            }
-            // If a delivery was refused, the queue is not empty: report that error instead of exiting as idle.
-            Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
-            Ok(None) => {}
-            Err(error) if error.is_transient() && !is_idle => note(&error)?,
-            Err(error) => return Err(error.into()),
-        }
-        next = consumer.next_or_error(POLL_EVERY);
+    let (mut consumer, now) = (topic(client, &work.name).consumer(how), Instant::now());
+    let (jobs, endings) = (Vec::new(), Vec::new());
+    let mut worker = Worker {
+        work,
+        output,
+        stops,
+        jobs,
+        endings,
+        busy_at: now,
+        reaped_at: now,
+        ack_error: None,
+    };
+    let mut result = worker.receive(&mut consumer);
+    let drained = consumer.drain();
+    while worker.load() > 0 {
+        worker.pause();
+        result = result.and(worker.advance());
     }
-    consumer.drain().wait()?;
-    Ok(ack_error.map_or(Ok(()), Err)?)
+    result?;
+    drained.wait()?;
+    Ok(worker.ack_error.map_or(Ok(()), Err)?)
 }
 
-/// Runs the child command for one message, then acks or nacks the message. Returns `Ok(Some(error))` if the ack or nack
-/// failed.
-fn handle(
-    work: &Work,
-    message: &Received,
-    stops: &mut Stops,
-    output: &Output,
-) -> Result<Option<Error>, Failure> {
-    let report = match start(work, message) {
-        Ok(supervisor) => extend_until_exit(supervisor, message, work.visibility, stops)?,
-        Err(why) => return Err(cannot_run(work, message, &why)),
-    };
-    while let Reaped::One(..) = process_tree::reap()? {}
-    let status = match report {
-        Some(Report::Ran(Outcome { how, signalled, .. })) => {
-            // Treat a termination signal that the supervisor received as a request to stop this worker. Use `max`, so
-            // that a signal that reached both processes counts once.
-            stops.count = stops.count().max(usize::from(signalled));
-            Ok(match how {
-                Ended::Status(status) => ExitStatus::from_raw(status << 8),
-                Ended::Signal(signal) => ExitStatus::from_raw(signal),
-            })
-        }
-        Some(Report::CannotRun(error)) => {
-            return Err(cannot_run(work, message, &io::Error::from_raw_os_error(error)));
-        }
-        Some(Report::NotStarted) => Err("the command was not started in time"),
-        None => Err("the command's supervisor was killed"),
-    };
-    let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
-        true => (AckKind::Ack, "acknowledged"),
-        // Ctrl-C also kills the command, so return the message without counting a failed delivery.
-        false if stops.count() > 0 => (AckKind::GiveBack, "given-back"),
-        false => (AckKind::Backoff, "nacked"),
-    };
-    let ack_error = message.ack_with(verdict).wait().err();
-    let error = ack_error.as_ref().map(Error::to_string);
-    let (id, outcome) = (message.id, if error.is_some() { "unsettled" } else { outcome });
-    if output.json {
-        let status = status.ok().and_then(|status| status.code());
-        let reported =
-            json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
-        output.report(&about(&work.name, reported));
+impl Worker<'_> {
+    fn load(&self) -> usize {
+        self.jobs.len() + self.endings.len()
     }
-    let status = status.map_or_else(String::from, |status| status.to_string());
-    output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))?;
-    Ok(ack_error)
+
+    /// Starts a job for each message, until the worker must stop.
+    fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
+        let (work, output) = (self.work, self.output);
+        let (mut left, mut refusal, mut next) = (work.count.unwrap_or(u64::MAX), None, None);
+        while left > 0 && self.stops.count() == 0 {
+            self.advance()?;
+            if self.load() >= work.concurrency.get() || self.stops.count() > 0 {
+                self.pause();
+                continue;
+            }
+            let call = next.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
+            let Some(received) = client::wait_timeout(call, self.poll_interval()) else { continue };
+            next = None;
+            let note =
+                |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
+            if let Some(error) = consumer.take_error() {
+                note(&error)?;
+                refusal = Some(error).filter(|it| !it.is_transient()).or(refusal);
+            }
+            let is_idle =
+                self.load() == 0 && work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
+            match received {
+                Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
+                Ok(Some(message)) => {
+                    self.jobs.push(Job::start(work, message)?);
+                    (left, refusal) = (left - 1, None);
+                }
+                // If a delivery was refused, the queue is not empty: report that error instead of exiting as idle.
+                Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
+                Ok(None) => {}
+                Err(error) if error.is_transient() && !is_idle => note(&error)?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// The time until the jobs must be checked again. It is short for a new job, so that a short command's end is noticed soon.
+    fn poll_interval(&self) -> Duration {
+        let youngest = self.jobs.last().map_or(POLL_EVERY, |it| Moment::now().since(it.begun) / 8);
+        let interval = if self.endings.is_empty() { youngest } else { Duration::ZERO };
+        interval.min(self.work.visibility / EXTENSIONS / 2).clamp(POLL_EVERY / 100, POLL_EVERY)
+    }
+
+    fn pause(&self) {
+        std::thread::sleep(self.poll_interval());
+    }
+
+    /// Extends the running jobs, acks or nacks those that have exited, and reports those whose ack or nack is answered.
+    fn advance(&mut self) -> Result<(), Failure> {
+        if self.load() > 0 {
+            self.busy_at = Instant::now();
+        }
+        let (must_kill, mut result) = (self.stops.must_kill(self.work.grace), Ok(()));
+        for at in (0..self.jobs.len()).rev() {
+            // If the supervisor's state cannot be read, `finish` waits for it and reports the error.
+            if self.jobs[at].supervisor.has_ended().unwrap_or(true) {
+                let job = self.jobs.remove(at);
+                result = result.and(self.finish(job));
+            } else {
+                self.jobs[at].extend(self.work, must_kill);
+            }
+        }
+        for at in (0..self.endings.len()).rev() {
+            if let Some(answer) = client::wait_timeout(&mut self.endings[at].call, Duration::ZERO) {
+                let ending = self.endings.remove(at);
+                result = result.and(self.report(&ending, answer.err()));
+            }
+        }
+        if self.reaped_at.elapsed() >= REAP_EVERY && self.busy_at >= self.reaped_at {
+            self.reaped_at = Instant::now();
+            process_tree::reap_others(&self.supervisors(), false)?;
+        }
+        result
+    }
+
+    fn supervisors(&self) -> Vec<u32> {
+        self.jobs.iter().map(|it| it.supervisor.id()).collect()
+    }
+
+    /// Sends the ack or nack for a job whose supervisor has exited.
+    fn finish(&mut self, Job { message, supervisor, is_overdue, .. }: Job) -> Result<(), Failure> {
+        let status = match supervisor.finish(&self.supervisors())? {
+            Some(Report::Ran(Outcome { how, signalled, .. })) => {
+                // Treat a termination signal that the supervisor received as a request to stop this worker. Use `max`, so
+                // that a signal that reached both processes counts once.
+                self.stops.count = self.stops.count().max(usize::from(signalled));
+                match how {
+                    Ended::Status(status) => Ok(ExitStatus::from_raw(status << 8)),
+                    Ended::Signal(_) if is_overdue => Err("the command exceeded --time-limit"),
+                    Ended::Signal(signal) => Ok(ExitStatus::from_raw(signal)),
+                }
+            }
+            Some(Report::CannotRun(error)) => {
+                return Err(cannot_run(self.work, &message, &io::Error::from_raw_os_error(error)));
+            }
+            Some(Report::NotStarted) => Err("the command was not started in time"),
+            None => Err("the command's supervisor was killed"),
+        };
+        let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
+            true => (AckKind::Ack, "acknowledged"),
+            // Ctrl-C also kills the command, so return the message without counting a failed delivery.
+            false if self.stops.count() > 0 && !is_overdue => (AckKind::GiveBack, "given-back"),
+            false => (AckKind::Backoff, "nacked"),
+        };
+        let call = message.ack_with(verdict);
+        self.endings.push(Ending { message, status, outcome, call });
+        Ok(())
+    }
+
+    fn report(&mut self, ending: &Ending, ack_error: Option<Error>) -> Result<(), Failure> {
+        let error = ack_error.as_ref().map(Error::to_string);
+        self.ack_error = ack_error.or(self.ack_error.take());
+        let id = ending.message.id;
+        let outcome = if error.is_some() { "unsettled" } else { ending.outcome };
+        if self.output.json {
+            let status = ending.status.ok().and_then(|status| status.code());
+            let reported =
+                json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
+            self.output.report(&about(&self.work.name, reported));
+        }
+        let status = ending.status.map_or_else(String::from, |status| status.to_string());
+        self.output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))
+    }
 }
 
 /// Returns a message to its queue because its command could not be started.
@@ -156,41 +269,41 @@ fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
     Ok(supervisor)
 }
 
-/// Extends the message's visibility timeout until the command exits, and advances the supervisor's deadline to match.
-fn extend_until_exit(
-    mut supervisor: Supervisor,
-    message: &Received,
-    visibility: Duration,
-    stops: &mut Stops,
-) -> Result<Option<Report>, Failure> {
-    let (begun, every) = (Moment::now(), visibility / EXTENSIONS);
-    let (mut extended_at, mut extending) = (begun, None);
-    while !supervisor.has_ended()? {
-        let (now, mut is_lost) = (Moment::now(), false);
-        if now >= extended_at.after(every) {
+impl Job {
+    fn start(work: &Work, message: Received) -> Result<Job, Failure> {
+        let supervisor = start(work, &message).map_err(|why| cannot_run(work, &message, &why))?;
+        let begun = Moment::now();
+        Ok(Job {
+            message,
+            supervisor,
+            begun,
+            extended_at: begun,
+            extending: None,
+            is_overdue: false,
+        })
+    }
+
+    /// Extends the message's visibility timeout when that is due, and advances the supervisor's deadline to match.
+    fn extend(&mut self, work: &Work, must_kill: bool) {
+        let (now, visibility, mut is_lost) = (Moment::now(), work.visibility, false);
+        if now >= self.extended_at.after(visibility / EXTENSIONS) {
             let (asked_at, mut call) =
-                extending.take().unwrap_or_else(|| (now, message.extend(visibility)));
-            match Pin::new(&mut call).poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Pending => extending = Some((asked_at, call)),
-                Poll::Ready(Ok(())) => extended_at = asked_at,
-                Poll::Ready(Err(Error::Refused { .. } | Error::SessionLost { .. })) => {
-                    is_lost = true
-                }
-                Poll::Ready(Err(_)) => {}
+                self.extending.take().unwrap_or_else(|| (now, self.message.extend(visibility)));
+            match client::wait_timeout(&mut call, Duration::ZERO) {
+                None => self.extending = Some((asked_at, call)),
+                Some(Ok(())) => self.extended_at = asked_at,
+                Some(Err(Error::Refused { .. } | Error::SessionLost { .. })) => is_lost = true,
+                Some(Err(_)) => {}
             }
         }
-        if is_lost || stops.count() > 1 {
-            supervisor.revoke(Duration::ZERO);
+        self.is_overdue = work.time_limit.is_some_and(|limit| now.since(self.begun) > limit);
+        if is_lost || must_kill || self.is_overdue {
+            self.supervisor.revoke(Duration::ZERO);
         }
         // Tell the supervisor by when the command must be killed: before the message can be delivered again. Allow only
         // 90% of the visibility timeout, because the server's clock may run faster than ours and killing the command
         // takes time.
-        let hidden_until = extended_at.after(visibility - visibility / 10);
-        supervisor.hold_until(hidden_until.min(now.after(message.session_remaining())));
-        // Poll often at first, so that the end of a short command is noticed quickly.
-        std::thread::sleep(
-            (now.since(begun) / 8).min(every / 2).clamp(POLL_EVERY / 100, POLL_EVERY),
-        );
+        let hidden_until = self.extended_at.after(visibility - visibility / 10);
+        self.supervisor.hold_until(hidden_until.min(now.after(self.message.session_remaining())));
     }
-    supervisor.finish()
 }

@@ -1,11 +1,10 @@
 //! The CLI's handle to a supervisor process. It starts the supervisor, updates its deadline, and reads its report.
 
-use super::process_tree::{self, Reaped};
+use super::process_tree;
 use super::{Moment, Order, Report, Terms};
 use crate::output::Failure;
 use crate::signals::ENDING;
 use clap::ValueEnum;
-use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter, pipe};
 use std::os::fd::AsRawFd;
@@ -41,7 +40,7 @@ impl Supervisor {
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
         // Become a subreaper: if the supervisor is killed, its descendants become children of this process, and
-        // `end_orphans` can kill them.
+        // `finish` can kill them.
         process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut process = Command::new("/proc/self/exe");
@@ -87,13 +86,18 @@ impl Supervisor {
         let _unheard = order.send(&mut self.orders);
     }
 
+    /// The supervisor's process ID.
+    pub fn id(&self) -> u32 {
+        self.process.id()
+    }
+
     pub fn has_ended(&mut self) -> io::Result<bool> {
         Ok(self.process.try_wait()?.is_some())
     }
 
     /// Waits for the supervisor to exit, and returns its report. If the supervisor was killed without reporting, kills
-    /// all remaining descendants and returns `None`.
-    pub fn finish(self) -> Result<Option<Report>, Failure> {
+    /// all descendants of this process, except the supervisors in `others` and theirs, and returns `None`.
+    pub fn finish(self, others: &[u32]) -> Result<Option<Report>, Failure> {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
         drop(child_ends);
@@ -102,7 +106,10 @@ impl Supervisor {
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
         if report.is_none() {
-            end_orphans()?;
+            // Each killed process leaves its children to this one, so repeat until none is left.
+            while process_tree::reap_others(others, true)? {
+                std::thread::sleep(Duration::from_millis(5));
+            }
         }
         Ok(report)
     }
@@ -110,16 +117,4 @@ impl Supervisor {
 
 fn millis(time: Duration) -> String {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_string()
-}
-
-/// Kills and reaps the descendants of a killed supervisor.
-fn end_orphans() -> Result<(), Failure> {
-    loop {
-        process_tree::signal_all(Signal::KILL)?;
-        match process_tree::reap()? {
-            Reaped::Empty => return Ok(()),
-            Reaped::One(..) => {}
-            Reaped::None => std::thread::sleep(Duration::from_millis(5)),
-        }
-    }
 }

@@ -4,7 +4,7 @@
 
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, pidfd_open, pidfd_send_signal,
-    set_child_subreaper, wait,
+    set_child_subreaper, wait, waitpid,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -62,6 +62,21 @@ pub fn reap() -> io::Result<Reaped> {
         Err(rustix::io::Errno::INTR) => Ok(Reaped::None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Reaps this process's children other than `spared` that have exited. With `kills`, it first kills them. Returns whether there
+/// was such a child.
+pub fn reap_others(spared: &[u32], kills: bool) -> io::Result<bool> {
+    let here = getpid().as_raw_pid();
+    let mut others = parents()?;
+    others.retain(|pid, parent| *parent == here && !spared.contains(&pid.cast_unsigned()));
+    for &pid in others.keys() {
+        if kills {
+            signal_one(pid, here, Signal::KILL);
+        }
+        let _not_ended = waitpid(Pid::from_raw(pid), WaitOptions::NOHANG);
+    }
+    Ok(!others.is_empty())
 }
 
 /// Maps the ID of every process in `/proc` to its parent's ID.

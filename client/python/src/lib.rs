@@ -18,6 +18,7 @@ mod convert;
 mod local;
 mod locks;
 mod queues;
+mod topics;
 
 use pyo3::prelude::*;
 
@@ -39,5 +40,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<queues::Consumer>()?;
     module.add_class::<queues::Message>()?;
     module.add_class::<queues::Outgoing>()?;
-    module.add_class::<queues::Topic>()
+    module.add_class::<queues::Stop>()?;
+    module.add_class::<queues::Topic>()?;
+    module.add_class::<topics::Manager>()
 }

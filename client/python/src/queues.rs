@@ -1,19 +1,17 @@
-//! Topics, their messages, and the consumer that keeps extending the visibility timeout of its current message.
+//! Topics, their messages, and the consumer that keeps extending the visibility timeouts of its messages.
 
 use crate::call::{Call, lock};
-use crate::convert::{Binary, Data, Integer, Results, Seconds, Text};
+use crate::convert::{Binary, Data, Integer, Results, Seconds, Text, failure};
 use crate::local::Local;
-use client::topic::{AckKind, ConsumerOptions, Policy, Received, SubQueue};
+use client::topic::{AckKind, ConsumerOptions, Extender, Extension, Received, SubQueue};
 use pyo3::prelude::*;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 use wire::limits::LEASE_MS_MAX;
-
-/// The number of times per visibility timeout that a consumer extends the timeout. The interval between extensions must
-/// be less than half the timeout, because a prefetched message may arrive with only half of its timeout left.
-const EXTENSIONS: u32 = 4;
 
 type Headers<'py> = Vec<(Bound<'py, PyAny>, Bound<'py, PyAny>)>;
 
@@ -26,10 +24,8 @@ pub struct Outgoing(pub client::topic::Outgoing);
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Message {
     pub received: Local<Received>,
-    /// The slot in which this message's consumer keeps the message being processed, or `None` if this message came from
-    /// `pop`. A background thread keeps extending the visibility timeout of whichever message is in the slot. This
-    /// message stays there until it is acked or the next message is requested.
-    current: Option<Local<Current>>,
+    /// Keeps extending the visibility timeout of a consumer's message, until its delivery is ended or this is dropped.
+    extension: Local<Mutex<Option<Extension>>>,
     /// True once Python code has read the message. If this is still false on drop, the call that received the message
     /// was interrupted before the application saw it, so the message is given back to the queue.
     is_read: AtomicBool,
@@ -40,22 +36,17 @@ pub struct Consumer(Local<Consuming>);
 
 struct Consuming {
     consumer: client::topic::Consumer,
-    current: Current,
-    /// Dropping this sender stops the thread that extends the current message's visibility timeout.
-    _stop: mpsc::Sender<()>,
+    /// A native thread, so that extensions continue while Python code holds the GIL or blocks the event loop.
+    extender: Extender,
 }
 
-/// A shared slot for the message whose visibility timeout a consumer keeps extending.
-#[derive(Clone, Default)]
-struct Current(Arc<Mutex<Option<Received>>>);
+/// Ends a consumer's wait, from another thread or from a signal handler.
+#[pyclass(frozen, module = "tercet._native")]
+pub struct Stop(Arc<Mutex<(bool, Option<Waker>)>>);
 
 fn options(visibility: Seconds, prefetch: u32, dead: bool) -> ConsumerOptions {
     let side = if dead { SubQueue::Dead } else { SubQueue::Live };
     ConsumerOptions { visibility: visibility.0, prefetch, side, ..ConsumerOptions::DEFAULT }
-}
-
-fn millis(time: Seconds) -> u32 {
-    u32::try_from(time.0.as_millis()).unwrap_or(u32::MAX)
 }
 
 #[pymethods]
@@ -88,20 +79,6 @@ impl Topic {
         self.0.is_inherited()
     }
 
-    fn create(
-        &self,
-        partitions: Integer<u32>,
-        deliveries_max: Integer<u32>,
-        backoff: Seconds,
-        backoff_max: Seconds,
-    ) -> PyResult<Call> {
-        let (partitions, deliveries_max) = (partitions.0, deliveries_max.0);
-        let (backoff_ms, backoff_ms_max) = (millis(backoff), millis(backoff_max));
-        let policy =
-            Policy { partitions, deliveries_max, backoff_ms, backoff_ms_max, ..Policy::DEFAULT };
-        Ok(Call::new(self.0.get()?.create(policy)))
-    }
-
     fn send(&self, message: &Outgoing) -> PyResult<Call> {
         let sent = self.0.get()?.send(message.0.clone());
         Ok(Call::new(async { Ok(sent.await?.id.to_string()) }))
@@ -122,7 +99,7 @@ impl Topic {
 
     fn pop(&self, visibility: Seconds, wait: Seconds, dead: bool) -> PyResult<Call> {
         let popped = self.0.get()?.pop(options(visibility, 0, dead), wait.0);
-        Ok(Call::new(async { Ok(popped.await?.map(|it| Message::new(it, None))) }))
+        Ok(Call::new(async { Ok(popped.await?.map(|it| Message::new(None, it))) }))
     }
 
     fn consumer(
@@ -132,58 +109,56 @@ impl Topic {
         dead: bool,
     ) -> PyResult<Consumer> {
         let consumer = self.0.get()?.consumer(options(visibility, prefetch.0, dead));
-        let (current, (_stop, stopped)) = (Current::default(), mpsc::channel());
-        let extended = current.clone();
-        // Extend from a native thread, so that extensions continue while the Python message handler holds the GIL or
-        // blocks the event loop.
-        std::thread::Builder::new()
-            .name("tercet-extend".into())
-            .spawn(move || extended.keep_extending(visibility.0, &stopped))?;
-        Ok(Consumer(Local::new(Consuming { consumer, current, _stop })))
+        let extender = Extender::start(visibility.0).map_err(failure)?;
+        Ok(Consumer(Local::new(Consuming { consumer, extender })))
     }
 }
 
-impl Current {
-    fn set(&self, message: Option<Received>) {
-        *lock(&self.0) = message;
+#[pymethods]
+impl Stop {
+    #[new]
+    fn new() -> Stop {
+        Stop(Arc::default())
     }
 
-    fn keep_extending(&self, visibility: Duration, stopped: &mpsc::Receiver<()>) {
-        while stopped.recv_timeout(visibility / EXTENSIONS) == Err(RecvTimeoutError::Timeout) {
-            if let Some(message) = &*lock(&self.0) {
-                // Dropping the future does not cancel the extension. If the delivery is lost, the later ack fails.
-                drop(message.extend(visibility));
-            }
-        }
+    fn set(&self) {
+        let (_, waker) = std::mem::replace(&mut *lock(&self.0), (true, None));
+        waker.into_iter().for_each(Waker::wake);
+    }
+
+    #[getter]
+    fn is_set(&self) -> bool {
+        lock(&self.0).0
     }
 }
 
 #[pymethods]
 impl Consumer {
-    fn next(&mut self, wait: Seconds) -> PyResult<Call> {
-        let Consuming { consumer, current, .. } = self.0.get_mut()?;
-        current.set(None);
-        let (next, current) = (consumer.next_or_error(wait.0), current.clone());
-        Ok(Call::new(async move {
-            Ok(next.await?.map(|received| {
-                current.set(Some(received.clone()));
-                Message::new(received, Some(current))
-            }))
-        }))
+    /// Receives the next message. Returns `None` after `wait`, or as soon as `stop` is set.
+    fn next(&mut self, wait: Seconds, stop: &Stop) -> PyResult<Call> {
+        let Consuming { consumer, extender } = self.0.get_mut()?;
+        let (mut next, extender, stop) =
+            (consumer.next_or_error(wait.0), extender.clone(), Arc::clone(&stop.0));
+        Ok(Call::new(poll_fn(move |context| {
+            match &mut *lock(&stop) {
+                (true, _) => return Poll::Ready(Ok(None)),
+                (false, waker) => *waker = Some(context.waker().clone()),
+            }
+            let message = |it: Received| Message::new(Some(extender.hold(&it)), it);
+            Pin::new(&mut next).poll(context).map_ok(|received| received.map(message))
+        })))
     }
 
-    /// Stops extending the current message's visibility timeout, and gives back the prefetched messages.
+    /// Gives back the prefetched messages.
     fn drain(&mut self) -> PyResult<Call> {
-        let Consuming { consumer, current, .. } = self.0.take()?;
-        current.set(None);
-        Ok(Call::new(consumer.drain()))
+        Ok(Call::new(self.0.take()?.consumer.drain()))
     }
 }
 
 impl Message {
-    fn new(received: Received, current: Option<Current>) -> Message {
-        let (received, current) = (Local::new(received), current.map(Local::new));
-        Message { received, current, is_read: AtomicBool::new(false) }
+    fn new(extension: Option<Extension>, received: Received) -> Message {
+        let (received, extension) = (Local::new(received), Local::new(Mutex::new(extension)));
+        Message { received, extension, is_read: AtomicBool::new(false) }
     }
 
     fn end(&self, how: AckKind) -> PyResult<Call> {
@@ -192,10 +167,8 @@ impl Message {
         // `LEASE_MS_MAX`. The client refuses such a nack, so the message stays in flight.
         let is_refused =
             matches!(how, AckKind::Nack(it) if it > Duration::from_millis(LEASE_MS_MAX.into()));
-        if let Some(current) = self.current.as_ref().filter(|_| !is_refused) {
-            let is_this =
-                |it: &mut Received| (it.id, it.delivery) == (received.id, received.delivery);
-            lock(&current.get()?.0).take_if(is_this);
+        if !is_refused {
+            lock(self.extension.get()?).take();
         }
         Ok(Call::new(received.ack_with(how)))
     }
@@ -237,6 +210,11 @@ impl Message {
 
     fn reject(&self) -> PyResult<Call> {
         self.end(AckKind::Reject)
+    }
+
+    fn stop_extending(&self) -> PyResult<()> {
+        lock(self.extension.get()?).take();
+        Ok(())
     }
 
     fn extend(&self, visibility: Seconds) -> PyResult<Call> {

@@ -11,9 +11,25 @@ from ._blocking._cache import Cache, NearCache, Watch
 from ._blocking._client import Client
 from ._blocking._election import Election
 from ._blocking._locks import Guard, Lock, Transaction
-from ._blocking._queues import Message, Queue, Topic
+from ._blocking._messages import Consumer, Message
+from ._blocking._queues import Queue, Subscription, Topic
+from ._blocking._worker import Worker
 from ._native import VERSION as __version__
-from ._values import Change, Codec, Data, Duration, Entry, Leader, NearStats, Outgoing, QueueStats
+from ._values import (
+    Change,
+    Codec,
+    Data,
+    DeadLetter,
+    Duration,
+    Entry,
+    Leader,
+    NearStats,
+    Outgoing,
+    Prefix,
+    QueueStats,
+    Schedule,
+    Settings,
+)
 from .errors import (
     AccessDenied,
     BulkError,
@@ -47,7 +63,9 @@ __all__ = [
     "Closed",
     "Codec",
     "ConnectError",
+    "Consumer",
     "Data",
+    "DeadLetter",
     "DeadlineExceeded",
     "Deadlock",
     "DeliveryLost",
@@ -66,16 +84,21 @@ __all__ = [
     "NearStats",
     "OutcomeUnknown",
     "Outgoing",
+    "Prefix",
     "Queue",
     "QueueStats",
     "Refused",
+    "Schedule",
     "SessionLost",
+    "Settings",
+    "Subscription",
     "TercetError",
     "TooManyCalls",
     "Topic",
     "Transaction",
     "VersionMismatch",
     "Watch",
+    "Worker",
     "WritesLost",
     "__version__",
 ]

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
+from typing import Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
 
 Data: TypeAlias = str | bytes | bytearray
 """A name or a value. A `str` is sent as UTF-8."""
@@ -63,6 +63,59 @@ class QueueStats(NamedTuple):
     in_flight: int
     delayed: int
     dead: int
+
+
+class Settings(TypedDict, total=False):
+    """The settings of a topic or a subscription, as keyword arguments. The queue guide's "Policy" explains each."""
+
+    partitions: int
+    deliveries_max: int
+    backoff: Duration
+    backoff_max: Duration
+    ageing: Duration
+    dedup: Duration
+    ttl: Duration
+    retain: Duration
+    group_in_flight_max: int
+    on_failure: Literal["block", "skip", "dead-letter"]
+    when_full: Literal["reject", "wait"]
+    messages_max: int
+    bytes_max: int
+    dead_max: int
+
+
+class Prefix(NamedTuple):
+    """In a subscription's filter, matches a header whose value starts with this."""
+
+    value: Data
+
+
+class DeadLetter(NamedTuple):
+    """A message that failed too often, was rejected or expired."""
+
+    body: bytes
+    id: str
+    """The id that `send` returned."""
+    group: str
+    failures: int
+    reason: str
+    """The last failure, such as `nacked`, `timed-out`, `rejected` or `expired`."""
+    headers: dict[str, bytes]
+    position: str
+    """The id among the dead letters, which `tercet queue dlq` shows."""
+
+
+class Schedule(NamedTuple):
+    """A schedule that sends a message at each tick."""
+
+    name: str
+    body: bytes
+    when: str
+    zone: str
+    next: float | None
+    """The time of the next tick, like that of `time.time()`."""
+    sent: int
+    skipped: int
 
 
 class NearStats(NamedTuple):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import textwrap
 import threading
+from collections.abc import AsyncGenerator
 
 import tercet.asyncio
 from harness.compat.tools.nodes import TIMEOUT
@@ -54,7 +55,7 @@ class Blocking:
             raise StopIteration from None
 
     def close(self):
-        return self.aclose() if inspect.isasyncgen(self.target) else self.wrap(self.target.close())
+        return self.aclose() if isinstance(self.target, AsyncGenerator) else self.wrap(self.target.close())
 
 
 def unwrap(value):

@@ -48,8 +48,10 @@ pub(super) const VERSION_CLAIMS: u32 = 17;
 pub(super) const VERSION_LENDING: u32 = 18;
 /// The format version that adds holds, and the epoch of the Redis databases.
 pub(super) const VERSION_HOLDS: u32 = 19;
+/// Adds subscriptions.
+pub(super) const VERSION_SUBSCRIPTIONS: u32 = 20;
 /// The snapshot format version at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_HOLDS;
+pub(super) const VERSION: u32 = VERSION_SUBSCRIPTIONS;
 
 /// The number of skipped slots that count as one row against a slice's work budget.
 const SLOTS_PER_ROW: usize = 16;

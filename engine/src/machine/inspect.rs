@@ -64,6 +64,11 @@ impl Machine {
         self.queues.has(name)
     }
 
+    /// The numbers of ready, in-flight and delayed messages of ended subscriptions that have yet to be removed.
+    pub fn ended_messages(&self) -> [u64; 3] {
+        self.queues.ended_messages()
+    }
+
     /// The number of leases: owners that gateways create for callers without a session.
     pub fn leases(&self) -> usize {
         self.registry.leases()

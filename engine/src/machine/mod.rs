@@ -93,7 +93,7 @@ pub use queues::capacity::QueueRoom;
 pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;
-pub use queues::topics::control::is_topic_control_message;
+pub use queues::topics::control::control_message_level;
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;
@@ -119,7 +119,7 @@ use wire::bytes::Reader;
 use wire::message::{
     CacheFetch, CacheFetchIn, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces,
     CacheRead, CacheState, CacheUsage, CacheWatch, LockJournal, LockList, LockListOwned, LockShow,
-    LockValue, LockWatch, NearCacheMode, QueueList, QueueShow,
+    LockValue, LockWatch, NearCacheMode, QueueList, QueueShow, SubscriptionList, SubscriptionShow,
 };
 use wire::{Code, Detail, Kind};
 
@@ -396,7 +396,9 @@ impl Machine {
             CacheUsage::KIND => CacheUsage::decode(ask.body).map_or(NOTHING, |it| {
                 self.cache.report_usage(&self.registry, it.databases, at.clock)
             }),
-            QueueShow::KIND | QueueList::KIND => self.queues.answer_read(&self.registry, ask, at),
+            QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND => {
+                self.queues.answer_read(&self.registry, ask, at)
+            }
             LockWatch::KIND => self.locks.watch(&self.registry, ask, at),
             LockValue::KIND => {
                 LockValue::decode(ask.body).map_or(NOTHING, |it| self.locks.value(it.name))

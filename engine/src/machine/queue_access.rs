@@ -8,7 +8,7 @@ use super::{
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::message::QueuePeek;
-use wire::queues::Schedule;
+use wire::queues::{Body, Schedule};
 
 impl Machine {
     /// Looks up a message by its id and delivery number. Returns `None` if that delivery is no longer in flight.
@@ -61,6 +61,16 @@ impl Machine {
     #[inline]
     pub fn next_ticks(&self) -> impl Iterator<Item = (u64, Schedule<'_>)> {
         self.queues.next_ticks()
+    }
+
+    /// The leader's next step for each subscription that has copied a topic's retained messages: the payload of a
+    /// [`BACKFILL`](crate::entry::kind::BACKFILL) entry, or the number of a page that must be loaded first. `body` returns
+    /// a body from a sealed page, if that page is in memory.
+    pub fn backfill_steps<'a>(
+        &'a self,
+        body: impl Fn(BodyAt) -> Option<Body<'a>>,
+    ) -> impl Iterator<Item = Result<Vec<u8>, u64>> {
+        self.queues.backfill_steps(&self.registry, body)
     }
 
     /// Sets the log index of the entry that is applied next, so that its effects can record the index.

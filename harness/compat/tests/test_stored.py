@@ -262,6 +262,19 @@ class Opened:
             self.assertEqual(list(drain(f"{copy}/timed")), [b"expiring" if delayed["due_ms"] else b"delayed"])
         self.assertEqual(self.visitor.refusal("QueuePush", f"{copy}-quota/full", payload=b"more"), NAMESPACE_FULL)
 
+    def test_subscriptions_keep_their_messages_filters_and_policies(self):
+        for _, facts in self.each("subscriptions"):
+            name = facts["name"]
+            self.build.rows(f"queue push {name} later --group g --header type=user.gone")
+            for view, expected in [
+                ("peek --subscription orders", ["order.new", "order.paid"]),
+                ("peek --subscription newest", ["later"]),
+                ("peek --subscription all", ["user.new", "order.paid", "later"]),
+                ("dlq --subscription all", ["order.new"]),
+                ("peek", []),
+            ]:
+                self.assertEqual([it["payload"] for it in self.build.rows(f"queue {view} {name}")], expected, view)
+
     def test_namespaces_keep_their_policies_and_dead_near_caches_block_no_write(self):
         for copy, facts in self.each("namespaces"):
             found = {it["namespace"]: it for it in self.build.rows("cache namespace ls")}

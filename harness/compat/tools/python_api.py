@@ -47,7 +47,9 @@ def type_name(annotation: Any) -> str:
 def function_facts(path: str, function: Callable[..., object]) -> Iterator[str]:
     signature = inspect.signature(function, eval_str=True)
     kind = "coroutine" if inspect.iscoroutinefunction(function) else "function"
-    yield f"{kind} {path} returns {type_name(signature.return_annotation)}"
+    # A result is also of its generic base types, so a function may return a subclass of what it did.
+    for returned in (signature.return_annotation, *getattr(signature.return_annotation, "__orig_bases__", ())):
+        yield f"{kind} {path} returns {type_name(returned)}"
     if path.rpartition(".")[2] in PROTOCOL_METHODS:
         return
     required = []

@@ -22,7 +22,7 @@ from harness.compat.tools.nodes import Build
 from harness.compat.tools.session import COUNTED, EXCLUSIVE, LONGEST_MS, SHARED, Session, raw
 
 STORED = nodes.ROOT / "harness/compat/stored"
-BYTES_MAX = 50_000
+BYTES_MAX = 65_000
 COPIES = ["snap", "log"]
 HOUR_MS = 3_600_000
 MONTH_MS = 30 * 24 * HOUR_MS
@@ -339,6 +339,21 @@ def layouts(build: Build, copy: str) -> Facts:
     return {"epoch": epoch}
 
 
+def subscriptions(build: Build, copy: str) -> Facts:
+    """Leaves a topic without a default subscription, whose bodies are shared by messages and a dead letter."""
+    name = f"{copy}/events"
+    build.rows(f"queue create {name} --partitions 2 --retain 1d")
+    build.rows(f"queue subscribe {name} orders --filter type^=order.")
+    build.rows(f"queue subscribe {name} newest --drop-oldest --messages-max 1")
+    build.rows(f"queue unsubscribe {name} default")
+    for kind in ("order.new", "user.new", "order.paid"):
+        build.rows(f"queue push {name} {kind} --group g --header type={kind}")
+    build.rows(f"queue subscribe {name} all --from-retained --deliveries-max 1")
+    message = build.tool(f"queue pop {name} --subscription all --wait 1m")
+    build.rows(f"queue nack {name} {message['id']} --subscription all --delivery 1")
+    return {"name": name}
+
+
 KINDS = {
     growth: 17,
     layouts: 22,
@@ -357,6 +372,7 @@ KINDS = {
     setters: 19,
     lending: 20,
     runs: 21,
+    subscriptions: 23,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -42,6 +42,8 @@ pub enum Detector {
     Tight,
     /// The simulator, with the Redis port.
     Redis,
+    /// The simulator, with subscriptions.
+    Subscriptions,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.
@@ -50,7 +52,7 @@ pub enum Detector {
     Raft,
     /// The model checker for the near-cache protocol.
     Cache,
-    /// The engine's scripted tests of splits and time, for cases that random seeds rarely reach.
+    /// The engine's scripted tests of splits, time and subscriptions, for cases that random seeds rarely reach.
     Engine,
     /// The client core's scripted tests of splits and gateways.
     Client,

@@ -50,13 +50,15 @@ impl Detector {
             Detector::Splits => (Program::Simulator, &["--splits"]),
             Detector::Tight => (Program::Simulator, &["--tight"]),
             Detector::Redis => (Program::Simulator, &["--redis"]),
+            Detector::Subscriptions => (Program::Simulator, &["--subscriptions"]),
             Detector::Members => (Program::EngineTests, &["raft::tests::simulation::"]),
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),
             Detector::Cache => (Program::EngineTests, &["--ignored", "near::tests::model::"]),
-            Detector::Engine => {
-                (Program::EngineTests, &["engine::tests::splits::", "engine::tests::time::"])
-            }
+            Detector::Engine => (
+                Program::EngineTests,
+                &["engine::tests::splits::", "engine::tests::time::", "topics::subscriptions::"],
+            ),
             Detector::Client => {
                 (Program::ClientTests, &["core::tests::splits::", "core::tests::proxied::"])
             }

@@ -18,6 +18,8 @@ pub struct Options {
     pub shape: Shape,
     /// True if a simulated operator doubles the number of shards during the run.
     pub splits: bool,
+    /// True if the topics have subscriptions. Such a run always has the topic workload.
+    pub subscriptions: bool,
     /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the safe bound.
     pub clocks_off_millionths: Option<i32>,
 }
@@ -46,13 +48,26 @@ impl Options {
     pub fn small(seed: u64) -> Options {
         let (faulty, calm) = (Duration::from_secs(8), Duration::from_secs(30));
         let (shape, splits) = (Shape::Drawn, false);
-        Options { seed, faulty, calm, shape, splits, clocks_off_millionths: None }
+        Options {
+            seed,
+            faulty,
+            calm,
+            shape,
+            splits,
+            subscriptions: false,
+            clocks_off_millionths: None,
+        }
     }
 
     /// The options of `Options::small`, with shard splits. Some seeds have gateways in place of the clients.
     pub fn splits(seed: u64) -> Options {
         let shape = if seed % 17 < GATEWAYS_IN_17 { Shape::Gateways } else { Shape::Drawn };
         Options { shape, splits: true, ..Options::small(seed) }
+    }
+
+    /// The options of `Options::small`, with subscriptions. One seed in three has shard splits too.
+    pub fn subscriptions(seed: u64) -> Options {
+        Options { subscriptions: true, splits: seed % 3 == 2, ..Options::small(seed) }
     }
 
     /// The options of `Options::small`, with gateways in place of the clients.

@@ -60,6 +60,16 @@ fn seeds_of_the_redis_port_run_clean_and_reach_every_cell() {
 }
 
 #[test]
+fn seeds_with_subscriptions_run_clean_and_reach_every_cell() {
+    let mut cells = Coverage::default();
+    for seed in 0..24 {
+        let report = sim::run(Options::subscriptions(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    assert_eq!(cells.missing(&Options::subscriptions(0)), [""; 0]);
+}
+
+#[test]
 fn seeds_with_tight_memory_and_disk_run_clean_and_reach_every_cell() {
     let mut cells = Coverage::default();
     // In the added seeds, a catch-up or a split nearly fills a disk, or a shard splits at its limit.

@@ -282,6 +282,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
         let total = mail.stats().wait().unwrap().total;
         assert_eq!((total.ready, total.dead, total.policy.paused), wanted, "after {verb}");
     }
+    push_a_test_message_and_purge_one_subscription(&scene, &mail);
     scene.open("cluster");
     // Wait until all shards have their preferred leaders, so that leadership no longer moves by itself.
     browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
@@ -290,6 +291,20 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     browser.until(&format!(
         "document.querySelector('.map').rows[{node}].cells[{group} + 1].matches('.is-leader')"
     ));
+}
+
+fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::topic::Topic) {
+    let (browser, text) = (&scene.browser, "<b>it's a test");
+    let audit = mail.subscribe("audit", Default::default()).wait().unwrap();
+    browser.click("[aria-label^='Push']");
+    browser.press(&[text, ENTER].concat());
+    browser.until_shown("#done", "Done: Push");
+    browser.until_shown("#subscriptions", "audit");
+    browser.click("#subscriptions td a");
+    browser.until_shown("h1", "audit");
+    browser.until_shown("main", text);
+    assert!(scene.confirm("Purge").ends_with("queue purge --subscription=audit mail"));
+    assert_eq!([&audit, mail].map(|it| it.stats().wait().unwrap().total.ready), [0, 1]);
 }
 
 #[test]

@@ -74,6 +74,7 @@ fn a_current_fence_is_accepted_by_reads_and_by_its_own_release(any: &Balancer) {
 pub fn no_operation_ignores_a_false_condition(any: &Balancer) {
     let version = any.is(200, &format!("PUT /v1/cache/{NAME}"), "1").text("/version");
     any.is(200, &format!("PUT /v1/queues/{NAME}"), r#"{"partitions": 1}"#);
+    any.is(200, &format!("PUT /v1/queues/{NAME}/subscriptions/audit"), "{}");
     let stale = format!("Tercet-Lock: {NAME}\nTercet-Fence: 1");
     let (document, session) = (any.is(200, "GET /openapi.json", "").json(), any.session("10m"));
     for (path, methods) in document["paths"].as_object().expect("it has paths") {

@@ -14,7 +14,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn fills_and_requests_need_rights_on_one_prefix_only() {
     within(|| {
         let secure = Secure::start("security-prefixes", 1, &[]);
-        for check in [fills, requests, own_keys] {
+        for check in [fills, requests, own_keys, subscriptions] {
             check(&secure).expect("the calls are allowed");
         }
     });
@@ -50,6 +50,35 @@ fn fills(secure: &Secure) -> Result<(), Error> {
     filler(&admin, "report")?.put_absent(HOUR).wait()?;
     assert!(admin.cache().get("fill/{report}").wait()?.is_some());
     Ok(())
+}
+
+fn subscriptions(secure: &Secure) -> Result<(), Error> {
+    let orders = secure.client(&secure.tenant("store")).topic("store/orders");
+    for name in ["billing", "billing2"] {
+        orders.subscribe(name, Default::default()).wait()?;
+    }
+    let topic_for = |name, verb, prefix| {
+        connect(secure, name, &[Permission::new(verb, prefix)]).topic("store/orders")
+    };
+    let billing = topic_for("billing", Verb::QueuePop, "store/orders@billing{");
+    let listener = topic_for("listener", Verb::QueuePop, "store/");
+    let manager = topic_for("manager", Verb::QueueManage, "store/");
+    let own = listener.listen(Default::default()).wait()?;
+    orders.send("paid").wait()?;
+    let pop = |it: &client::topic::Topic| it.pop(ConsumerOptions::DEFAULT, TIMEOUT).wait();
+    for allowed in [&billing.subscription("billing"), &own] {
+        pop(allowed)?.expect("it has a copy").ack().wait()?;
+    }
+    for refused in [
+        pop(&billing).map(drop),
+        pop(&billing.subscription("billing2")).map(drop),
+        listener.subscribe("durable", Default::default()).wait().map(drop),
+        listener.subscription("billing").delete().wait(),
+        manager.subscribe("unread", Default::default()).wait().map(drop),
+    ] {
+        assert_eq!(refused.err().and_then(|it| it.code()), Some(Code::NotAllowed));
+    }
+    own.delete().wait()
 }
 
 fn requests(secure: &Secure) -> Result<(), Error> {

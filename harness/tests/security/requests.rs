@@ -47,10 +47,11 @@ fn expectation(name: &str) -> Expectation {
         "LockShow" | "LockList" | "LockJournal" => Needs(&[LockInspect]),
         "LockTake" => Needs(&[LockForce]),
         "QueuePush" | "QueueSend" | "QueueSendKeyed" => Needs(&[QueuePush]),
-        "QueueShow" | "QueueList" => Needs(&[QueueInspect]),
+        "QueueShow" | "QueueList" | "SubscriptionShow" | "SubscriptionList" => Needs(&[QueueInspect]),
         "QueuePop" | "QueueAck" | "QueueNack" | "QueueReceive" | "QueueReceiveAs" | "QueueSettle" | "QueueSettleAs" | "QueuePeek"
         | "QueueMark" => Needs(&[QueuePop]),
         "QueueChange" | "QueueConfigure" | "QueueQuota" => Needs(&[QueueManage]),
+        "QueueSubscribe" => Needs(&[QueueManage, QueuePop]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
         "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
         | "CacheShow" | "CacheFetchIn" => Needs(&[CacheRead]),
@@ -124,6 +125,7 @@ impl Examples {
             ("QueueSendKeyed", "drafts") => {
                 Draft { dedup: b"order-7/0", ..Draft::of(b"hello") }.to_bytes()
             }
+            ("QueueSubscribe", "name") => b"a/{name}@audit{a/{name}}".into(),
             (_, "name" | "key" | "lock") => b"a/{name}".into(),
             (_, "prefix") => b"a/".into(),
             (_, "namespace") => b"a".into(),

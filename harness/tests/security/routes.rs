@@ -73,6 +73,10 @@ const OPERATIONS: &[Operation] = {
         ("GET /v1/queues/{topic}/schedules", Tenant, "", ""),
         ("PUT /v1/queues/{topic}/schedules/{label}", Tenant, "", SCHEDULE),
         ("DELETE /v1/queues/{topic}/schedules/{label}", Tenant, "", ""),
+        ("GET /v1/queues/{topic}/subscriptions", Tenant, "", ""),
+        ("PUT /v1/queues/{topic}/subscriptions/{subscription}", Tenant, "", "{}"),
+        ("GET /v1/queues/{topic}/subscriptions/{subscription}", Tenant, "", ""),
+        ("DELETE /v1/queues/{topic}/subscriptions/{subscription}", Tenant, "", ""),
         ("GET /v1/queues", Filtered, "", ""),
         ("GET /v1/metrics/queues", Filtered, "", ""),
         ("GET /v1/cache/{key}", Tenant, "", ""),
@@ -152,6 +156,8 @@ impl Trials {
         } else if operation.contains("/queues") {
             make(format!("PUT /v1/queues/{name}"), "{}");
             make(format!("PUT /v1/queues/{name}/schedules/label"), SCHEDULE);
+            make(format!("PUT /v1/queues/{name}/subscriptions/audit"), "{}");
+            values.push(("{subscription}", "audit".into()));
             make(format!("POST /v1/queues/{name}/push"), "payload");
             if query.contains("{receipt}") || body.contains("{receipt}") {
                 let popped = make(format!("POST /v1/queues/{name}/pop"), "");

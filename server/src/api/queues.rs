@@ -9,6 +9,7 @@ mod messages;
 mod metrics;
 mod schedule;
 mod manage;
+mod subscriptions;
 
 use super::route::{self, Document, RAW, RawOr, Reply, RequestContext, Route};
 use super::sessions::{Key, SessionId};
@@ -27,13 +28,15 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use subscriptions::{SubscriptionName, handle};
 use wire::limits::{RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
-use wire::queues::partition;
+use wire::queues::subscription::{Address, DEFAULT};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = delivery_routes();
     routes.push(batch_ack::route());
     routes.extend(manage::routes());
+    routes.extend(subscriptions::routes());
     routes.extend(messages::routes());
     routes.push(metrics::route());
     routes
@@ -133,14 +136,15 @@ impl fmt::Display for MessageId {
 }
 
 /// The receipt that acks or nacks a delivery at any node: `session.message.delivery`.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Receipt {
     session: SessionId,
     id: MessageId,
     delivery: u32,
+    subscription: Option<SubscriptionName>,
 }
 textual!(Receipt, {
-    "pattern": "^[0-9a-f]{32}\\.([0-9]{1,9}:)?[0-9]{1,20}\\.[0-9]{1,9}$",
+    "pattern": "^[0-9a-f]{32}\\.([0-9]{1,9}:)?[0-9]{1,20}\\.[0-9]{1,9}(\\.[A-Za-z0-9._:-]{1,64})?$",
     "examples": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45.3:78.1"],
 });
 
@@ -148,16 +152,24 @@ impl FromStr for Receipt {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Receipt, String> {
-        let [session, id, delivery] = text.split('.').collect::<Vec<_>>()[..] else {
+        let parts: Vec<_> = text.splitn(4, '.').collect();
+        let [session, id, delivery, ..] = parts[..] else {
             return Err("invalid receipt. Pass the one that the pop returned".into());
         };
-        Ok(Receipt { session: session.parse()?, id: id.parse()?, delivery: small(delivery)? })
+        let subscription = parts.get(3).map(|it| it.parse()).transpose()?;
+        Ok(Receipt {
+            session: session.parse()?,
+            id: id.parse()?,
+            delivery: small(delivery)?,
+            subscription,
+        })
     }
 }
 
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.session, self.id, self.delivery)
+        write!(f, "{}.{}.{}", self.session, self.id, self.delivery)?;
+        self.subscription.iter().try_for_each(|it| write!(f, ".{it}"))
     }
 }
 
@@ -287,6 +299,8 @@ struct Pop {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// The maximum time to wait for a message. A wait above 55s is reduced to 55s, and the `Preference-Applied`
     /// response header reports this. By default the request does not wait.
     wait: Option<Span>,
@@ -411,8 +425,11 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     }
     ctx.gateway.has_room_for_answers()?;
     let topic = match pop.session {
-        None => ctx.gateway.topic(&pop.topic.0).await?,
-        Some(session) => SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?,
+        None => handle(&ctx, &pop.topic, &pop.subscription).await?,
+        Some(session) => {
+            let topic = SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?;
+            pop.subscription.iter().fold(topic, |topic, it| topic.subscription(&it.0))
+        }
     };
     let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);
     let received = topic.pop_batch(
@@ -430,6 +447,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         session: SessionId(it.session()),
         id: MessageId(it.id),
         delivery: it.delivery,
+        subscription: pop.subscription.clone(),
     };
     Ok(match received.first() {
         None => Popped::Nothing,
@@ -482,14 +500,27 @@ impl Receipt {
         verdict: AckKind,
     ) -> Result<(), Problem> {
         let (MessageId(id), delivery) = (self.id, self.delivery);
-        let name = partition::name(&topic.0, id.partition);
-        let queue = ctx.gateway.client().await?.queue(&name);
+        let queue = ctx.gateway.client().await?.queue(self.queue(topic));
         match verdict {
             AckKind::Ack => queue.ack(id.id, delivery).await?,
             AckKind::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
-            _ => self.session.topic(ctx, &topic.0).await?.ack_with(id, delivery, verdict).await?,
+            _ => {
+                let topic = self.session.topic(ctx, &topic.0).await?;
+                let topic =
+                    self.subscription.iter().fold(topic, |topic, it| topic.subscription(&it.0));
+                topic.ack_with(id, delivery, verdict).await?;
+            }
         }
         Ok(())
+    }
+
+    /// The name of the queue that has the message.
+    fn queue(&self, topic: &Name) -> Vec<u8> {
+        let (topic, partition) = (&topic.0[..], self.id.0.partition);
+        match self.subscription.as_ref().map(|it| it.0.as_bytes()).filter(|it| *it != DEFAULT) {
+            Some(subscription) => Address { topic, subscription, partition }.name(),
+            None => wire::queues::partition::name(topic, partition),
+        }
     }
 }
 

@@ -22,6 +22,8 @@ pub enum Page {
     Graph,
     Queues(Vec<u8>),
     Queue(Vec<u8>),
+    /// A topic's name, and the name of one of its subscriptions.
+    Subscription(Vec<u8>, Vec<u8>),
     Cache(Vec<u8>),
     Key(Vec<u8>),
     Performance,
@@ -46,6 +48,9 @@ impl Page {
             "graph" => Page::Graph,
             "queues" => Page::Queues(given("prefix")?),
             "queue" => Page::Queue(name()?),
+            "subscription" => {
+                Page::Subscription(given("topic").filter(|it| !it.is_empty())?, name()?)
+            }
             "cache" => Page::Cache(given("prefix")?),
             "line" => Page::Key(name()?),
             "performance" => Page::Performance,
@@ -63,6 +68,13 @@ impl Page {
             Page::Graph => ("graph", "", &[]),
             Page::Queues(prefix) => ("queues", "prefix", prefix),
             Page::Queue(name) => ("queue", "name", name),
+            Page::Subscription(topic, name) => {
+                return format!(
+                    "subscription?topic={}&name={}",
+                    show::encoded(topic),
+                    show::encoded(name)
+                );
+            }
             Page::Cache(prefix) => ("cache", "prefix", prefix),
             Page::Key(name) => ("line", "name", name),
             Page::Performance => ("performance", "", &[]),
@@ -79,7 +91,7 @@ impl Page {
         match self {
             Page::Cluster => "Cluster",
             Page::Locks(_) | Page::Lock(_) | Page::Graph => "Locks",
-            Page::Queues(_) | Page::Queue(_) => "Queues",
+            Page::Queues(_) | Page::Queue(_) | Page::Subscription(..) => "Queues",
             Page::Cache(_) | Page::Key(_) => "Cache",
             Page::Performance => "Performance",
             Page::Node => "Node",
@@ -90,6 +102,9 @@ impl Page {
     pub fn title(&self) -> String {
         match self {
             Page::Lock(name) | Page::Queue(name) | Page::Key(name) => show::name(name),
+            Page::Subscription(topic, name) => {
+                format!("{} of {}", show::name(name), show::name(topic))
+            }
             Page::Graph => String::from("Wait-for graph"),
             _ => String::from(self.section()),
         }

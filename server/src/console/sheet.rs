@@ -56,6 +56,8 @@ pub enum Care {
     Harmless,
     Destroys,
     NeedsReason,
+    /// Destroys nothing, and asks for the text to send as the request's body.
+    NeedsPayload,
 }
 
 /// A status colour. Colour is never the only indicator: the accompanying text also gives the status.

@@ -44,6 +44,9 @@ use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::SESSION_TTL_MS_MAX;
 
+/// The name of a topic, and of one of its subscriptions.
+type TopicKey = (Vec<u8>, Option<String>);
+
 /// The memory limit of the node's near cache for anonymous callers, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
 /// The near cache's memory limit in each principal's gateway, in bytes.
@@ -76,7 +79,7 @@ pub struct Gateway {
     /// This principal's near cache, created on first use. Anonymous callers use `Shared::near` instead.
     near: OnceCell<NearCache>,
     link: OnceCell<Link>,
-    topics: RefCell<HashMap<Vec<u8>, Topic>>,
+    topics: RefCell<HashMap<TopicKey, Topic>>,
     /// Whether the cluster is known to be at feature level 15 or above.
     is_upgraded: Cell<bool>,
     is_retired: Cell<bool>,
@@ -145,9 +148,9 @@ impl Gateway {
         near.get_or_try_init(async || Ok(self.client().await?.near_cache(bytes_max)?)).await
     }
 
-    /// Drops a topic's cached handle, after its policy has changed.
+    /// Drops the cached handles of a topic and its subscriptions, after a change to them.
     pub fn forget_topic(&self, name: &[u8]) {
-        self.topics.borrow_mut().remove(name);
+        self.topics.borrow_mut().retain(|(topic, _), _| topic != name);
     }
 
     /// The advertised addresses of the cluster's nodes.

@@ -67,8 +67,14 @@ impl Gateway {
     /// handle, not by the gateway's session. They therefore do not count towards an in-flight limit shared with other
     /// queues, and they stay in flight if this node stops.
     pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
+        self.subscription(name, None).await
+    }
+
+    /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named.
+    pub async fn subscription(&self, name: &[u8], of: Option<&str>) -> Result<Topic, Problem> {
         let delegate = self.delegate_if_upgraded().await?;
-        if let Some(topic) = self.topics.borrow().get(name) {
+        let key = (name.to_vec(), of.map(String::from));
+        if let Some(topic) = self.topics.borrow().get(&key) {
             return Ok(topic.clone());
         }
         let topic = match delegate {
@@ -79,7 +85,8 @@ impl Gateway {
         if topics.len() >= TOPICS_MAX {
             topics.clear();
         }
-        Ok(topics.entry(name.to_vec()).or_insert(topic.without_creating()).clone())
+        let topic = of.into_iter().fold(topic.without_creating(), |it, name| it.subscription(name));
+        Ok(topics.entry(key).or_insert(topic).clone())
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {

@@ -179,6 +179,9 @@ impl From<client::Error> for Problem {
         match error.detail() {
             Some(Detail::Version(version)) => problem.and("version", version.to_string().into()),
             Some(Detail::Holder { fence, .. }) => problem.and("fence", fence.to_string().into()),
+            Some(Detail::Subscription(name)) => {
+                problem.and("subscription", String::from_utf8_lossy(name).into())
+            }
             _ => problem,
         }
     }
@@ -198,19 +201,21 @@ pub fn status_of(code: Code) -> StatusCode {
         CredentialMissing | CredentialExpired | CredentialRevoked => StatusCode::UNAUTHORIZED,
         NotAllowed => StatusCode::FORBIDDEN,
         SessionUnknown | OwnerUnknown | MessageUnknown | KeyUnknown | NodeUnknown
-        | TopicUnknown | ScheduleUnknown | QueueEmpty => StatusCode::NOT_FOUND,
+        | TopicUnknown | ScheduleUnknown | SubscriptionUnknown | QueueEmpty => {
+            StatusCode::NOT_FOUND
+        }
         LockHeld | LockTimeout | NotHolder | StaleFence | Deadlock | HeldShared | HeldAgain
         | HeldCounted | Taken | NotWaiting | StaleDelivery | NotConsumer | NotUnique
         | NotANumber | NotOwner | ChangesForgotten | PushesUnread | SequenceStale | KeyUsed
         | TopicChanged | TopicInUse | NodeKnown | LastNode | NodeInUse | NodesFull | NodeBehind => {
             StatusCode::CONFLICT
         }
-        LayoutChanged | HoldEnded => StatusCode::CONFLICT,
+        LayoutChanged | HoldEnded | SubscriptionOwned | SubscriptionsFull => StatusCode::CONFLICT,
         ChangeInProgress | Unaffordable | TooFewZones | SettingInvalid => StatusCode::CONFLICT,
         VersionMismatch | GuardStale => StatusCode::PRECONDITION_FAILED,
-        TooLarge | OverBudget => StatusCode::PAYLOAD_TOO_LARGE,
+        TooLarge | OverBudget | SendTooWide => StatusCode::PAYLOAD_TOO_LARGE,
         BadMessage | GuardApart | BatchApart | WeightTooLarge | BudgetUnfit | PolicyUnfit
-        | BadSchedule => StatusCode::UNPROCESSABLE_ENTITY,
+        | BadSchedule | SubscriptionUnfit => StatusCode::UNPROCESSABLE_ENTITY,
         Busy | WaitersFull | QueueFull | NamespaceFull | QueueMemory | QueueDisk
         | CreditExceeded | StateFull => StatusCode::TOO_MANY_REQUESTS,
         Unavailable | DeadlineExceeded | NotReady | Stopping | LevelTooLow | NotLeader

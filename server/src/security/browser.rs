@@ -30,7 +30,9 @@ pub fn is_console(method: &Method, path: &str) -> bool {
         ["v1", "cache", key] => method == Method::DELETE && !key.is_empty(),
         ["v1", "cluster", "moves"]
         | ["v1", "locks", _, "break"]
-        | ["v1", "queues", _, "pause" | "resume" | "purge" | "redrive"] => method == Method::POST,
+        | ["v1", "queues", _, "pause" | "resume" | "purge" | "redrive" | "push"] => {
+            method == Method::POST
+        }
         _ => false,
     }
 }

@@ -11,7 +11,8 @@ use super::{Denial, Need, Rights, Scope, Verb, Verbs};
 use crate::cache::ops::{IfValue, Keyed, Op};
 use crate::limits::APPLY_OPS_MAX;
 use crate::message::*;
-use crate::queues::PolicyAction;
+use crate::queues::subscription::{self, Address};
+use crate::queues::{PolicyAction, Row, Subscription, SubscriptionAction};
 use crate::{Kind, batch, cache};
 
 const LOCK_USE: Verbs = Verbs::of(&[Verb::LockUse]);
@@ -178,10 +179,39 @@ impl Checker<'_> {
                 self.need(QUEUE_MANAGE, Name(name))?;
                 self.need(QUEUE_PUSH, Name(name))
             }
-            Q::QueueList(QueueList { prefix, .. }) => self.need(QUEUE_VISIBLE, Listing(prefix)),
+            Q::QueueSubscribe(it) => self.subscribe(it),
+            Q::SubscriptionShow(SubscriptionShow { name }) => {
+                self.need(QUEUE_VISIBLE, Name(queue_of(name)))
+            }
+            Q::QueueList(QueueList { prefix, .. })
+            | Q::SubscriptionList(SubscriptionList { prefix, .. }) => {
+                self.need(QUEUE_VISIBLE, Listing(prefix))
+            }
             Q::QueueQuota(QueueQuota { namespace, .. }) => {
                 self.need(QUEUE_MANAGE, Namespace(namespace))
             }
+        }
+    }
+
+    /// A subscription's settings decide which of the topic's messages it gets, so setting them needs the permission to read
+    /// the topic. A consumer may manage its own session's subscriptions, provided that they cannot block a producer.
+    #[inline(never)]
+    fn subscribe(self, request: QueueSubscribe<'_>) -> Checked<'_> {
+        let queue = queue_of(request.name);
+        let is_own = queue == request.name
+            && Subscription::only(request.subscription)
+                .is_ok_and(|it| it.is_temporary && it.drops_oldest);
+        let verbs = match request.how {
+            SubscriptionAction::Await => QUEUE_USED,
+            _ if is_own => QUEUE_POP.union(QUEUE_MANAGE),
+            _ => QUEUE_MANAGE,
+        };
+        self.need(verbs, Scope::Name(queue))?;
+        match Address::parse(request.name) {
+            Some(it) if request.how == SubscriptionAction::Set => {
+                self.need(QUEUE_POP, Scope::Name(it.topic))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -290,4 +320,10 @@ impl Checker<'_> {
         };
         self.need(Verbs::of(verbs), Scope::Cluster)
     }
+}
+
+/// The name whose permissions apply to a subscription's partition. The default subscription has its topic's.
+fn queue_of(name: &[u8]) -> &[u8] {
+    let default = Address::parse(name).filter(|it| it.subscription == subscription::DEFAULT);
+    default.map_or(name, |it| it.topic)
 }

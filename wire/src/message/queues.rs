@@ -299,6 +299,37 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// The messages, as one `Draft` row each.
             drafts: bytes = &rows::example_draft(),
         }
+
+        /// Creates, changes or deletes a subscription in partition 0, or waits until another partition has followed.
+        /// Answered with [`Done`], whose token is the version of the change.
+        0x1c QueueSubscribe<'a> "change subscription": level 23 -> Done {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(48, 47),
+            /// The subscription's version to replace (0 = none) when setting, or the version of the change to wait for.
+            version: u64 = 0,
+            /// The action: 0 = set, 1 = delete, 2 = wait.
+            how: SubscriptionAction = SubscriptionAction::Set,
+            /// The name of the subscription's partition.
+            name: name = b"mail@audit{mail}",
+            /// A `Subscription` row. A deletion reads only its session flag, and a wait ignores it.
+            subscription: bytes = &rows::example_subscription(),
+        }
+
+        /// Reads one partition of a subscription, linearizably. Answered with [`QueueRows`]: a `SubscriptionState`, or no
+        /// row if the subscription does not exist.
+        0x1d SubscriptionShow<'a> "show subscription": level 23, reads -> QueueRows {
+            /// The name of the subscription's partition.
+            name: name = b"mail@audit{mail}",
+        }
+
+        /// Lists one page of a shard's partitions of subscriptions, like [`QueueList`]. A default subscription is listed
+        /// once its topic has had another. Answered with [`QueueRows`]: a `SubscriptionState` for each partition.
+        0x1e SubscriptionList<'a> "list subscriptions": level 23, reads -> QueueRows {
+            /// The cursor returned with the previous page; 0 = start at the beginning.
+            cursor: u64 = 0,
+            /// A filter: only partitions whose names start with this prefix.
+            prefix: bytes in (0..=NAME_BYTES_MAX) = b"mail",
+        }
     }
 
     $($after)*

@@ -18,6 +18,7 @@ use crate::limits::{
 };
 use crate::queues::{
     self as rows, Action, Fill, Missed, PolicyAction, QueueReport, Settlement, SubQueue,
+    SubscriptionAction,
 };
 use crate::request::{call, id};
 use crate::schema::declare::requests;

@@ -74,6 +74,18 @@ choice! {
 }
 
 choice! {
+    /// An action on a subscription.
+    SubscriptionAction {
+        /// Creates the subscription, or replaces its settings.
+        0 Set level 23,
+        /// Deletes the subscription and its messages.
+        1 Delete level 23,
+        /// Waits until a partition has applied a change.
+        2 Await level 23,
+    }
+}
+
+choice! {
     /// The kinds of report that can be requested for a queue.
     QueueReport {
         /// The queue's policy and totals.

@@ -9,6 +9,7 @@
 mod choices;
 pub mod partition;
 mod row;
+pub mod subscription;
 
 pub use choices::*;
 pub use row::{Layout, Row};
@@ -238,6 +239,47 @@ row::rows! {
         totals: Totals,
         /// The name of the queue or partition.
         name: &'a [u8],
+    }
+
+    /// A test of one header, as part of a subscription's filter.
+    Condition<'a> {
+        /// The prefix flag: if set, the header's value must start with `value`. Otherwise it must equal `value`.
+        is_prefix: bool,
+        /// The header's name, which must not be empty.
+        header: &'a [u8],
+        /// The value or prefix.
+        value: &'a [u8],
+    }
+
+    /// The settings of a subscription.
+    Subscription<'a> {
+        /// The policy. Its `partitions`, `settled` and `dedup_ms` are ignored, because the topic's apply.
+        policy: Policy,
+        /// The start: if set, the subscription begins with the messages that the topic retains, and those that the
+        /// default subscription has yet to acknowledge. It has an effect only at creation.
+        from_retained: bool,
+        /// The handling of a full partition: if set, the oldest waiting messages are dropped. Otherwise the policy's
+        /// `when_full` applies to the whole send.
+        drops_oldest: bool,
+        /// The session flag: if set, the subscription belongs to the session that created it, and ends with it.
+        is_temporary: bool,
+        /// The filter, as up to 16 `Condition` rows; empty = all messages. A message matches if, for each header that
+        /// the filter names, one of that header's conditions holds.
+        filter: &'a [u8],
+    }
+
+    /// The state of one partition of a subscription.
+    SubscriptionState<'a> {
+        /// The subscription's settings.
+        subscription: Subscription<'a>,
+        /// True while the partition copies the retained messages. It delivers nothing until it has finished.
+        is_loading: bool,
+        /// The number of messages dropped because the partition was full, as counted by the replica that answered.
+        dropped: u64,
+        /// The number of sends refused because the partition was full, as counted by the replica that answered.
+        refused: u64,
+        /// The partition's state. For the default subscription, this is the state of the topic's own partition.
+        state: QueueState<'a>,
     }
 
     /// The message statistics of one priority, consumer or group.
@@ -489,6 +531,11 @@ pub(crate) fn example_receipt() -> Vec<u8> {
 
 pub(crate) fn example_policy() -> Vec<u8> {
     Policy::DEFAULT.to_bytes()
+}
+
+pub(crate) fn example_subscription() -> Vec<u8> {
+    let filter = &Condition { is_prefix: true, header: b"type", value: b"order." }.to_bytes();
+    Subscription { filter, ..Subscription::DEFAULT }.to_bytes()
 }
 
 // Aliases for the names that earlier releases used. See `compat.rs`.

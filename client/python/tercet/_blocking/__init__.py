@@ -1,1 +1,1 @@
-"""The blocking API. `client/python/unasync.py` generates all modules but `_runtime` from those in `tercet/asyncio`."""
+"""The blocking API. `client/python/unasync.py` generates all but `_runtime` and `_worker` from `tercet/asyncio`."""

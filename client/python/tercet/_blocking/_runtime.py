@@ -65,6 +65,10 @@ class _TrackedExit:
         return bound
 
 
+def when_cancelled(method: Callable[[], None] | None) -> None:
+    """Does nothing, because a thread cannot be cancelled."""
+
+
 def tracked_exit(method: T) -> T:
     """Decorates an `__exit__`, so that its `__enter__` can call `pending_exit`.
 

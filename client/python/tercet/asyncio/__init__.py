@@ -11,19 +11,24 @@ from ._cache import Cache, NearCache, Watch
 from ._client import Client
 from ._election import Election
 from ._locks import Guard, Lock, Transaction
-from ._queues import Message, Queue, Topic
+from ._messages import Consumer, Message
+from ._queues import Queue, Subscription, Topic
+from ._worker import Worker
 
 __all__ = [
     "Batch",
     "Cache",
     "Client",
+    "Consumer",
     "Election",
     "Guard",
     "Lock",
     "Message",
     "NearCache",
     "Queue",
+    "Subscription",
     "Topic",
     "Transaction",
     "Watch",
+    "Worker",
 ]

@@ -7,7 +7,7 @@ from .. import _native
 from .._values import PRIORITY, Data, Duration
 from ._link import Link
 from ._locks import Guard, native_guard
-from ._queues import Message
+from ._messages import Message
 from ._runtime import run
 
 Arguments = TypeVarTuple("Arguments")

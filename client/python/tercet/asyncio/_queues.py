@@ -1,18 +1,31 @@
 """Plain queues and topics. Both are durable, and deliver each message at least once."""
 
-import contextlib
 import math
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+import secrets
+from collections.abc import Callable, Iterable, Mapping
+from typing import Literal, Unpack
 
 from .. import _native
-from .._values import PRIORITY, Data, Duration, Outgoing, QueueStats
-from ..errors import Closed, TercetError
+from .._values import (
+    PRIORITY,
+    Data,
+    DeadLetter,
+    Duration,
+    Outgoing,
+    Prefix,
+    QueueStats,
+    Schedule,
+    Settings,
+    seconds,
+)
+from ..errors import InvalidArgument
 from ._link import Link
 from ._locks import Guard, native_guard
+from ._messages import Consumer, Message
 from ._runtime import run
+from ._worker import Worker
 
-# The time in seconds for which an ending worker loop waits for its prefetched messages to be given back.
-_DRAIN_WAIT = 1
+Filter = Mapping[str, Data | Prefix | list[Data | Prefix]]
 
 
 def _native_message(message: Data | Outgoing) -> _native.Outgoing:
@@ -20,52 +33,21 @@ def _native_message(message: Data | Outgoing) -> _native.Outgoing:
     return _native.Outgoing(body, priority, delay, ttl, group, dedup, list((headers or {}).items()))
 
 
-class Message:
-    """A delivered message. It is delivered again unless it is acknowledged within its visibility timeout.
-
-    Its methods raise `DeliveryLost` if the delivery has ended.
-    """
-
-    body: bytes
-    id: str
-    """The id that `push` or `send` returned. It is the same in every delivery, and in a dead letter."""
-    delivery: int
-    """The number of deliveries, including this one."""
-    priority: int
-    group: str
-    headers: dict[str, bytes]
-
-    def __init__(self, native: _native.Message) -> None:
-        self._native = native
-        self.body, self.id, self.delivery, self.priority, self.group, headers = native.fields()
-        self.headers = dict(headers)
-
-    def __repr__(self) -> str:
-        return f"<Message {self.id}, delivery {self.delivery}, {len(self.body)} bytes>"
-
-    async def ack(self) -> None:
-        """Acknowledges the message as processed."""
-        await run(self._native.ack())
-
-    async def nack(self, delay: Duration | None = None) -> None:
-        """Records a failure. The message is ready again after `delay`, by default the policy's backoff."""
-        await run(self._native.nack(delay))
-
-    async def give_back(self) -> None:
-        """Makes an unprocessed message ready again, without recording a failure."""
-        await run(self._native.give_back())
-
-    async def reject(self) -> None:
-        """Dead-letters the message. A plain queue has no dead letters."""
-        await run(self._native.reject())
-
-    async def extend(self, visibility: Duration) -> None:
-        """Restarts the visibility timeout: the message stays hidden for `visibility` from now."""
-        await run(self._native.extend(visibility))
+def _conditions(filter: Filter) -> list[tuple[str, bytes, bool]]:
+    conditions = []
+    for header, alternatives in filter.items():
+        if alternatives == []:
+            raise InvalidArgument(f"the filter has no value for the header {header!r}")
+        for it in alternatives if isinstance(alternatives, list) else [alternatives]:
+            value = it.value if isinstance(it, Prefix) else it
+            if not isinstance(value, Data):
+                raise TypeError(f"a filter takes str, bytes, tercet.Prefix or a list of them; got {value!r}")
+            conditions.append((header, value.encode() if isinstance(value, str) else bytes(value), value is not it))
+    return conditions
 
 
 class _Source:
-    """The receiving side of a queue or a topic."""
+    """The receiving side of a queue, a topic or a subscription."""
 
     _create: Callable[[_native.Connection, Data], _native.Topic]
 
@@ -87,23 +69,42 @@ class _Source:
         received = await run((await self._open()).pop(visibility, wait, dead))
         return None if received is None else Message(received)
 
-    async def consume(
+    def consume(
         self, *, visibility: Duration = 30, prefetch: int = 0, idle: Duration = math.inf, dead: bool = False
-    ) -> AsyncGenerator[Message, None]:
-        """The worker loop: yields messages until none arrives for `idle` seconds, or the client is closed.
+    ) -> Consumer:
+        """Yields messages until none arrives for `idle` seconds, or the loop or the client is closed.
 
-        A native thread extends the current message's visibility timeout until the message is acked or nacked, or the
-        loop continues or ends. It waits through elections and outages, and is idle only if the queue is empty.
+        A native thread extends each message's visibility timeout until the message is acked or nacked, or the program
+        drops its last reference to it. It waits through elections and outages, and is idle only if the queue is empty.
         """
-        consumer = (await self._open()).consumer(visibility, prefetch, dead)
-        try:
-            with contextlib.suppress(Closed):
-                while (received := await self._link.through_outages(lambda: run(consumer.next(idle)))) is not None:
-                    yield Message(received)
-        finally:
-            # A message that is not given back is delivered again after its visibility timeout.
-            with contextlib.suppress(TercetError):
-                await run(consumer.drain(), _DRAIN_WAIT)
+
+        async def open_consumer() -> _native.Consumer:
+            return (await self._open()).consumer(visibility, prefetch, dead)
+
+        return Consumer(self._link, open_consumer, idle)
+
+    def worker(
+        self,
+        handler: Callable[[Message], object],
+        *,
+        concurrency: int = 1,
+        time_limit: Duration | None = None,
+        grace: Duration = 25,
+        visibility: Duration = 30,
+        prefetch: int = 0,
+        idle: Duration = math.inf,
+    ) -> Worker:
+        """Returns a worker, whose `run` calls `handler` for up to `concurrency` messages at once.
+
+        A message is extended while its handler runs, and acknowledged when that returns. After an exception or
+        `time_limit`, it is retried with the policy's backoff. At SIGTERM or SIGINT the worker takes no more messages,
+        waits up to `grace` for its jobs, and gives the rest back without a failure.
+        """
+        limit = math.inf if time_limit is None else seconds(time_limit)
+        if not (concurrency >= 1 and limit > 0 and seconds(grace) >= 0):
+            raise InvalidArgument("concurrency must be at least 1, time_limit above 0, and grace at least 0")
+        messages = self.consume(visibility=visibility, prefetch=prefetch, idle=idle)
+        return Worker(messages, handler, concurrency, limit, seconds(grace))
 
     async def stats(self) -> QueueStats:
         """Returns the number of messages in each state."""
@@ -123,10 +124,48 @@ class Queue(_Source):
         return await run((await self._link.open()).push(self.name, body, priority, native_guard(under)))
 
 
-class Topic(_Source):
-    """A partitioned work queue with retries and dead letters. Each message goes to one consumer.
+class _WithPolicy(_Source):
+    """A topic or a subscription. Both have dead letters."""
 
-    Its first use creates it with the default policy. Reuse this object, because it caches the policy.
+    async def _manager(self) -> _native.Manager:
+        return _native.Manager(await self._open())
+
+    async def dead_letters(self, limit: int = 100) -> list[DeadLetter]:
+        """Returns up to `limit` dead letters, and leaves them where they are."""
+        rows = await run((await self._manager()).dead_letters(limit))
+        return [DeadLetter(*it[:5], dict(it[5]), it[6]) for it in rows]
+
+    async def redrive(self, letter: DeadLetter | None = None, *, group: Data | None = None, rate: int = 0) -> int:
+        """Queues all dead letters again, or only one, or a group's, at most `rate` per second. Returns their number."""
+        position = None if letter is None else letter.position
+        return await run((await self._manager()).change_dead_letters(False, position, group, rate))
+
+    async def purge_dead_letters(self, letter: DeadLetter | None = None, *, group: Data | None = None) -> int:
+        """Deletes all dead letters, or only one, or a group's. Returns their number."""
+        position = None if letter is None else letter.position
+        return await run((await self._manager()).change_dead_letters(True, position, group, 0))
+
+    async def delete(self) -> None:
+        """Deletes it with all its messages."""
+        await run((await self._manager()).delete())
+
+
+class Subscription(_WithPolicy):
+    """A subscription of a topic. It has its own copy of each message, which goes to one of its consumers."""
+
+    def __init__(self, link: Link, topic: Data, name: str) -> None:
+        super().__init__(link, name)
+        self.topic = topic
+
+    def _create(self, connection: _native.Connection, name: Data) -> _native.Topic:
+        return _native.Manager(connection.topic(self.topic)).subscription(str(name))
+
+
+class Topic(_WithPolicy):
+    """A partitioned queue with retries and dead letters. Each message goes to one consumer of each subscription.
+
+    Receiving from the topic itself uses its default subscription. Its first use creates it with the default policy.
+    Reuse this object, because it caches the policy.
     """
 
     _create = staticmethod(_native.Connection.topic)
@@ -134,11 +173,75 @@ class Topic(_Source):
     async def create(
         self, *, partitions: int = 16, deliveries_max: int = 16, backoff: Duration = 1, backoff_max: Duration = 300
     ) -> None:
-        """Creates the topic. It is refused with the code `topic-changed` if it exists with another policy.
+        """Creates the topic. One that exists with the default policy, as after its first use, gets the settings.
 
-        A message is dead-lettered after `deliveries_max` failures. The backoff doubles with each failure.
+        It is refused with the code `topic-changed` if the topic has another value for one of them. See `declare`.
         """
-        await run((await self._open()).create(partitions, deliveries_max, backoff, backoff_max))
+        settings = Settings(
+            partitions=partitions, deliveries_max=deliveries_max, backoff=backoff, backoff_max=backoff_max
+        )
+        await run((await self._manager()).create(dict(settings)))
+
+    async def declare(self, **settings: Unpack[Settings]) -> None:
+        """Creates the topic, or gives it the settings. Others keep their values, so call this at every start."""
+        await run((await self._manager()).declare(dict(settings)))
+
+    async def subscribe(
+        self,
+        name: str | None = None,
+        *,
+        filter: Filter | None = None,
+        from_retained: bool = False,
+        drop_oldest: bool | None = None,
+        temporary: bool = False,
+        **settings: Unpack[Settings],
+    ) -> Subscription:
+        """Creates a subscription, which gets every later message, or gives an existing one the named settings.
+
+        `filter` maps each header to a value, a `Prefix`, or a list of alternatives. `from_retained` starts with the
+        messages that the topic still has. A full subscription makes sends fail, unless it has `drop_oldest`.
+
+        A `temporary` subscription ends with this process's session, and drops its oldest messages by default. One
+        without a name is always temporary, so each process that calls `subscribe()` gets every message.
+        """
+        if name is None:
+            name, temporary = f"session-{secrets.token_hex(8)}", True
+        conditions, manager = None if filter is None else _conditions(filter), await self._manager()
+        await run(manager.subscribe(name, conditions, from_retained, drop_oldest, temporary, dict(settings)))
+        return self.subscription(name)
+
+    def subscription(self, name: str) -> Subscription:
+        """Returns an existing subscription. Its calls are refused with the code `subscription-unknown` otherwise."""
+        return Subscription(self._link, self.name, name)
+
+    async def subscriptions(self) -> dict[str, QueueStats]:
+        """Returns each subscription's name and message counts. The default subscription is named `default`."""
+        return {name: QueueStats(*counts) for name, counts in await run((await self._manager()).subscriptions())}
+
+    async def schedule(
+        self,
+        name: str,
+        body: Data,
+        *,
+        cron: str | None = None,
+        every: Duration | None = None,
+        zone: str = "UTC",
+        missed: Literal["skip", "once", "all"] = "once",
+        priority: int = PRIORITY,
+    ) -> None:
+        """Sends `body` at each tick of a cron expression, or at an interval. Replaces the schedule with this name."""
+        if (cron is None) == (every is None):
+            raise InvalidArgument("a schedule needs either cron or every")
+        when = cron or "" if every is None else f"@every {round(seconds(every) * 1000)}"
+        await run((await self._manager()).schedule(name, body, when, zone, missed, priority))
+
+    async def unschedule(self, name: str) -> None:
+        """Deletes a schedule."""
+        await run((await self._manager()).unschedule(name))
+
+    async def schedules(self) -> list[Schedule]:
+        """Returns the topic's schedules."""
+        return [Schedule(*it) for it in await run((await self._manager()).schedules())]
 
     async def send(
         self,

@@ -107,6 +107,23 @@ def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
     task.add_done_callback(_tasks.discard)
 
 
+_on_cancel: weakref.WeakKeyDictionary[asyncio.Task[Any], weakref.WeakMethod[Callable[[], None]] | None]
+_on_cancel = weakref.WeakKeyDictionary()
+
+
+def when_cancelled(method: Callable[[], None] | None) -> None:
+    """Sets the bound method to call if the current task ends by cancellation. Its object is not kept alive."""
+    if (task := asyncio.current_task()) is not None:
+        if task not in _on_cancel:
+            task.add_done_callback(_task_ended)
+        _on_cancel[task] = None if method is None else weakref.WeakMethod(method)
+
+
+def _task_ended(task: asyncio.Task[Any]) -> None:
+    if (weak := _on_cancel.pop(task)) and task.cancelled() and (method := weak()):
+        method()
+
+
 def tracked_exit(method: T) -> T:
     """An event loop handles signals between the steps of its tasks, so `async with` never skips its exit."""
     return method

@@ -17,7 +17,7 @@ use wire::queues::{QueueReport, Row, Tally, partition};
 /// A handle for listing queues and topics and for managing namespace quotas. Created by
 /// [`Client::topics`](crate::Client::topics).
 pub struct Topics {
-    handle: Arc<Handle>,
+    pub(super) handle: Arc<Handle>,
 }
 
 /// The statistics of a topic or plain queue.
@@ -126,7 +126,7 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
 }
 
 impl Stats {
-    fn of(name: Vec<u8>, partitions: Vec<QueueState<'static>>) -> Stats {
+    pub(super) fn of(name: Vec<u8>, partitions: Vec<QueueState<'static>>) -> Stats {
         let mut total = partitions[0];
         for part in &partitions[1..] {
             total.ready += part.ready;
@@ -287,7 +287,7 @@ impl Tail {
     }
 }
 
-fn nameless(state: QueueState<'_>) -> QueueState<'static> {
+pub(super) fn nameless(state: QueueState<'_>) -> QueueState<'static> {
     let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = state;
     let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = state;
     let QueueState { waiters, oldest_ms, .. } = state;

@@ -219,7 +219,8 @@ impl Received {
     ) -> Operation<Vec<Result<(), Error>>> {
         let mut parts = BTreeMap::<_, Vec<usize>>::new();
         for (at, Received { topic, message, .. }) in messages.iter().enumerate() {
-            let part = (Arc::as_ptr(&topic.handle), topic.name(), message.id.partition);
+            let queue = (topic.name(), topic.named_subscription(), message.id.partition);
+            let part = (Arc::as_ptr(&topic.handle), queue);
             parts.entry(part).or_default().push(at);
         }
         let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));

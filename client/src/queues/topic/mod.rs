@@ -1,5 +1,5 @@
 //! Topics: partitioned work queues with a policy for retries, dead letters and retention. Each
-//! message goes to one consumer. `docs/guide/queues.md` describes their use and guarantees.
+//! message goes to one consumer of each subscription. `docs/guide/queues.md` describes their use and guarantees.
 //!
 //! # How it works
 //! The client chooses each message's partition, and a consumer receives from all partitions. Below
@@ -31,6 +31,8 @@ mod reader;
 mod schedule;
 mod request;
 mod inspect;
+mod subscription;
+mod worker;
 
 pub use change::Selection;
 pub use consumer::{Consumer, ConsumerOptions};
@@ -42,10 +44,12 @@ pub use request::{CORRELATION, DEADLINE, REPLY_TO};
 pub use schedule::{Schedule, Scheduled};
 pub(crate) use send::Routed;
 pub use send::Sent;
+pub use subscription::{Condition, SubscriptionOptions, SubscriptionStats};
 pub use wire::queues::{
     Event, Failure, Fill, Halt, MessageState, Missed, OnFailure, Policy, QueueState, Quota,
     SendStatus, SubQueue, Totals, Transition, Unique, WhenFull,
 };
+pub use worker::{Extender, Extension, Job, Worker};
 
 // Aliases for the names that earlier releases exported.
 #[doc(hidden)]
@@ -63,16 +67,19 @@ use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wire::message::QueueShow;
+use wire::queues::subscription::{Address, DEFAULT};
 use wire::queues::{QueueReport, Row, partition};
 use wire::text::Readable;
 use wire::{Code, Request};
 
-/// A handle to a topic. Created by [`Client::topic`](crate::Client::topic). Reuse it, because the
-/// handle and its clones cache the topic's policy.
+/// A handle to a topic, or to one of its subscriptions. Created by [`Client::topic`](crate::Client::topic) and
+/// [`Topic::subscription`]. Reuse it, because the handle and its clones cache the policy.
 #[derive(Clone)]
 pub struct Topic {
     handle: Arc<Handle>,
     name: Arc<[u8]>,
+    /// The subscription that this handle refers to, if it was made for one.
+    subscription: Option<Arc<[u8]>>,
     /// True if this handle creates a missing topic on first use.
     creates: bool,
     cache: Arc<Mutex<policy::TopicCache>>,
@@ -87,7 +94,7 @@ struct Page {
 impl Topic {
     pub(crate) fn new(handle: Arc<Handle>, name: &[u8]) -> Topic {
         let cache = Arc::new(Mutex::new(policy::TopicCache::new(handle.random())));
-        Topic { handle, name: name.into(), creates: true, cache }
+        Topic { handle, name: name.into(), subscription: None, creates: true, cache }
     }
 
     /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
@@ -102,8 +109,21 @@ impl Topic {
         &self.name
     }
 
-    fn partition(&self, number: u32) -> Vec<u8> {
-        partition::name(&self.name, number)
+    /// Returns the name of the queue that stores one partition of the topic or subscription.
+    pub fn partition_name(&self, number: u32) -> Vec<u8> {
+        self.partition(number)
+    }
+
+    fn partition(&self, partition: u32) -> Vec<u8> {
+        match self.named_subscription() {
+            Some(subscription) => Address { topic: &self.name, subscription, partition }.name(),
+            None => partition::name(&self.name, partition),
+        }
+    }
+
+    /// The handle's subscription, unless that is the default, whose partitions are the topic's own.
+    fn named_subscription(&self) -> Option<&[u8]> {
+        self.subscription.as_deref().filter(|it| *it != DEFAULT)
     }
 
     fn steps<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Operation<T>
@@ -128,7 +148,11 @@ impl Topic {
     }
 
     fn subject(&self, verb: &str) -> String {
-        format!("{verb} \"{}\"", self.name.readable())
+        let subject = format!("{verb} \"{}\"", self.name.readable());
+        match &self.subscription {
+            Some(name) => format!("{subject}, subscription \"{}\"", name.readable()),
+            None => subject,
+        }
     }
 
     fn invalid(&self, verb: &str, what: impl Into<String>) -> Error {

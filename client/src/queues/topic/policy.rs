@@ -76,7 +76,8 @@ impl Topic {
     /// Reads the topic's policy. Returns `None` if the name is not a topic, which is always the
     /// case below feature level 12.
     pub fn policy(&self) -> Pending<Option<Policy>> {
-        let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::Standing, name: &self.name });
+        let name = &self.partition(0);
+        let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::Standing, name });
         let topic = self.clone();
         self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
             if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
@@ -92,6 +93,9 @@ impl Topic {
     /// waiting consumers.
     pub fn exists(&self) -> Operation<bool> {
         self.steps(|topic| async move {
+            if topic.named_subscription().is_some() {
+                return Ok(topic.policy().await?.is_some());
+            }
             Ok(topic.read().await?.version > 0
                 || !topic.is_unused().await?
                 || !topic.schedules().await?.is_empty())
@@ -105,6 +109,7 @@ impl Topic {
     pub fn create(&self, policy: Policy) -> Operation<()> {
         let policy = Policy { settled: policy.partitions, ..policy };
         self.steps(|topic| async move {
+            topic.check_not_subscription("configure topic")?;
             if topic.read().await?.version == 0 {
                 topic.validate_names(1..policy.partitions).await?;
             }
@@ -117,12 +122,39 @@ impl Topic {
         })
     }
 
+    /// Creates the topic with `change` applied to its namespace's default policy, or applies `change` to the existing topic.
+    /// Returns the policy. A service can call this at every start: settings that `change` leaves alone keep their values, and
+    /// a topic that already has more partitions keeps them.
+    pub fn declare(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
+        self.steps(|topic| async move {
+            topic.check_not_subscription("configure topic")?;
+            if topic.read().await?.version == 0 {
+                let mut policy =
+                    topic.show(0, QueueReport::Quota, 0).await?.only::<Quota>()?.policy;
+                change(&mut policy);
+                let created = topic.create(policy).await;
+                if !is_outdated(&created) {
+                    created?;
+                }
+            }
+            let declared = topic.configure(move |policy| {
+                let partitions = policy.partitions;
+                change(policy);
+                policy.partitions = policy.partitions.max(partitions);
+            });
+            declared.await
+        })
+    }
+
     /// Applies `change` to the policy in all partitions, and returns the new policy. If another client updates the
     /// policy concurrently, `change` is called again on the updated policy. Changes to the field `settled` are ignored.
     ///
     /// On a handle from [`Topic::without_creating`], this still turns an existing plain queue into a topic. It fails
     /// with the code `TopicUnknown` if the name is not a topic and has no messages or consumers.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
+        if self.named_subscription().is_some() {
+            return self.configure_subscription(change);
+        }
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.open().await?;
@@ -159,12 +191,17 @@ impl Topic {
         self.configure(|policy| policy.paused = false)
     }
 
-    /// Deletes the topic, with its schedules and its live, dead-letter and retained messages. With
-    /// an active producer it can fail with the code `TopicInUse`. After any failure, messages and
-    /// schedules may already be gone.
+    /// Deletes the topic, with its subscriptions, its schedules and its live, dead-letter and retained messages. With
+    /// an active producer it can fail with the code `TopicInUse`. After any failure, some of those may already be gone.
+    ///
+    /// On a handle from [`Topic::subscription`], it deletes only that subscription and its messages.
     pub fn delete(&self) -> Operation<()> {
+        if self.subscription.is_some() {
+            return self.steps(Topic::unsubscribe);
+        }
         self.steps(|topic| async move {
             topic.check_not_partition().await?;
+            topic.delete_subscriptions().await?;
             for schedule in topic.schedules().await? {
                 topic.unschedule(schedule.label).await?;
             }
@@ -290,7 +327,8 @@ impl Topic {
             {
                 let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
                 cache.known = match read {
-                    Some(read) if read.version > known.version => Some(read),
+                    // A subscription's version stays the same when its topic grows.
+                    Some(read) if read.version >= known.version => Some(read),
                     // Either the topic was deleted or this reply is stale. Clear the cache, so that a new lookup finds
                     // out which.
                     Some(read) if read.version == 0 && known.version > 0 => None,
@@ -312,7 +350,13 @@ impl Topic {
 
     /// Reads the current policy from partition 0.
     pub(super) async fn read(&self) -> Result<KnownPolicy, Error> {
-        self.remember(&self.show(0, QueueReport::Standing, 0).await?)
+        self.validate_subscription()?;
+        let known = self.remember(&self.show(0, QueueReport::Standing, 0).await?)?;
+        if known.version == 0 && self.named_subscription().is_some() {
+            self.cache().known = None;
+            return Err(self.refused("use topic", 0, Code::SubscriptionUnknown));
+        }
+        Ok(known)
     }
 
     /// Like `read`, but first creates the topic if it is missing and this handle may create it.
@@ -363,6 +407,18 @@ impl Topic {
     /// Returns the latest policy version that is known to need no such work. Pass it as `done` to the next call, which
     /// skips the checks if the version is unchanged.
     pub(super) async fn reconcile(&self, done: u64) -> Result<u64, Error> {
+        if self.named_subscription().is_none() {
+            return self.reconcile_topic(done).await;
+        }
+        let policy = self.read().await?.policy;
+        if policy.settled == policy.partitions {
+            return Ok(done);
+        }
+        // The topic may have no other consumer to complete its growth. This one may lack the permission to do so.
+        Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
+    }
+
+    async fn reconcile_topic(&self, done: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
         if version == done || version == 0 {
             return Ok(version);
@@ -429,7 +485,7 @@ impl Topic {
 }
 
 /// Returns whether another client changed the policy first.
-fn is_outdated(set: &Result<(), Error>) -> bool {
+pub(super) fn is_outdated<T>(set: &Result<T, Error>) -> bool {
     matches!(set, Err(Error::Refused { code: Code::TopicChanged, .. }))
 }
 

@@ -102,6 +102,7 @@ impl Topic {
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
         let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
         self.steps(|topic| async move {
+            topic.check_not_subscription("change schedule of queue")?;
             if schedule.when.is_empty() {
                 return Err(topic.invalid(
                     "change schedule of queue",

@@ -34,6 +34,8 @@ struct Sending {
     results: Vec<Option<Result<Sent, Error>>>,
     /// The shared routing key, or `None` if each message is routed by its own key.
     batch: Option<BatchKey>,
+    /// The maximum number of messages in one request. It shrinks if the topic has too many subscriptions for that many.
+    width: usize,
 }
 
 /// The routing key that the ungrouped messages of [`Topic::send_all_once`] share.
@@ -69,7 +71,8 @@ impl Topic {
     /// Sends up to 1,000 messages or 1 MiB. It returns one result per message, because one partition may accept its
     /// messages while another fails. If the call as a whole returns an error, nothing was sent.
     ///
-    /// Messages of the same group keep their order. Messages without a key all go to the same partition.
+    /// Messages of the same group keep their order. Messages without a key all go to the same partition. If the topic has
+    /// more than 32 subscriptions, a partition may get its messages in several requests.
     pub fn send_all<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,
@@ -112,8 +115,8 @@ impl Topic {
         let steps = self.steps(|topic| async move {
             topic.validate(&messages)?;
             let known = topic.known().await?;
-            let mut sending =
-                Sending { topic, results: vec![None; messages.len()], messages, batch };
+            let (results, width) = (vec![None; messages.len()], messages.len());
+            let mut sending = Sending { topic, messages, results, batch, width };
             let stopped = sending.run(known).await.err();
             let results =
                 sending.results.into_iter().map(|it| it.or_else(|| stopped.clone().map(Err)));
@@ -123,6 +126,7 @@ impl Topic {
     }
 
     fn validate(&self, messages: &[Outgoing]) -> Result<(), Error> {
+        self.check_not_subscription(SEND)?;
         if let Some(validation_error) = messages.iter().find_map(Outgoing::validation_error) {
             return Err(self.invalid(SEND, validation_error));
         }
@@ -206,14 +210,27 @@ impl Sending {
     /// Sends to several partitions at once. Returns the redirected messages, grouped by the partition to try next. Adds
     /// partitions with an outdated policy to `behind`.
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
-        let calls: Vec<_> =
-            round.iter().map(|(to, places)| self.call(*to, places, known)).collect();
-        let mut moved = Round::new();
-        for ((partition, places), call) in round.into_iter().zip(calls) {
-            let receipts = call.await.and_then(|page| page.exactly::<Receipt>(places.len()));
-            if let Err(Error::Refused { code: Code::TopicBehind, .. }) = receipts {
-                behind.push(partition);
-                continue;
+        let width = self.width;
+        let call = |(to, all): (&u32, &Vec<_>)| self.call(*to, &all[..all.len().min(width)], known);
+        let (calls, mut moved): (Vec<_>, _) = (round.iter().map(call).collect(), Round::new());
+        for ((partition, mut places), call) in round.into_iter().zip(calls) {
+            let count = places.len().min(width);
+            let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
+            match receipts.as_ref().map_err(Error::code) {
+                Err(Some(Code::TopicBehind)) => {
+                    behind.push(partition);
+                    continue;
+                }
+                // The messages of a keyed batch must stay in one request.
+                Err(Some(Code::SendTooWide)) if self.batch.is_none() && count > 1 => {
+                    self.width = self.width.min(count / 2);
+                    moved.entry(partition).or_default().extend(places);
+                    continue;
+                }
+                Ok(_) if count < places.len() => {
+                    moved.entry(partition).or_default().extend(places.drain(count..));
+                }
+                _ => {}
             }
             let spreads = self.must_spread(&places, &receipts);
             for (row, at) in places.into_iter().enumerate() {
@@ -249,6 +266,7 @@ impl Sending {
                 self.batch = None;
             }
         }
+        moved.values_mut().for_each(|places| places.sort_unstable());
         moved
     }
 

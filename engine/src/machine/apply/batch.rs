@@ -17,7 +17,7 @@ use crate::machine::{ApplyContext, Machine, Outcome};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use wire::limits::SEND_MESSAGES_MAX;
+use wire::limits::{FAN_OUT_MAX, SEND_MESSAGES_MAX};
 use wire::message::{CacheBatch, CacheRequest, LockRequest, QueueRequest};
 use wire::queues::{Draft, Row, Unique};
 use wire::{Code, Detail, Kind, Request, batch, name};
@@ -112,6 +112,9 @@ impl Machine {
             context,
         )?;
         let count: usize = pushed.values().map(|it| it.count).sum();
+        if pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
+            return Err(Code::SendTooWide);
+        }
         if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
     }
 

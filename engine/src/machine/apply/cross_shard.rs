@@ -11,6 +11,7 @@ use crate::limits::{OUTBOX_BATCH_MAX, TOPICS_PER_ENTRY_MAX};
 use crate::machine::queues::topics::control::Control;
 use crate::machine::{ApplyContext, Machine};
 use crate::time::Elapsed;
+use alloc::vec::Vec;
 use wire::bytes::Reader;
 
 /// A cross-shard message that the state machine accepted, recorded for the simulator's checks.
@@ -64,7 +65,8 @@ impl Machine {
             if let Some(child) = child {
                 self.outbox.forward(child, bytes);
             } else if let Some(message) = message
-                && let Some(reply) = self.queues.on_control(&mut self.registry, message, context)
+                && let Some(reply) =
+                    self.queues.on_control(&mut self.registry, message, &mut Vec::new(), context)
             {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));

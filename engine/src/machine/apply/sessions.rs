@@ -205,6 +205,7 @@ impl Machine {
         for waiter in self.registry.waits_of(slot) {
             left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
+        self.queues.end_subscriptions_of(&mut self.registry, slot);
         self.registry.end_session(slot);
         self.advance(&left, context);
         self.release_owned(slot, context);

@@ -15,6 +15,7 @@
 //! # Invariants
 //!
 //! - Every replica puts a body at the same place of the same page.
+//! - A body is in use as long as any message refers to it. Each subscription has its own message for a body.
 //! - A copy of a page may omit bodies, but only those that no message used any more when the copy was made.
 
 pub(in crate::machine) mod lost;
@@ -193,6 +194,8 @@ impl BodyPage {
 pub struct PageUse {
     /// A bitmap of the bodies in use, by their index in the page.
     places: Vec<u64>,
+    /// The number of references to each body beyond the first, by its index. Empty if the page has no shared body.
+    shares: Vec<u32>,
     bytes: u32,
 }
 
@@ -221,9 +224,24 @@ impl PageUse {
         self.bytes += bytes;
     }
 
+    /// Adds a reference to a body that is in use.
+    #[inline]
+    fn share(&mut self, place: usize) {
+        if self.shares.len() <= place {
+            self.shares.resize(place + 1, 0);
+        }
+        self.shares[place] += 1;
+    }
+
+    /// Removes a reference to a body, unless it is the last. Returns whether it did.
+    #[inline]
+    fn unshare(&mut self, place: usize) -> bool {
+        self.shares.get_mut(place).filter(|it| **it > 0).map(|it| *it -= 1).is_some()
+    }
+
     #[inline]
     fn take(&mut self, place: usize, bytes: u32) {
-        assert!(self.has(place), "each body in use belongs to one message");
+        assert!(self.has(place), "a message's body is in use");
         self.places[place / 64] &= !(1 << (place % 64));
         self.bytes -= bytes;
     }
@@ -246,6 +264,8 @@ pub struct Bodies {
     /// The number of messages that were removed because no copy of their page was left. Stored in snapshots from
     /// [`Level::PAGE_SALVAGE`] on.
     pub(super) lost: u64,
+    /// The size of each body multiplied by its references beyond the first, summed over all bodies.
+    pub(super) shared_bytes: u64,
     pub(super) open: BodyPage,
     open_use: PageUse,
     /// The sealed pages that still have a body in use, by number.
@@ -307,19 +327,30 @@ impl Bodies {
         self.events.push(PageEvent::Sealed(self.count, page));
     }
 
-    /// Marks a body as in use by a message that was read from a snapshot.
+    /// Adds a reference to a stored body, for another subscription's message or for one that was read from a snapshot.
+    #[inline]
     pub(super) fn hold(&mut self, at: BodyAt, bytes: u32) {
         assert!(at != BodyAt::INLINE, "the body is in a page");
-        match at.page() > self.count {
-            true => self.open_use.add(at.place(), bytes),
-            false => self.sealed.entry(at.page()).or_default().add(at.place(), bytes),
+        let usage = match at.page() > self.count {
+            true => &mut self.open_use,
+            false => self.sealed.entry(at.page()).or_default(),
+        };
+        if usage.has(at.place()) {
+            usage.share(at.place());
+            self.shared_bytes += u64::from(bytes);
+        } else {
+            usage.add(at.place(), bytes);
         }
     }
 
-    /// Marks a body as no longer in use.
+    /// Removes a reference to a body. Without references, the body is no longer in use.
     #[inline]
     pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
         if at.page() > self.count {
+            if self.open_use.unshare(at.place()) {
+                self.shared_bytes -= u64::from(bytes);
+                return;
+            }
             self.open_use.take(at.place(), bytes);
             if self.open_use.bytes == 0 {
                 self.open.bytes.clear();
@@ -327,6 +358,10 @@ impl Bodies {
             }
         } else if at != BodyAt::INLINE {
             let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
+            if usage.unshare(at.place()) {
+                self.shared_bytes -= u64::from(bytes);
+                return;
+            }
             let before = usage.bytes.leading_zeros();
             usage.take(at.place(), bytes);
             if usage.bytes.leading_zeros() > before {

@@ -82,6 +82,22 @@ pub(super) struct QuotaRow {
 pub(in crate::machine) struct Pushed {
     pub(in crate::machine) count: usize,
     pub(super) bytes: u64,
+    /// `count` multiplied by the number of the topic's named subscriptions.
+    pub(in crate::machine) copies: usize,
+}
+
+/// The reason why messages are refused.
+#[derive(Clone, Copy)]
+pub(super) struct Refusal {
+    pub(super) code: Code,
+    /// The slot of the subscription that has no room, if the topic has subscriptions.
+    pub(super) full: Option<u32>,
+}
+
+impl From<Code> for Refusal {
+    fn from(code: Code) -> Refusal {
+        Refusal { code, full: None }
+    }
 }
 
 impl Pushed {
@@ -99,10 +115,10 @@ impl Queues {
         (self.memory, self.room)
     }
 
-    /// The total size of the message bodies in all queues.
+    /// The total size of the message bodies in all queues. A body that subscriptions share counts once.
     #[inline]
     pub(in crate::machine) fn bodies_bytes(&self) -> u64 {
-        self.counts.iter().map(|side| side.bytes).sum()
+        self.counts.iter().map(|side| side.bytes).sum::<u64>() - self.bodies.shared_bytes
     }
 
     /// Sums a quantity over a queue's sub-queues: live, dead-letter and retained.
@@ -151,6 +167,9 @@ impl Queues {
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
         if row.is_some_and(|row| row.is_held) {
             return Err(Code::Busy);
+        }
+        if row.is_some_and(|row| row.subscription().is_some()) {
+            return Err(Code::SubscriptionUnfit);
         }
         let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {

@@ -177,10 +177,11 @@ impl Queues {
             *self.take(message).unwrap_or_default();
         // The message rejoins its message group, unless the group has moved to another partition since the topic grew.
         // A dead letter with `keeps_group` has prevented that move. One from below feature level 14 lacks the flag.
+        let topic = self.topic_of(live);
         let joins = !name.is_empty()
             && (keeps_group
-                || !self.is_unmigrated_key(live, &name)
-                || self.must_keep_group(live, &name));
+                || !self.is_unmigrated_key(topic, &name)
+                || self.must_keep_group(topic, &name));
         let mut group = NIL;
         if joins || (!name.is_empty() && self.partition(live).is_managed) {
             group = self.group(registry, live, &name);
@@ -193,7 +194,7 @@ impl Queues {
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
         if joins {
-            self.note_key(registry, live, &name);
+            self.note_key(registry, topic, &name);
         }
         self.record_event(registry, message, Event::Redriven, id);
     }

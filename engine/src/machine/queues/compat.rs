@@ -7,6 +7,7 @@
 //! | [`Level::TOPIC_INCARNATIONS`] | A topic has no coordinator. Clients carry its policy to each partition. |
 
 use super::bodies::BodyAt;
+use super::capacity::Refusal;
 use super::messages::{MessageExtras, MessageHandle, MessageState};
 use super::topics::{PolicyId, decode_policy};
 use super::{Pushed, Queues};
@@ -54,7 +55,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         push: &QueuePush<'_>,
         context: &mut ApplyContext<'_>,
-    ) -> Result<u64, Code> {
+    ) -> Result<u64, Refusal> {
         assert!(registry.level() < Level::TOPICS, "newer levels store bodies in pages");
         let found = self.find_cached(push.name, SubQueue::Live);
         self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;

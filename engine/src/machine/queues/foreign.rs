@@ -78,6 +78,10 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         let Some(live) = self.find(name, SubQueue::Live) else { return };
+        self.end_subscribers(registry, live);
+        if self.queues[live].subscription().is_some_and(|it| !it.has_ended()) {
+            self.end_subscription(registry, live);
+        }
         self.drop_schedules(live, context);
         for side in self.sub_queues_of(name).into_iter().flatten() {
             while let Some(handle) = self.queues[side].backlog.first().filter(|_| context.steps > 0)

@@ -40,6 +40,7 @@ impl Queues {
             self.verify_queue(slot, queue);
         }
         self.verify_topics();
+        self.verify_subscriptions(registry);
         for (_, it) in self.message_rows.iter() {
             assert_eq!(self.queues[it.queue].backlog.get(it.handle.id), Some(it.handle));
             census.timers += usize::from(it.due() != Elapsed::MAX);
@@ -63,8 +64,8 @@ impl Queues {
         let paged = self.all_messages().filter(|it| it.handle.body != BodyAt::INLINE);
         assert_eq!(
             paged.map(|it| u64::from(it.handle.bytes())).sum::<u64>(),
-            self.bodies.bytes(),
-            "each body in use belongs to one message"
+            self.bodies.bytes() + self.bodies.shared_bytes,
+            "each reference to a body belongs to one message"
         );
         let messages = self.all_messages().count();
         assert_eq!(messages, self.rows(QueueTable::Messages), "messages are counted");
@@ -124,6 +125,14 @@ impl Queues {
             self.sum_sub_queues(queue, |side| side.memory),
             self.sum_sub_queues(queue, |side| side.counts.bytes),
         )
+    }
+
+    pub(in crate::machine) fn ended_messages(&self) -> [u64; 3] {
+        let ended =
+            self.queues.iter().filter(|(_, it)| it.subscription().is_some_and(|it| it.has_ended()));
+        ended.fold([0; 3], |[ready, in_flight, delayed], (_, it)| {
+            [ready + it.counts.ready, in_flight + it.counts.in_flight, delayed + it.counts.delayed]
+        })
     }
 
     fn verify_queue(&self, slot: u32, queue: &Queue) {

@@ -263,6 +263,18 @@ impl Queues {
     /// order.
     pub(super) fn prioritize(&mut self, message: &mut QueueMessage, priority: u8) {
         message.handle.packed = MessageHandle::pack(message.handle.bytes() as usize, priority);
+        self.store_handle(message);
+    }
+
+    /// Puts an unlinked message that has no group into one.
+    pub(super) fn set_group(&mut self, message: &mut QueueMessage, group: u32) {
+        assert!(message.handle.group == NIL, "a message joins one group");
+        message.handle.group = group;
+        self.groups.rows_mut()[group].messages += 1;
+        self.store_handle(message);
+    }
+
+    fn store_handle(&mut self, message: &QueueMessage) {
         let backlog = &mut self.queues.rows_mut()[message.queue].backlog;
         backlog.remove(message.handle.id);
         backlog.insert(message.handle);

@@ -9,6 +9,8 @@
 //!   delivery for as long as it is in flight.
 //! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained messages are two more queues of the
 //!   same name. [`SubQueue`] selects one of these three *sub-queues*.
+//! - A partition of a subscription is a partition too. It gets a copy of each message of its topic's partition, and the copies share
+//!   one body (`topics/subscriptions/`).
 //!
 //! # Invariants
 //!
@@ -61,6 +63,7 @@ use self::messages::{MessageHandle, MessageRow};
 use self::schedules::Schedules;
 use self::topics::Partition;
 use self::topics::coordinator::Change;
+use self::topics::subscriptions::Subscribers;
 use self::trace::Transitions;
 use super::collections::slab::NIL;
 use super::collections::small_bytes::SmallBytes;
@@ -114,6 +117,10 @@ pub(super) struct Queues {
     changes: BTreeMap<Box<[u8]>, Change>,
     /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control messages to send.
     due_partitions: BTreeMap<(Elapsed, u64), u32>,
+    /// Maps (session id, partition number) to partition 0 of each subscription that ends with a session.
+    temporary: BTreeMap<([u8; 16], u64), u32>,
+    /// Maps (slot of the topic's partition, partition number) to each subscription that is loading retained messages.
+    backfills: BTreeMap<(u32, u64), u32>,
     /// Metrics over all queues, including removed ones. Not replicated state.
     totals: Totals,
     transitions: Transitions,
@@ -169,6 +176,8 @@ struct Queue {
     overflow: Waitlist,
     /// The topic partition's policy and state. Set only in the partition's live sub-queue.
     partition: Option<Box<Partition>>,
+    /// The subscriptions of a topic's partition, once the topic has had one besides the default.
+    subscribers: Option<Box<Subscribers>>,
     /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Each of the three stores the same array.
     sub_queues: Option<[u32; 3]>,
     /// The index of the namespace's quota in [`Queues::quotas`].
@@ -209,6 +218,7 @@ impl Queue {
             waitlist: Waitlist::EMPTY,
             overflow: Waitlist::EMPTY,
             partition: None,
+            subscribers: None,
             sub_queues: None,
             quota: None,
             is_held: false,
@@ -280,6 +290,8 @@ impl Queues {
             managed: 0,
             changes: BTreeMap::new(),
             due_partitions: BTreeMap::new(),
+            temporary: BTreeMap::new(),
+            backfills: BTreeMap::new(),
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,
@@ -324,7 +336,9 @@ impl Queues {
                 let ask = WaitRequest::Pop { visibility_ms: it.visibility_ms };
                 return self.receive(registry, call, it.name, it.wait_ms, ask, context);
             }
-            QueueRequest::QueuePush(it) => self.push(registry, it, context).map(done),
+            QueueRequest::QueuePush(it) => {
+                self.push(registry, it, context).map(done).or_else(|it| self.refuse(registry, it))
+            }
             QueueRequest::QueueAck(it) => {
                 self.ack(registry, call.session, it, context).map(|()| done(0))
             }
@@ -345,22 +359,31 @@ impl Queues {
                     context,
                 );
             }
-            QueueRequest::QueueSend(it) => self.send(registry, it, None, context),
-            QueueRequest::QueueSendKeyed(it) => self.send_keyed(registry, it, context),
+            QueueRequest::QueueSend(it) => {
+                self.send(registry, it, None, context).or_else(|it| self.refuse(registry, it))
+            }
+            QueueRequest::QueueSendKeyed(it) => {
+                self.send_keyed(registry, it, context).or_else(|it| self.refuse(registry, it))
+            }
             QueueRequest::QueueSettle(it) => self.ack_or_nack(registry, call.session, it, context),
             QueueRequest::QueueChange(it) => self.change(registry, it, context),
             QueueRequest::QueueConfigure(it) => self.configure(registry, it, context).map(done),
+            QueueRequest::QueueSubscribe(it) => {
+                self.subscribe(registry, call.session, it, context).map(done)
+            }
             QueueRequest::QueueSchedule(it) if self.is_held(it.name) => Err(Code::Busy),
             QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
             // None of these reaches this function. `apply/proxied.rs` unwraps `QueueReceiveAs` and `QueueSettleAs`. The
-            // other three are reads, which are never proposed.
+            // others are reads, which are never proposed.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
             | QueueRequest::QueueShow(_)
             | QueueRequest::QueuePeek(_)
-            | QueueRequest::QueueList(_) => Err(Code::UnknownKind),
+            | QueueRequest::QueueList(_)
+            | QueueRequest::SubscriptionShow(_)
+            | QueueRequest::SubscriptionList(_) => Err(Code::UnknownKind),
         };
         match outcome {
             Ok(outcome) => Verdict::Now(outcome),
@@ -382,10 +405,12 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         match write {
-            QueueRequest::QueuePush(it) => {
-                self.validate_push(registry, it, self.queues.find(it.name), pushed)
-            }
-            QueueRequest::QueueSend(it) => self.validate_send_in_batch(registry, it, pushed),
+            QueueRequest::QueuePush(it) => self
+                .validate_push(registry, it, self.queues.find(it.name), pushed)
+                .map_err(|it| self.note_refusal(registry, it)),
+            QueueRequest::QueueSend(it) => self
+                .validate_send_in_batch(registry, it, pushed)
+                .map_err(|it| self.note_refusal(registry, it)),
             QueueRequest::QueueAck(it) => {
                 self.delivered(registry, Some(by), it.name, it.id, it.delivery, context).map(drop)
             }
@@ -433,6 +458,10 @@ impl Queues {
             QueueTimer::Partition => self.partition_due(registry, slot),
             QueueTimer::Memo => self.forget(registry, slot),
         };
+        if timer == QueueTimer::Partition && self.is_drained(queue) {
+            self.delete(registry, queue, context).expect("it is empty");
+            return;
+        }
         self.advance(registry, queue, context);
     }
 

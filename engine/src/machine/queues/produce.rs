@@ -1,6 +1,8 @@
 //! Pushing messages, singly or in batches, with the checks for duplicates, uniqueness and keys that have moved to
 //! another partition.
 
+use super::bodies::BodyAt;
+use super::capacity::Refusal;
 use super::labels::MemoKind;
 use super::messages::{MessageExtras, MessageHandle};
 use super::prefetch::warm_rows;
@@ -35,7 +37,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         push: &QueuePush<'_>,
         context: &mut ApplyContext<'_>,
-    ) -> Result<u64, Code> {
+    ) -> Result<u64, Refusal> {
         if registry.level() < Level::TOPICS {
             return self.push_inline(registry, push, context);
         }
@@ -44,7 +46,7 @@ impl Queues {
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
         let draft = Draft { priority: push.priority, ..Draft::of(push.payload) };
         let id = self.enqueue(registry, queue, &draft);
-        self.advance(registry, queue, context);
+        self.advance_after_send(registry, queue, 1, context);
         Ok(id)
     }
 
@@ -55,12 +57,29 @@ impl Queues {
         push: &QueuePush<'_>,
         queue: Option<u32>,
         pushed: &mut Pushed,
-    ) -> Result<(), Code> {
-        pushed.add(&Draft::of(push.payload));
+    ) -> Result<(), Refusal> {
+        let (draft, before) = (Draft::of(push.payload), *pushed);
+        pushed.add(&draft);
         if registry.level() < Level::TOPICS {
-            return self.validate_room_inline(queue, pushed);
+            return Ok(self.validate_room_inline(queue, pushed)?);
         }
-        self.validate_room(push.name, queue, pushed)
+        self.validate_capacity(push.name, queue, (before, pushed), || [draft].into_iter())
+    }
+
+    /// Checks that `drafts` fit in a queue, or in all subscriptions of a topic. `before` totals the messages of a batch's
+    /// earlier writes, and `pushed` includes `drafts` too.
+    #[inline(always)]
+    pub(super) fn validate_capacity<'a, I: Iterator<Item = Draft<'a>>>(
+        &self,
+        name: &[u8],
+        queue: Option<u32>,
+        (before, pushed): (Pushed, &mut Pushed),
+        drafts: impl FnOnce() -> I,
+    ) -> Result<(), Refusal> {
+        match queue.filter(|queue| self.queues[*queue].subscribers.is_some()) {
+            Some(topic) => self.validate_fan_out(topic, before, pushed, &mut drafts()),
+            None => Ok(self.validate_room(name, queue, pushed)?),
+        }
     }
 
     /// Appends several messages, of which some share a routing key.
@@ -69,10 +88,10 @@ impl Queues {
         registry: &mut SessionRegistry,
         send: &QueueSendKeyed<'_>,
         context: &mut ApplyContext<'_>,
-    ) -> Result<Outcome, Code> {
+    ) -> Result<Outcome, Refusal> {
         let &QueueSendKeyed { call, version, name, prefix, key, drafts } = send;
         if key.is_empty() {
-            return Err(Code::BadMessage);
+            return Err(Code::BadMessage.into());
         }
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
         // `key` is the deduplication id of the batch's first message. If this partition remembers it, the request is a
@@ -90,7 +109,7 @@ impl Queues {
         send: &QueueSend<'_>,
         batch: Option<&BatchKey<'_>>,
         context: &mut ApplyContext<'_>,
-    ) -> Result<Outcome, Code> {
+    ) -> Result<Outcome, Refusal> {
         warm_rows(send.drafts);
         let found = self.find_cached(send.name, SubQueue::Live).ok();
         let count = self.validate_send(registry, send, batch, found, &mut Pushed::default())?;
@@ -102,7 +121,7 @@ impl Queues {
             }
         });
         assert_eq!(receipts.iter().len(), count, "each has a receipt");
-        self.advance(registry, queue, context);
+        self.advance_after_send(registry, queue, count, context);
         Ok(Outcome::Receipts(receipts))
     }
 
@@ -114,7 +133,7 @@ impl Queues {
         batch: Option<&BatchKey<'_>>,
         queue: Option<u32>,
         pushed: &mut Pushed,
-    ) -> Result<usize, Code> {
+    ) -> Result<usize, Refusal> {
         let (mut count, before) = (0, *pushed);
         for draft in Draft::each(send.drafts) {
             let draft = draft.map_err(|_| Code::BadMessage)?;
@@ -122,11 +141,11 @@ impl Queues {
             pushed.add(&draft);
             count += 1;
             if pushed.count > SEND_MESSAGES_MAX {
-                return Err(Code::TooLarge);
+                return Err(Code::TooLarge.into());
             }
         }
         if count == 0 {
-            return Err(Code::BadMessage);
+            return Err(Code::BadMessage.into());
         }
         let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
         // Refuse the send if it was routed by a policy version that this partition does not have yet, or by the policy
@@ -134,14 +153,16 @@ impl Queues {
         if send.version > partition.map_or(0, |it| it.version)
             || partition.is_some_and(|it| it.is_newer_than(send.version))
         {
-            return Err(Code::TopicBehind);
+            return Err(Code::TopicBehind.into());
         }
-        self.validate_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
+        let drafts = || Draft::each(send.drafts).flatten();
+        let fits = self.validate_capacity(send.name, queue, (before, pushed), drafts);
+        fits.map(|()| count).or_else(|full| {
             // The whole send does not fit. Check again, counting only the messages that would really be queued. A
             // producer that retries then learns that its messages were already accepted, even if the queue is full.
-            let (queue, mut needed) = (queue.ok_or(full)?, before);
-            let mut remembers = false;
-            for draft in Draft::each(send.drafts).flatten() {
+            let queue = queue.filter(|_| full.code != Code::SendTooWide).ok_or(full)?;
+            let (mut needed, mut remembers) = (before, false);
+            for draft in drafts() {
                 match self.send_status(registry, queue, &draft, batch).0 {
                     SendStatus::Queued => needed.add(&draft),
                     SendStatus::Coalesced => remembers |= remembers_coalesced(registry, &draft),
@@ -149,7 +170,11 @@ impl Queues {
                 }
             }
             if needed.count > before.count {
-                self.validate_room(send.name, Some(queue), &needed)?;
+                let is_queued = |it: &Draft<'_>| {
+                    self.send_status(registry, queue, it, batch).0 == SendStatus::Queued
+                };
+                let queued = || drafts().filter(is_queued);
+                self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
             } else if remembers && !self.is_batch {
                 self.validate_memory(Some(queue))?;
             }
@@ -164,14 +189,14 @@ impl Queues {
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
         pushed: &mut Pushed,
-    ) -> Result<(), Code> {
+    ) -> Result<(), Refusal> {
         let queue = self.queues.find(send.name);
         self.validate_send(registry, send, None, queue, pushed)?;
         let Some(queue) = queue else { return Ok(()) };
         Draft::each(send.drafts).flatten().try_for_each(|it| {
             match self.send_status(registry, queue, &it, None).0 {
-                SendStatus::Moved => Err(Code::TopicChanged),
-                SendStatus::Refused => Err(Code::NotUnique),
+                SendStatus::Moved => Err(Code::TopicChanged.into()),
+                SendStatus::Refused => Err(Code::NotUnique.into()),
                 SendStatus::Queued | SendStatus::Duplicate | SendStatus::Coalesced => Ok(()),
             }
         })
@@ -203,15 +228,24 @@ impl Queues {
         {
             return (SendStatus::Moved, 0);
         }
-        match (draft.unique, self.conflicting_message(queue, draft)) {
+        let conflict = match draft.unique != Unique::No && self.queues[queue].subscribers.is_some()
+        {
+            true => self.conflict_in_all(queue, draft),
+            false => self.conflicting_message(queue, draft),
+        };
+        match (draft.unique, conflict) {
             (Unique::Refuse, Some(id)) => (SendStatus::Refused, id),
             (Unique::Coalesce, Some(id)) => (SendStatus::Coalesced, id),
             (_, replaced) => (SendStatus::Queued, replaced.unwrap_or(0)),
         }
     }
 
-    /// True if a message group must stay in this partition, because the group still has messages or dead letters here.
+    /// True if a message group must stay in this partition, because a subscription still has messages or dead letters of it.
     pub(super) fn must_keep_group(&self, queue: u32, group: &[u8]) -> bool {
+        self.with_subscriptions(queue).any(|queue| self.has_group(queue, group))
+    }
+
+    fn has_group(&self, queue: u32, group: &[u8]) -> bool {
         let row = self.find_group(queue, group).map(|slot| &self.groups[slot]);
         let partition = self.queues[queue].partition.as_ref();
         row.is_some_and(|it| it.messages > 0 && !it.group_state.is_detached)
@@ -220,7 +254,7 @@ impl Queues {
 
     /// If `draft` asks to be unique in its group, returns the id of the message that it conflicts with. That is the
     /// group's last message, provided that it has never been delivered.
-    fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
+    pub(super) fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No {
             return None;
         }
@@ -262,7 +296,7 @@ impl Queues {
         (send_status, id)
     }
 
-    /// Appends a message, after the caller has checked capacity. Returns its id.
+    /// Appends a message to a queue or to a topic's subscriptions, after the caller has checked capacity. Returns its id.
     #[inline(always)]
     pub(super) fn enqueue(
         &mut self,
@@ -270,13 +304,32 @@ impl Queues {
         queue: u32,
         draft: &Draft<'_>,
     ) -> u64 {
-        let (id, pushed, mut group) = (registry.issue(), registry.clock(), NIL);
+        let id = registry.issue();
+        if self.queues[queue].subscribers.is_some() {
+            self.fan_out(registry, queue, id, draft);
+        } else {
+            let body = self.bodies.put(&draft.body(id), self.room.page_bytes);
+            self.enqueue_stored(registry, queue, id, body, draft);
+        }
+        id
+    }
+
+    /// Appends a message whose body is stored at `body`.
+    #[inline(always)]
+    pub(super) fn enqueue_stored(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        id: u64,
+        body: BodyAt,
+        draft: &Draft<'_>,
+    ) {
+        let (pushed, mut group) = (registry.clock(), NIL);
         if !draft.group.is_empty() {
             group = self.group(registry, queue, draft.group);
             self.join_group(group, id, draft);
         }
         let packed = MessageHandle::pack(draft.body(id).bytes(), draft.priority);
-        let body = self.bodies.put(&draft.body(id), self.room.page_bytes);
         let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
         if draft.delay_ms > 0 {
             self.message_row(&mut message).state =
@@ -294,7 +347,6 @@ impl Queues {
         }
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed, 0);
-        id
     }
 }
 

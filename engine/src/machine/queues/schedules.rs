@@ -115,6 +115,9 @@ impl Queues {
             found.and_then(|queue| self.schedules.table.find(LabelKey::new(queue, 0, label).get()));
         match before {
             None if when.is_empty() => return Err(Code::ScheduleUnknown),
+            None if found.is_some_and(|it| self.queues[it].subscription().is_some()) => {
+                return Err(Code::SubscriptionUnfit);
+            }
             None if self.schedules.table.len() >= SCHEDULES_MAX => return Err(Code::StateFull),
             None if !self.quota(name).creates && self.version(found) == 0 => {
                 return Err(Code::TopicUnknown);
@@ -159,14 +162,16 @@ impl Queues {
         );
         pushed.add(&draft);
         let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
-        if pushes && self.validate_room(&[], Some(row.queue), &pushed).is_ok() {
+        let totals = (Pushed::default(), &mut pushed);
+        let room = self.validate_capacity(&[], Some(row.queue), totals, || [draft].into_iter());
+        if pushes && room.map_err(|it| self.note_refusal(registry, it)).is_ok() {
             self.enqueue(registry, row.queue, &draft);
             schedule.pushed += 1;
         } else {
             schedule.skipped += u64::from(tick.tick_ms > 0);
         }
         self.insert_schedule(row.queue, row.number, &schedule);
-        self.advance(registry, row.queue, context);
+        self.advance_after_send(registry, row.queue, 1, context);
     }
 
     pub(super) fn insert_schedule(&mut self, queue: u32, number: u64, schedule: &Schedule<'_>) {

@@ -9,7 +9,8 @@ use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::message::{
     QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSend, QueueSendKeyed,
 };
-use wire::queues::{PolicyAction, SubQueue};
+use wire::queues::subscription::Address;
+use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
 
 /// The permissions with which a tenant can increase a queue's usage.
 const FILLING: Verbs = Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
@@ -101,6 +102,13 @@ impl Queues {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
             Q::QueueConfigure(it) => self.topic_growth(&it, add),
+            Q::QueueSubscribe(it) if it.how == SubscriptionAction::Set && it.version == 0 => {
+                let topic = Address::parse(it.name).and_then(|it| self.coordinator(it.topic));
+                add(
+                    SharedTable::Partitions,
+                    topic.map_or(0, |(_, it)| it.policy.partitions.into()),
+                );
+            }
             Q::QueueQuota(it) if !it.quota.is_empty() => {
                 add(SharedTable::QueueNamespaces, self.find_quota(it.namespace).is_err().into());
             }
@@ -123,7 +131,8 @@ impl Queues {
             PolicyAction::Delete => add(SharedTable::TopicChanges, (before > 1).into()),
             PolicyAction::Open | PolicyAction::Set => {
                 let after = self.requested_policy(it, found).map_or(0, |it| it.partitions);
-                add(SharedTable::Partitions, after.saturating_sub(before).into());
+                let each = 1 + found.map_or(0, |queue| self.queues[queue].subscriptions().len());
+                add(SharedTable::Partitions, u64::from(after.saturating_sub(before)) * each as u64);
                 add(SharedTable::TopicChanges, (after > before.max(1)).into());
             }
         }

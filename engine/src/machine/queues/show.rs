@@ -19,7 +19,7 @@ use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueList, QueuePeek, QueueRequest, QueueRows, QueueShow};
 use wire::queues::{Body, Draft, Label, QueueReport, QueueState, Row, SubQueue, Tally};
 
-const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
+pub(super) const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
 const TALLY_LIMITS: PageLimits = PageLimits { slots: 2048, ..LIST_LIMITS };
 
 /// A message as it is sent to a client.
@@ -143,6 +143,12 @@ impl Queues {
         let (cursor, rows) = match Request::read(ask.kind, ask.body) {
             Ok(Request::Queue(QueueRequest::QueueShow(it))) => self.show(registry, &it, at),
             Ok(Request::Queue(QueueRequest::QueueList(it))) => self.list(registry, &it, at),
+            Ok(Request::Queue(QueueRequest::SubscriptionShow(it))) => {
+                (0, self.show_subscription(registry, it.name, at.clock))
+            }
+            Ok(Request::Queue(QueueRequest::SubscriptionList(it))) => {
+                self.list_subscriptions(registry, &it, at)
+            }
             _ => return NOTHING,
         };
         let mut body = Vec::new();
@@ -161,7 +167,7 @@ impl Queues {
                     .queues
                     .get(slot)
                     .filter(|it| it.side == SubQueue::Live && it.name.starts_with(list.prefix))
-                    .filter(|it| !registry.is_foreign_row(&it.name))
+                    .filter(|it| !registry.is_foreign_row(&it.name) && it.subscription().is_none())
                     .filter(|it| it.sub_queues.is_some() || it.is_awaited() || self.has_rows(slot))
                 {
                     self.standing(registry, row, at.clock).write(out);
@@ -173,7 +179,8 @@ impl Queues {
 
     fn show(&self, registry: &SessionRegistry, show: &QueueShow<'_>, at: ReadAt) -> (u64, Vec<u8>) {
         let (name, now, mut cursor, mut out) = (show.name, at.clock, 0, Vec::new());
-        match (show.shown, self.queues.find(name)) {
+        let has_ended = |it: &u32| self.queues[*it].subscription().is_some_and(|it| it.has_ended());
+        match (show.shown, self.queues.find(name).filter(|it| !has_ended(it))) {
             (QueueReport::Quota, _) => self.quota(name).write(&mut out),
             (QueueReport::Standing, Some(queue)) => {
                 self.standing(registry, &self.queues[queue], now).write(&mut out)
@@ -253,7 +260,7 @@ impl Queues {
         })
     }
 
-    fn standing<'q>(
+    pub(super) fn standing<'q>(
         &self,
         registry: &SessionRegistry,
         row: &'q Queue,
@@ -264,9 +271,9 @@ impl Queues {
         QueueState {
             version: row.partition.as_ref().map_or(0, |it| it.version),
             partition: row.partition.as_ref().map_or(0, |it| it.place),
-            policy: *row.policy(),
+            policy: self.policy_in_effect(row),
             halt: self.halt(row),
-            has_strays: row.has_unmigrated_keys(now),
+            has_strays: self.has_unmigrated_keys(row, now),
             mark: registry.issued(),
             ready: row.counts.ready,
             in_flight: row.counts.in_flight,
@@ -300,7 +307,7 @@ impl Queues {
             messages_delayed: live.delayed,
             messages_dead: dead.messages(),
             messages_retained: retained.messages(),
-            message_bytes: live.bytes + dead.bytes + retained.bytes,
+            message_bytes: self.bodies_bytes(),
             message_totals: self.totals,
             ..others
         }

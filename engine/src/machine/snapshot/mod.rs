@@ -52,7 +52,8 @@ use super::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
     VERSION_HOLDS, VERSION_LENDING, VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES,
     VERSION_OUTBOX, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS,
-    VERSION_SPLITS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
+    VERSION_SPLITS, VERSION_SUBSCRIPTIONS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row,
+    end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -281,6 +282,7 @@ impl Machine {
 /// The snapshot format version that is written at a feature level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::SUBSCRIPTIONS => VERSION_SUBSCRIPTIONS,
         level if level >= Level::LAYOUTS => VERSION_HOLDS,
         level if level >= Level::LENDING => VERSION_LENDING,
         level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,

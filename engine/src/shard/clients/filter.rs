@@ -14,8 +14,9 @@ use wire::locks::history::{Deadlock, Rows};
 use wire::message::{
     CacheChanges, CacheList, CacheNamespaces, CacheNeverEvicting, CachePolicies, CacheRows,
     CacheWatch, LockJournal, LockList, LockListOwned, LockPast, LockRows, QueueList, QueueRows,
+    SubscriptionList,
 };
-use wire::queues::{QueueState, Row};
+use wire::queues::{QueueState, Row, SubscriptionState};
 use wire::{Detail, Kind, WireError, locks};
 
 /// Filters the body of the reply to `ask` down to what a principal with these rights may see.
@@ -40,7 +41,7 @@ fn listed_by(kind: Kind) -> Option<Verbs> {
     Some(match kind {
         LockList::KIND | LockJournal::KIND => LOCK_LISTED,
         LockListOwned::KIND => LOCK_VISIBLE,
-        QueueList::KIND => QUEUE_VISIBLE,
+        QueueList::KIND | SubscriptionList::KIND => QUEUE_VISIBLE,
         CacheList::KIND | CacheWatch::KIND => CACHE_READ,
         CacheNamespaces::KIND | CacheNeverEvicting::KIND => CACHE_VISIBLE,
         _ => return None,
@@ -81,6 +82,12 @@ impl Filter<'_> {
                 let page = QueueRows::decode(body)?;
                 let all = QueueState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                QueueRows { rows, ..page }.encode(&mut out);
+            }
+            SubscriptionList::KIND => {
+                let page = QueueRows::decode(body)?;
+                let all = SubscriptionState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
+                all.iter().filter(|it| self.shows(it.state.name)).for_each(|it| it.write(rows));
                 QueueRows { rows, ..page }.encode(&mut out);
             }
             CacheList::KIND => {

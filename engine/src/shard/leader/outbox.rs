@@ -18,16 +18,15 @@
 //!
 //! - Only applied messages are sent, and only applied messages are acknowledged.
 //! - One batch per receiving shard is in flight at a time.
-//! - Nothing is sent while the feature level is below [`Level::OUTBOX`], so an older build never receives a cross-shard
+//! - Nothing is sent while the feature level is below [`Level::OUTBOX`](crate::level::Level::OUTBOX), so an older build never receives a cross-shard
 //!   message.
-//! - Topic control messages are not accepted below [`Level::TOPIC_INCARNATIONS`], where they would have no effect.
+//! - Topic control messages are not accepted below the level that introduced them, where they would have no effect.
 
 use super::base::Context;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
-use crate::level::Level;
 use crate::limits::{OUTBOX_BATCH_BYTES_MAX, OUTBOX_BATCH_MAX, OUTBOX_MESSAGE_BYTES_MAX};
-use crate::machine::is_topic_control_message;
+use crate::machine::control_message_level;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Elapsed, Time};
@@ -183,9 +182,10 @@ impl Outbox {
         //   route its reply through the shard that owned the name at bootstrap. Without the range, the reply would go
         //   straight to the sender, and could be reordered with messages that take the normal route.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
-        let is_early = (!cx.replica.is_at(Level::TOPIC_INCARNATIONS)
-            || (mail.from > step.shared.bootstrap_shards && lacks_range()))
-            && <&[u8]>::each(mail.mails).flatten().any(is_topic_control_message);
+        let level = <&[u8]>::each(mail.mails).flatten().filter_map(control_message_level).max();
+        let is_early = level.is_some_and(|level| {
+            !cx.replica.is_at(level) || (mail.from > step.shared.bootstrap_shards && lacks_range())
+        });
         if !cx.allows_cross_shard() || is_early {
             return;
         }

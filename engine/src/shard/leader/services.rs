@@ -25,7 +25,7 @@ use wire::auth::PrincipalId;
 use wire::message::{
     CacheAnnounce, CacheFill, CacheFollow, CacheGet, CacheList, CacheLookup, CacheNamespaces,
     CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, LockListOwned, LockWatch, QueueList,
-    QueuePeek, QueueShow,
+    QueuePeek, QueueShow, SubscriptionList,
 };
 use wire::peer::PageMissing;
 use wire::{Code, Request};
@@ -195,6 +195,7 @@ impl Services {
                 | CacheNamespaces::KIND
                 | CacheNeverEvicting::KIND
                 | QueueList::KIND
+                | SubscriptionList::KIND
                 | QueuePeek::KIND
                 | QueueShow::KIND
         )

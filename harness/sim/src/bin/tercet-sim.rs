@@ -67,6 +67,9 @@ struct Args {
     /// Simulate the Redis port's pipelines, transactions and conversions in place of the ordinary clients.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits", "tight"])]
     redis: bool,
+    /// Give the topics subscriptions, which clients create, change and delete. One seed in three also splits shards.
+    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits", "tight", "redis"])]
+    subscriptions: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -84,6 +87,7 @@ impl Args {
             Args { auth: true, .. } => Options::auth(seed),
             Args { tight: true, .. } => Options::tight(seed),
             Args { redis: true, .. } => Options::redis(seed),
+            Args { subscriptions: true, .. } => Options::subscriptions(seed),
             _ => Options::small(seed),
         };
         Options { clocks_off_millionths: self.clocks_off, ..options }

@@ -13,7 +13,7 @@
 
 use engine::entry::{Entry, kind};
 use engine::ids::GroupId;
-use engine::machine::{AcceptedMessage, is_topic_control_message};
+use engine::machine::{AcceptedMessage, control_message_level};
 use engine::shard::Shard;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
@@ -101,7 +101,7 @@ impl OutboxChecker {
             let channel = self.channels.entry((from, to)).or_default();
             for (number, message) in (first as usize..).zip(state.outbox_for(to)) {
                 if number == channel.written.len() + 1
-                    && (is_topic_control_message(message) || channel.asked.remove(message))
+                    && (control_message_level(message).is_some() || channel.asked.remove(message))
                 {
                     channel.written.push(message.to_vec());
                 }

@@ -184,6 +184,16 @@ const TIGHT: &[(&str, &[&str])] = &[
     ("tight", &["an unloaded state", "a reloaded state", "a snapshot sent from its file"]),
 ];
 
+/// The cells that runs with subscriptions must reach.
+const SUBSCRIPTIONS: &[(&str, &[&str])] = &[
+    (
+        "a subscription",
+        &["is created", "is changed", "is deleted", "ends with its session", "is awaited"],
+    ),
+    ("a subscription's message", &["Pushed", "Acked", "Buried", "Redriven", "TimedOut", "Expired"]),
+    ("a send", &["is refused for a subscription", "meets no default subscription"]),
+];
+
 /// The cells of runs of the Redis port.
 const REDIS: &[(&str, &[&str])] = &[
     ("pipeline", &["answered in spread", "answered in single", "timed out", "not applied"]),
@@ -306,6 +316,7 @@ impl Coverage {
             Shape::Tight => (TIGHT, &[][..], &[][..]),
             Shape::Redis => (REDIS, &[][..], &[][..]),
             Shape::Auth => (AUTH, &[][..], FACTS),
+            Shape::Drawn if options.subscriptions => (SUBSCRIPTIONS, &[][..], &[][..]),
             Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
         };
         let lists = if fuzzed.is_empty() { &[] } else { super::lists::CELLS };

@@ -23,7 +23,9 @@ impl World {
         let config = self.restore_plan(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();
         for model in &mut self.invariants.models {
-            model.topics = Some(Box::new(TopicModel::new(config, model.range, may_miss_ticks)));
+            let mut topics = TopicModel::new(config, model.range, may_miss_ticks);
+            topics.has_subscriptions = self.options.subscriptions;
+            model.topics = Some(Box::new(topics));
         }
         for id in (FIRST_TOPIC_CLIENT..).take(self.topic_clients.clients.len()) {
             self.schedule(FIRST_STEP, Event::TopicClient { id });
@@ -32,7 +34,7 @@ impl World {
 
     /// Runs the topic scenarios that need no Raft cluster, if this simulation seed uses topics.
     pub(super) fn run_topic_scenarios(&self) -> Result<(), String> {
-        if !are_used(&self.options) || self.options.splits {
+        if !are_used(&self.options) || self.options.splits || self.options.subscriptions {
             return Ok(());
         }
         let config = self.restore_plan(CLUSTER).machine();
@@ -52,8 +54,12 @@ impl World {
             if works {
                 // `work` sets quotas only in as many shards as it is given, so pass 0 to disable quotas in a run with
                 // splits. For a while after a split, the parent and the child each still store the other's messages,
-                // and the model cannot tell how much quota those use.
-                client.work(if self.options.splits { 0 } else { self.layout.shards })
+                // and the model cannot tell how much quota those use. Nor does it count a send's copies for subscriptions.
+                client.work(if self.options.splits || self.options.subscriptions {
+                    0
+                } else {
+                    self.layout.shards
+                })
             } else {
                 client.drain(&left)
             }

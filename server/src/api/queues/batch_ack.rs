@@ -1,6 +1,6 @@
 //! Acknowledging many deliveries in one request.
 
-use super::{MessageId, Receipt};
+use super::Receipt;
 use crate::api::route::{Json, RequestContext, Route};
 use crate::api::values::Name;
 use crate::gateway::Problem;
@@ -9,7 +9,6 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire::limits::RECEIVE_MESSAGES_MAX;
-use wire::queues::partition;
 
 pub fn route() -> Route {
     Route::new(
@@ -51,9 +50,7 @@ async fn ack_batch(
         )));
     }
     let client = ctx.gateway.client().await?;
-    let send = |&Receipt { id: MessageId(id), delivery, .. }: &Receipt| {
-        client.queue(partition::name(&it.topic.0, id.partition)).ack(id.id, delivery)
-    };
+    let send = |one: &Receipt| client.queue(one.queue(&it.topic)).ack(one.id.0.id, one.delivery);
     // All calls are sent before the first is awaited, so that they share log writes.
     let calls: Vec<_> = body.receipts.iter().map(send).collect();
     let mut failures = Vec::new();

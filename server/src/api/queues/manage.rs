@@ -1,5 +1,6 @@
 //! Listing queues, and managing their policies and schedules.
 
+use super::subscriptions::{SubscriptionName, handle};
 use crate::api::PAGE_ROWS;
 use crate::api::route::{Document, Json, RequestContext, Route};
 use crate::api::values::{
@@ -53,7 +54,7 @@ fn of_topics() -> [Route; 6] {
             "DELETE /v1/queues/{topic}",
             "delete_topic",
             Access::Engine,
-            "Deletes a topic with all its messages and schedules.",
+            "Deletes a topic with all its messages, subscriptions and schedules.",
             delete,
         ),
         Route::new(
@@ -112,14 +113,14 @@ macro_rules! policy {
         #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy)]
         #[serde(deny_unknown_fields)]
         #[schemars(example = json!({ "partitions": 4, "deliveries_max": 5 }))]
-        struct Policy { $($(#[$doc])* $member: Option<$type>,)* }
+        pub(super) struct Policy { $($(#[$doc])* $member: Option<$type>,)* }
 
         impl Policy {
             fn of(policy: &topic::Policy) -> Policy {
                 Policy { $($member: Some($write(policy.$field)),)* }
             }
 
-            fn apply(self, policy: &mut topic::Policy) {
+            pub(super) fn apply(self, policy: &mut topic::Policy) {
                 $(if let Some(given) = self.$member { policy.$field = $read(given); })*
             }
         }
@@ -176,7 +177,7 @@ impl Document for Policy {}
 impl Policy {
     /// Fails if a field is out of range. The shard would also refuse the policy, but its error would not name the
     /// field.
-    fn validate(self) -> Result<(), Problem> {
+    pub(super) fn validate(self) -> Result<(), Problem> {
         let mut it = topic::Policy::DEFAULT;
         self.apply(&mut it);
         let days = u64::from(DELAY_MS_MAX);
@@ -233,7 +234,7 @@ fn of_us(us: u32) -> Span {
 
 /// The statistics of a queue or a topic, over all partitions.
 #[derive(Serialize, JsonSchema)]
-struct Queue {
+pub(super) struct Queue {
     name: Name,
     /// The topic's policy; null for a plain queue.
     policy: Option<Policy>,
@@ -417,8 +418,17 @@ async fn delete(ctx: RequestContext, it: Which, (): ()) -> Result<(), Problem> {
     Ok(ctx.gateway.topic(&it.topic.0).await?.delete().await?)
 }
 
-async fn pause(ctx: RequestContext, it: Which, paused: bool) -> Result<Policy, Problem> {
-    let topic = ctx.gateway.topic(&it.topic.0).await?;
+#[derive(Deserialize, JsonSchema)]
+struct Paused {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
+}
+
+async fn pause(ctx: RequestContext, it: Paused, paused: bool) -> Result<Policy, Problem> {
+    let topic = handle(&ctx, &it.topic, &it.subscription).await?;
     Ok(Policy::of(&topic.configure(move |policy| policy.paused = paused).await?))
 }
 

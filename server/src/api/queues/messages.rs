@@ -1,6 +1,7 @@
 //! Reading and changing the stored messages of a queue without consuming them.
 
 use super::manage::check_exists;
+use super::subscriptions::{SubscriptionName, handle};
 use super::{Message, MessageId, Stage};
 use crate::api::route::{Document, RequestContext, Route};
 use crate::api::values::{Label, Name, Priority, Span, Within, textual};
@@ -194,6 +195,8 @@ struct Peek {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
     max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
     /// The `next` value of the previous page.
@@ -209,11 +212,11 @@ struct Peek {
 }
 
 async fn peek(ctx: RequestContext, it: Peek, sub_queue: SubQueue) -> Result<MessagePage, Problem> {
-    let Peek { topic: name, max, cursor, id, group, tag, state } = it;
-    let topic = ctx.gateway.topic(&name.0).await?;
+    let Peek { topic: name, subscription, max, cursor, id, group, tag, state } = it;
+    let topic = handle(&ctx, &name, &subscription).await?;
     let which = Filter { id, group, tag, state }.select(&topic, sub_queue).await?;
     let page = page(topic.peek(which), cursor, max).await?;
-    if page.messages.is_empty() {
+    if page.messages.is_empty() && subscription.is_none() {
         check_exists(&ctx, &name).await?;
     }
     Ok(page)
@@ -224,6 +227,8 @@ struct Replay {
     /// The name of a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
     max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
     /// The `next` value of the previous page.
@@ -234,9 +239,9 @@ struct Replay {
 
 async fn replay(ctx: RequestContext, it: Replay, (): ()) -> Result<MessagePage, Problem> {
     let since = it.since.and_then(|ago| SystemTime::now().checked_sub(ago.0));
-    let reader = ctx.gateway.topic(&it.topic.0).await?.replay();
+    let reader = handle(&ctx, &it.topic, &it.subscription).await?.replay();
     let page = page(since.into_iter().fold(reader, Reader::since), it.cursor, it.max).await?;
-    if page.messages.is_empty() {
+    if page.messages.is_empty() && it.subscription.is_none() {
         check_exists(&ctx, &it.topic).await?;
     }
     Ok(page)
@@ -256,6 +261,8 @@ struct Redrive {
     /// The name of a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// Selects the dead letter with this `id` or `first_id`.
     id: Option<MessageId>,
     /// Selects the messages of this group.
@@ -265,8 +272,8 @@ struct Redrive {
 }
 
 async fn redrive(ctx: RequestContext, it: Redrive, (): ()) -> Result<Changed, Problem> {
-    let Redrive { topic, id, group, tag } = it;
-    let topic = ctx.gateway.topic(&topic.0).await?;
+    let Redrive { topic, subscription, id, group, tag } = it;
+    let topic = handle(&ctx, &topic, &subscription).await?;
     let which = Filter { id, group, tag, state: None }.select(&topic, SubQueue::Dead).await?;
     Ok(Changed { count: topic.redrive(which, None).await? })
 }
@@ -276,6 +283,8 @@ struct Purge {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// If true, purges dead letters instead of live messages.
     dead: Option<bool>,
     /// Selects the message with this id. A dead letter also matches the id that its push returned (`first_id`).
@@ -287,8 +296,8 @@ struct Purge {
 }
 
 async fn purge(ctx: RequestContext, it: Purge, (): ()) -> Result<Changed, Problem> {
-    let Purge { topic, dead, id, group, tag } = it;
-    let topic = ctx.gateway.topic(&topic.0).await?;
+    let Purge { topic, subscription, dead, id, group, tag } = it;
+    let topic = handle(&ctx, &topic, &subscription).await?;
     let sub_queue = if dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
     let which = Filter { id, group, tag, state: None }.select(&topic, sub_queue).await?;
     Ok(Changed { count: topic.purge(which).await? })
@@ -299,6 +308,8 @@ struct Cancel {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// Selects the message with this id.
     id: Option<MessageId>,
     /// Selects the messages of this group.
@@ -311,8 +322,8 @@ struct Cancel {
 }
 
 async fn cancel(ctx: RequestContext, it: Cancel, (): ()) -> Result<Changed, Problem> {
-    let Cancel { topic, id, group, tag, state } = it;
-    let topic = ctx.gateway.topic(&topic.0).await?;
+    let Cancel { topic, subscription, id, group, tag, state } = it;
+    let topic = handle(&ctx, &topic, &subscription).await?;
     let which = Filter { id, group, tag, state }.select_some(&topic).await?;
     Ok(Changed { count: topic.cancel(which).await? })
 }
@@ -322,6 +333,8 @@ struct Reschedule {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
+    /// One of the topic's subscriptions. Without it, the request is about the default subscription.
+    subscription: Option<SubscriptionName>,
     /// The new delay, counted from now: 0 to 30d. Either this or `priority` is required.
     #[schemars(extend("x-in-example" = true))]
     delay: Option<Span>,
@@ -339,7 +352,7 @@ struct Reschedule {
 }
 
 async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Changed, Problem> {
-    let Reschedule { topic, delay, priority, id, group, tag, state } = it;
+    let Reschedule { topic, subscription, delay, priority, id, group, tag, state } = it;
     if delay.is_none() && priority.is_none() {
         return Err(Problem::invalid("there is nothing to change. Add delay or priority"));
     }
@@ -347,7 +360,7 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
         return Err(Problem::invalid(format!("delay must be at most 30d; got {delay}")));
     }
-    let topic = ctx.gateway.topic(&topic.0).await?;
+    let topic = handle(&ctx, &topic, &subscription).await?;
     let which = Filter { id, group, tag, state }.select_some(&topic).await?;
     let mut count = 0;
     if let Some(priority) = priority {

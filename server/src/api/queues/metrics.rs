@@ -7,7 +7,7 @@ use crate::gateway::Problem;
 use crate::http::{Answer, respond};
 use crate::security::Access;
 use crate::telemetry::metrics::Exposition;
-use crate::telemetry::metrics::topics::{ScrapedTopic, TopicScrape};
+use crate::telemetry::metrics::topics::{ScrapedSubscription, ScrapedTopic, TopicScrape};
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
@@ -15,14 +15,16 @@ use serde_json::{Value, json};
 
 /// The maximum number of partitions that one metrics scrape reports.
 const SCRAPED_PARTITIONS_MAX: usize = 2_000;
+/// The same for the partitions of subscriptions. A topic with 1,000 subscriptions and 16 partitions fits.
+const SCRAPED_SUBSCRIPTION_PARTITIONS_MAX: usize = 20_000;
 
 pub fn route() -> Route {
     Route::new(
         "GET /v1/metrics/queues",
         "queue_metrics",
         Access::Engine,
-        "Returns Prometheus metrics for each queue and topic in the shards that this node leads. \
-         The output stops after 2,000 partitions; use a prefix to narrow it.",
+        "Returns Prometheus metrics for each queue, topic and subscription in the shards that this node leads. \
+         The output stops after 2,000 partitions of topics and 20,000 of subscriptions; use a prefix to narrow it.",
         scrape,
     )
 }
@@ -51,12 +53,29 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let led = groups.filter(|it| it.serves());
     let (mut found, mut left) = (Vec::new(), SCRAPED_PARTITIONS_MAX);
+    let (mut subscriptions, mut more) = (Vec::new(), SCRAPED_SUBSCRIPTION_PARTITIONS_MAX);
     for (group, term, shard) in led.filter_map(|it| Some((it.group, it.term, it.group.shard()?))) {
         for stats in topics.list_some(prefix.clone(), vec![shard], left).await? {
             left = left.saturating_sub(stats.partitions.len());
             let name = Name::of(&stats.name).to_string();
             found.push(ScrapedTopic { name, group, term, total: stats.total });
         }
+        let listed = match topics.subscriptions_in(prefix.clone(), shard, more).await {
+            Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
+            listed => listed?,
+        };
+        for it in listed {
+            more = more.saturating_sub(it.stats.partitions.len());
+            let (topic, name) =
+                (Name::of(&it.stats.name).to_string(), Name::of(&it.name).to_string());
+            let of = ScrapedTopic { name: topic, group, term, total: it.stats.total };
+            subscriptions.push(ScrapedSubscription {
+                name,
+                of,
+                dropped: it.dropped,
+                refused: it.refused,
+            });
+        }
     }
-    Ok(TopicScrape { found, is_cut: left == 0 })
+    Ok(TopicScrape { found, subscriptions, is_cut: left == 0 || more == 0 })
 }

@@ -78,10 +78,11 @@ const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
 function ask(button) {
   const { title, consequence, method, url, command, lastWords, asks } = button.dataset;
   const [dialog, reason, problem, go] = ['confirm', 'confirm-reason', 'confirm-problem', 'confirm-do'].map($);
-  const hasReason = asks !== undefined;
+  const [hasReason, hasPayload] = [asks === 'reason', asks === 'payload'];
   $('confirm-title').textContent = `${title}?`;
   $('confirm-consequence').textContent = consequence;
-  $('confirm-asks').hidden = reason.disabled = !hasReason;
+  $('confirm-asks').hidden = reason.disabled = asks === undefined;
+  $('confirm-asks').firstChild.textContent = hasPayload ? 'Payload ' : 'Reason, reported to the holder ';
   go.textContent = title.split(' ')[0] === button.textContent ? button.textContent : 'Confirm';
   go.className = button.classList.contains('destroys') ? 'main destroys' : 'main';
   go.disabled = false;
@@ -89,13 +90,15 @@ function ask(button) {
   reason.value = '';
   reason.oninput = () => {
     const why = hasReason ? ` --reason=${quoted(reason.value)}` : '';
-    $('confirm-command').textContent = `tercet -s ${document.body.dataset.server} ${command}${why} ${lastWords}`;
+    const input = hasPayload ? `printf %s ${quoted(reason.value)} | ` : '';
+    $('confirm-command').textContent = `${input}tercet -s ${document.body.dataset.server} ${command}${why} ${lastWords}`;
   };
   reason.oninput();
   const submit = (dialog.firstElementChild.onsubmit = async (event) => {
     event.preventDefault();
     go.disabled = true;
-    const failure = await call(method, hasReason ? `${url}&reason=${encodeURIComponent(reason.value)}` : url);
+    const target = hasReason ? `${url}&reason=${encodeURIComponent(reason.value)}` : url;
+    const failure = await call(method, target, hasPayload ? new Blob([reason.value]) : undefined);
     // The dialog may be closed by now, or ask about something else.
     const isShown = dialog.open && dialog.firstElementChild.onsubmit === submit;
     if (isShown) go.disabled = false;
@@ -112,9 +115,9 @@ function ask(button) {
 }
 
 // Calls the HTTP API. Gives what went wrong, if anything did.
-async function call(method, url) {
+async function call(method, url, body) {
   try {
-    const answer = await fetch(url, { method });
+    const answer = await fetch(url, { method, body });
     return answer.ok ? null : ((await answer.json()).detail ?? answer.statusText);
   } catch {
     return 'The node did not respond, so the outcome is unknown. Check before you repeat the action.';

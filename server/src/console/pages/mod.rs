@@ -60,7 +60,14 @@ impl Renderer {
             Page::Lock(name) => lock::sheet(&cx, name).await,
             Page::Graph => locks::graph(&cx).await,
             Page::Queues(prefix) => queues::list(&cx, prefix, &mut self.rates).await,
-            Page::Queue(name) => queue::sheet(&cx, name, &mut self.rates, &mut self.depths).await,
+            Page::Queue(name) => {
+                let it = queue::Shown { name, subscription: None };
+                queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
+            }
+            Page::Subscription(name, subscription) => {
+                let it = queue::Shown { name, subscription: Some(subscription) };
+                queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
+            }
             Page::Cache(prefix) => cache::list(&cx, prefix).await,
             Page::Key(key) => cache::one(&cx, key, &mut self.value).await,
             Page::Performance => performance::sheet(overview),

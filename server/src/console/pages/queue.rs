@@ -1,13 +1,15 @@
-//! The console page for one queue or topic: its depth, messages, consumers, schedules, partitions and policy.
+//! The console page for one queue, topic or subscription: its depth, messages, consumers, subscriptions, schedules, partitions and policy.
 
 use super::Sources;
 use super::queues::{Rates, action, redrive, state};
 use crate::console::draw::Chart;
 use crate::console::limits::{HISTORY_MAX, MESSAGE_ROWS, MESSAGES_BYTES_MAX};
+use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use client::topic::{
     Breakdown, Halt, NewMessage, QueueState, Scheduled, Selection, Stats, SubQueue,
+    SubscriptionStats, Topic,
 };
 use futures_lite::future::zip;
 use std::cmp::Reverse;
@@ -30,25 +32,71 @@ impl Depths {
     }
 }
 
-pub async fn sheet(cx: &Sources<'_>, name: &[u8], rates: &mut Rates, depths: &mut Depths) -> Sheet {
-    let mut sheet = Sheet { kind: Some("Queue"), ..Sheet::default() };
-    let stats =
-        match cx.ask(async |client| client.topic(name).without_creating().stats().await).await {
-            Ok(stats) => stats,
-            Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
-        };
+/// The queue or topic that a page shows, or one of the topic's subscriptions.
+#[derive(Clone, Copy)]
+pub struct Shown<'a> {
+    pub name: &'a [u8],
+    pub subscription: Option<&'a [u8]>,
+}
+
+impl Shown<'_> {
+    fn handle(self, client: &client::Client) -> Topic {
+        let topic = client.topic(self.name).without_creating();
+        self.subscription.into_iter().fold(topic, |topic, it| topic.subscription(it))
+    }
+
+    /// The arguments that name it in a `tercet queue` command.
+    fn arguments(self) -> String {
+        // Only `show::argument`'s quoting is needed: after `=`, a leading dash is no option.
+        let value = |it| show::argument(it).trim_start_matches("-- ").to_owned();
+        let flag = self.subscription.map(|it| format!("--subscription={} ", value(it)));
+        flag.unwrap_or_default() + &show::argument(self.name)
+    }
+
+    /// Makes an action on the topic apply to the subscription instead.
+    fn narrow(self, action: Action) -> Action {
+        let Some(name) = self.subscription else { return action };
+        let title = format!(
+            "{} subscription {} of {}",
+            action.verb,
+            show::name(name),
+            show::name(self.name)
+        );
+        let url = format!("{}?subscription={}", action.url, show::encoded(name));
+        Action { title, url, last_words: self.arguments(), ..action }
+    }
+}
+
+pub async fn sheet(
+    cx: &Sources<'_>,
+    it: Shown<'_>,
+    rates: &mut Rates,
+    depths: &mut Depths,
+) -> Sheet {
+    let (name, kind) = (it.name, it.subscription.map_or("Queue", |_| "Subscription"));
+    let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
+    let stats = match cx.ask(async |client| it.handle(&client).stats().await).await {
+        Ok(stats) => stats,
+        Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
+    };
     let [pushed, acked] = rates.of(cx, std::slice::from_ref(&stats)).remove(0);
-    let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", show::argument(name)));
-    let lists = zip(messages(cx, &stats, SubQueue::Dead), messages(cx, &stats, SubQueue::Live));
-    let ((dead, live), consumers) = zip(lists, consumers(cx, &stats)).await;
+    let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", it.arguments()));
+    let lists =
+        zip(messages(cx, it, &stats, SubQueue::Dead), messages(cx, it, &stats, SubQueue::Live));
+    let ((dead, live), consumers) = zip(lists, consumers(cx, it, &stats)).await;
     sheet.lead = String::from(match (total.version, total.halt) {
+        (_, Halt::No) if it.subscription.is_some() => "A subscription that is delivering messages.",
+        _ if it.subscription.is_some() => {
+            "A subscription that is paused, halted or loading: it delivers nothing."
+        }
         (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
         (_, Halt::No) => "A topic that is delivering messages.",
         (_, Halt::Paused) => "A paused topic: it accepts messages and delivers none.",
         (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
         (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
     });
-    sheet.actions = actions(name, total);
+    sheet.actions = actions(name, total).into_iter().map(|action| it.narrow(action)).collect();
+    sheet.actions.extend(push(name).filter(|_| it.subscription.is_none()));
     sheet.tiles = vec![
         Tile::count("Ready", total.ready).note(format!("oldest {}", show::millis(total.oldest_ms))),
         Tile::count("In flight", total.in_flight)
@@ -65,7 +113,8 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8], rates: &mut Rates, depths: &mu
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
-    if total.version > 0 {
+    if total.version > 0 && it.subscription.is_none() {
+        sheet.cards.push(subscriptions(cx, it).await.command(command("subscriptions")));
         sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
     }
     sheet
@@ -92,8 +141,38 @@ fn actions(name: &[u8], total: &QueueState<'_>) -> Vec<Action> {
     all.into_iter().flatten().collect()
 }
 
+fn push(name: &[u8]) -> Option<Action> {
+    let consequence = "Consumers get this test message like any other. It has no headers.";
+    action(name, "Push", consequence).map(|it| Action { care: Care::NeedsPayload, ..it })
+}
+
+async fn subscriptions(cx: &Sources<'_>, topic: Shown<'_>) -> Card {
+    let row = |it: &SubscriptionStats| {
+        let (total, page) =
+            (&it.stats.total, Page::Subscription(topic.name.into(), it.name.clone()));
+        let filter: Vec<_> = it.filter.iter().map(ToString::to_string).collect();
+        let owner = if it.is_temporary { "ends with its session" } else { "" };
+        vec![
+            Cell::of_kind("name", show::name(&it.name)).href(page.href()).note(owner),
+            state(total),
+            Cell::code(filter.join(" ")),
+            Cell::count(total.ready),
+            Cell::count(total.in_flight),
+            Cell::alarm(total.dead, Tone::Bad),
+            Cell::alarm(it.dropped, Tone::Warn),
+            Cell::alarm(it.refused, Tone::Bad),
+        ]
+    };
+    let columns = ["Name", "State", "Filter", "Ready", "In flight", "Dead", "Dropped", "Refused"];
+    match cx.ask(async |client| topic.handle(&client).subscriptions().await).await {
+        Ok(all) => Card::table("Subscriptions", &columns, all.iter().map(row))
+            .or_empty("The topic has no subscription, so nobody gets its messages."),
+        Err(why) => Card::failed("Subscriptions", why),
+    }
+}
+
 /// Renders the first messages of a sub-queue from every non-empty partition, without consuming them.
-async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
+async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
     let (title, empty, count): (_, _, fn(&QueueState<'_>) -> u64) = match sub_queue {
         SubQueue::Dead => (
             "Dead letters",
@@ -120,7 +199,7 @@ async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card 
     let (mut rows, mut bytes) = (Vec::new(), 0);
     let is_whole = cx.ask(async |client| {
         // Each call reads the next partition that has messages.
-        let mut reader = client.topic(&stats.name[..]).peek(Selection::of(sub_queue));
+        let mut reader = of.handle(&client).peek(Selection::of(sub_queue));
         for _ in 0..partitions {
             if bytes >= MESSAGES_BYTES_MAX {
                 return Ok(false);
@@ -142,9 +221,8 @@ async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card 
         .note(format!("Up to {each} from each partition."))
 }
 
-async fn consumers(cx: &Sources<'_>, stats: &Stats) -> Card {
-    let all =
-        cx.ask(async |it| it.topic(&stats.name[..]).without_creating().consumers().await).await;
+async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
+    let all = cx.ask(async |client| of.handle(&client).consumers().await).await;
     let mut all: Vec<(u64, Breakdown)> = match all {
         Ok(all) => all.into_iter().collect(),
         Err(why) => return Card::failed("Consumers", why),

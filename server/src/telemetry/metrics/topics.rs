@@ -1,4 +1,4 @@
-//! Metrics per queue and topic. They are the only metrics with a user-chosen name as a label.
+//! Metrics per queue, topic and subscription. They are the only metrics with a user-chosen name as a label.
 
 use super::Families;
 use engine::ids::{GroupId, Term};
@@ -12,6 +12,8 @@ use wire::queues::{Halt, QueueState};
 pub struct TopicScrape {
     /// The statistics of each topic, with one element per shard that has a part of it.
     pub found: Vec<ScrapedTopic>,
+    /// The same for each subscription of the topics that have had one besides the default.
+    pub subscriptions: Vec<ScrapedSubscription>,
     /// True if the scrape was truncated at its limit.
     pub is_cut: bool,
 }
@@ -31,6 +33,19 @@ pub struct ScrapedTopic {
     pub term: Term,
     /// The queue statistics, summed over the topic's partitions in this shard.
     pub total: QueueState<'static>,
+}
+
+/// The scraped metrics of a subscription's partitions in one shard.
+#[derive(Debug)]
+pub struct ScrapedSubscription {
+    /// The subscription's name.
+    pub name: String,
+    /// The subscription's statistics, under its topic's name.
+    pub of: ScrapedTopic,
+    /// The number of messages dropped because the subscription was full.
+    pub dropped: u64,
+    /// The number of sends refused because the subscription was full.
+    pub refused: u64,
 }
 
 /// A metric's name, its help text, and the function that reads its value.
@@ -69,7 +84,88 @@ const COUNTERS: [TopicFamily; 8] = [
     }),
 ];
 
+type SubscriptionFamily = (&'static str, &'static str, fn(&ScrapedSubscription) -> f64);
+
+const SUBSCRIPTION_GAUGES: [SubscriptionFamily; 3] = [
+    ("subscription_oldest_message_seconds", "Age of a subscription's oldest message", |it| {
+        it.of.total.oldest_ms as f64 / 1e3
+    }),
+    ("subscription_waiters", "Receive calls waiting for a subscription's message", |it| {
+        it.of.total.waiters as f64
+    }),
+    (
+        "subscription_halted",
+        "1 if a partition of a subscription is paused, halted or loading",
+        |it| f64::from(it.of.total.halt != Halt::No),
+    ),
+];
+
+const SUBSCRIPTION_COUNTERS: [SubscriptionFamily; 7] = [
+    ("subscription_pushed", "Messages that a subscription selected", |it| {
+        it.of.total.totals.pushed as f64
+    }),
+    ("subscription_delivered", "A subscription's deliveries, including redeliveries", |it| {
+        it.of.total.totals.delivered as f64
+    }),
+    ("subscription_redelivered", "A subscription's deliveries after a message's first", |it| {
+        it.of.total.totals.redelivered as f64
+    }),
+    ("subscription_acked", "Messages that a subscription acknowledged", |it| {
+        it.of.total.totals.acked as f64
+    }),
+    ("subscription_dead_lettered", "Messages that a subscription dead-lettered", |it| {
+        it.of.total.totals.buried as f64
+    }),
+    ("subscription_dropped", "Messages dropped because a subscription was full", |it| {
+        it.dropped as f64
+    }),
+    ("subscription_refused", "Sends refused because a subscription was full", |it| {
+        it.refused as f64
+    }),
+];
+
+/// The number of messages in each state, with the state's label.
+fn states(it: &QueueState<'_>) -> [(&'static str, u64); 5] {
+    let &QueueState { ready, in_flight, delayed, dead, kept, .. } = it;
+    [
+        ("ready", ready),
+        ("in_flight", in_flight),
+        ("delayed", delayed),
+        ("dead", dead),
+        ("kept", kept),
+    ]
+}
+
 impl TopicScrape {
+    fn encode_subscriptions(&self, out: &mut Families<'_>) -> fmt::Result {
+        let labels = |it: &ScrapedSubscription, more: Option<(&'static str, String)>| {
+            let own = [
+                ("topic", it.of.name.clone()),
+                ("subscription", it.name.clone()),
+                ("group", it.of.group.to_string()),
+            ];
+            own.into_iter().chain(more).collect::<Vec<_>>()
+        };
+        let all = || self.subscriptions.iter();
+        let messages = all().flat_map(|it| {
+            states(&it.of.total)
+                .map(|(state, n)| (labels(it, Some(("state", state.into()))), n as f64))
+        });
+        out.gauge(
+            "subscription_messages",
+            "A subscription's messages by state, as in tercet_topic_messages",
+            messages,
+        )?;
+        for (name, help, read) in SUBSCRIPTION_GAUGES {
+            out.gauge(name, help, all().map(|it| (labels(it, None), read(it))))?;
+        }
+        for (name, help, read) in SUBSCRIPTION_COUNTERS {
+            let term = |it: &ScrapedSubscription| Some(("term", it.of.term.0.to_string()));
+            out.counter(name, help, all().map(|it| (labels(it, term(it)), read(it))))?;
+        }
+        Ok(())
+    }
+
     /// Encodes the scrape as OpenMetrics text.
     pub fn text(self) -> String {
         super::written(self)
@@ -85,14 +181,7 @@ impl Collector for TopicScrape {
             })
         };
         let messages = rows().flat_map(|([topic, group], _, it)| {
-            let states = [
-                ("ready", it.ready),
-                ("in_flight", it.in_flight),
-                ("delayed", it.delayed),
-                ("dead", it.dead),
-                ("kept", it.kept),
-            ];
-            states.map(|(state, n)| {
+            states(it).map(|(state, n)| {
                 ([topic.clone(), group.clone(), ("state", state.to_owned())], n as f64)
             })
         });
@@ -106,6 +195,7 @@ impl Collector for TopicScrape {
             });
             out.counter(name, help, counts)?;
         }
+        self.encode_subscriptions(&mut out)?;
         out.number(
             "topic_scrape_cut",
             "1 if the scrape reached its partition limit and may be incomplete",

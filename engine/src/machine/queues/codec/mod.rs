@@ -5,9 +5,9 @@
 //! quota:     namespace | `Quota` | the principal that set it u32, from version 17 on
 //! change:    topic | attempt u64 | deletes u8 | first place u32 | end u32 | phase u8 | missing votes or code u32 | due u64
 //! phase:     0 = unsent, 1 = voting, 2 = refused, 3 = ended
-//! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) {| held u8 | voided u64} | partition, if it is one]
+//! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) {| held u8 | voided u64} <| subscribers> | partition, if it is one]
 //! partition: number u64 | version u64 | place u32 | `Policy` | breaker: until u64, open u8, ended u64, failed u64
-//!              | unmigrated keys: id u64, until u64 | longest dedup ms u32 {| incarnation u64 | managed u8 | due u64}
+//!              | unmigrated keys: id u64, until u64 | longest dedup ms u32 {| incarnation u64 | managed u8 | due u64} <| subscriber>
 //! group:     number u64 | queue u32 | name | turn u64 | weight u8 | served u8 | in flight max u32 | unique u8 | last u64
 //!              | dead-letter through u64 | paused until u64
 //! message:   id u64 | queue u32 | priority u8 [| body u64 | its size u32 | pushed u64 | group; most end here]
@@ -21,7 +21,8 @@
 //! A row refers to its queue by that queue's position in the snapshot. Sealed (full) pages of message bodies are stored
 //! outside the snapshot, which only refers to them. From version 11 on, most messages are stored several to a row
 //! (`runs.rs`). Version 12 adds the fields in braces, and two flags: `is_detached` is the second bit of a group's
-//! `unique` byte, and `keeps_group` that of a message's `suspect` byte.
+//! `unique` byte, and `keeps_group` that of a message's `suspect` byte. Version 20 adds the fields in angle brackets
+//! (`topics/subscriptions/codec.rs`), and lets several messages refer to one body.
 
 pub(super) mod normal;
 pub(super) mod runs;
@@ -33,12 +34,13 @@ use super::labels::Memo;
 use super::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use super::schedules::Scheduled;
 use super::topics::coordinator::{Change, Phase};
+use super::topics::subscriptions::codec::{put_subscriber, put_subscribers};
 use super::topics::{Breaker, Partition, PolicyId};
 use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_OUTAGES, VERSION_TOPICS,
-    begin_row, end_row, put_bytes, put_count, put_owed, saved_row, walk,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_OUTAGES, VERSION_SUBSCRIPTIONS,
+    VERSION_TOPICS, begin_row, end_row, put_bytes, put_count, put_owed, saved_row, walk,
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row, free_map_slice};
@@ -80,7 +82,8 @@ pub(super) struct QueuesWalk {
     common: Option<Vec<u8>>,
     places: Places,
     /// `upto` is the highest message id in the snapshot, and `at` is the next (queue slot, id) to write. `saved` keeps
-    /// the original encoding of each message that changed before it was written.
+    /// the original encoding of each message that changed before it was written. It is empty for a message that was added
+    /// meanwhile under a reserved id.
     upto: u64,
     at: (u32, u64),
     saved: BTreeMap<(u32, u64), Vec<u8>>,
@@ -238,7 +241,8 @@ impl Queues {
             drop(unchanged);
             let before = out.len();
             self.walk.at = saved.map_or((queue + 1, 0), |id| (queue, id + 1));
-            if let Some(mut row) = saved.and_then(|id| self.walk.saved.remove(&(queue, id))) {
+            let row = saved.and_then(|id| self.walk.saved.remove(&(queue, id)));
+            if let Some(mut row) = row.filter(|row| !row.is_empty()) {
                 self.walk.places.slot_to_position(&mut row);
                 put_bytes(out, &row);
             }
@@ -256,6 +260,13 @@ impl Queues {
         let at = (message.queue, message.handle.id);
         if at.1 <= self.walk.upto && at >= self.walk.at {
             self.save_for_snapshot(registry, at);
+        }
+    }
+
+    /// Keeps a new message out of the snapshot in progress, although its id was reserved before that began.
+    pub(super) fn omit_from_snapshot(&mut self, at: (u32, u64)) {
+        if at.1 <= self.walk.upto && at >= self.walk.at {
+            self.walk.saved.insert(at, Vec::new());
         }
     }
 
@@ -367,6 +378,9 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         out.put_u8(queue.is_held.into());
         out.put_u64(queue.voided);
     }
+    if level >= Level::SUBSCRIPTIONS {
+        put_subscribers(out, queue.subscribers.as_deref());
+    }
     let Some(it) = &queue.partition else { return };
     out.put_u64(it.number);
     out.put_u64(it.version);
@@ -383,6 +397,7 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         out.put_u8(it.is_managed.into());
         out.put_u64(it.due.0);
     }
+    it.subscription.iter().for_each(|it| put_subscriber(out, it));
 }
 
 fn put_change(out: &mut Vec<u8>, topic: &[u8], change: &Change) {
@@ -531,8 +546,14 @@ impl Queues {
             let row = self.queues.row_mut(queue);
             (row.is_held, row.voided) = (from.row()?, from.u64()?);
         }
+        if from.version >= VERSION_SUBSCRIPTIONS {
+            self.read_subscribers(queue, from)?;
+        }
         if from.left() > 0 {
             self.make_partition(queue, read_partition(from)?);
+            if from.left() > 0 {
+                self.read_subscriber(queue, from)?;
+            }
             self.refresh_partition(registry, queue);
         }
         Ok(())

@@ -213,6 +213,9 @@ impl Queues {
             self.count_for_breaker(registry, message.queue, 0);
         }
         if let Some(side) = retained_queue {
+            if !self.backfills.is_empty() {
+                self.copy_before_retention(registry, &message);
+            }
             let extras = self.take(&message).filter(|_| message.handle.body == BodyAt::INLINE);
             let handle = MessageHandle { group: NIL, ..message.handle };
             retained = self.append(

@@ -8,8 +8,12 @@
 //! release:                                               0x84, to a partition
 //! vote:     attempt u64 | error code u16, or 0           0x85, to the coordinator
 //! inquire:  incarnation u64 | empty u8 | `Policy`        0x86, to the coordinator
+//! adopt:    as above | version of the subscriptions u64  0x87, to a partition of a topic that has had subscriptions
+//! fetch:    incarnation u64 | after u64                  0x88, to the coordinator
+//! changes:  incarnation u64 | a page of changes          0x89, to a partition (`subscriptions/sync.rs`)
 //! ```
 
+use crate::level::Level;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::bytes::{Put, Reader};
@@ -23,24 +27,28 @@ const ADOPT: u8 = 0x83;
 const RELEASE: u8 = 0x84;
 const VOTE: u8 = 0x85;
 const INQUIRE: u8 = 0x86;
+const ADOPT_SUBSCRIBED: u8 = 0x87;
+const FETCH: u8 = 0x88;
+const CHANGES: u8 = 0x89;
 
 /// A control message between a topic's coordinator (partition 0) and one of the topic's other partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Control<'a> {
     pub(in crate::machine::queues) topic: &'a [u8],
     pub(in crate::machine::queues) place: u32,
-    pub(in crate::machine::queues) verb: Verb,
+    pub(in crate::machine::queues) verb: Verb<'a>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine::queues) enum Verb {
+pub(in crate::machine::queues) enum Verb<'a> {
     /// Asks the receiver to reserve the new partition's name, unless another queue uses it.
     Reserve { attempt: u64 },
     /// Asks the partition to stop accepting messages before its deletion. It refuses if it has messages or schedules.
     Seal { attempt: u64 },
     /// Announces that the partition belongs to the topic, with this policy. If `Reserve` or `Seal` had blocked new
-    /// messages, the partition accepts messages again.
-    Adopt { incarnation: u64, version: u64, policy: Policy },
+    /// messages, the partition accepts messages again. `subscriptions` is the version of the last change of the
+    /// topic's subscriptions, or 0 if there was none.
+    Adopt { incarnation: u64, version: u64, policy: Policy, subscriptions: u64 },
     /// Announces that the topic has no such partition. If `Reserve` or `Seal` had blocked new messages to the queue
     /// with that name, the queue accepts messages again.
     Release,
@@ -48,12 +56,19 @@ pub(in crate::machine::queues) enum Verb {
     Vote { attempt: u64, refusal: Option<Code> },
     /// The partition asks whether it still belongs to its topic.
     Inquire { incarnation: u64, is_empty: bool, policy: Policy },
+    /// The partition asks for the changes of the subscriptions after a version.
+    Fetch { incarnation: u64, after: u64 },
+    /// The answer to `Fetch`.
+    Changes { incarnation: u64, page: &'a [u8] },
 }
 
-/// True if a cross-shard message is a topic control message. A shard whose feature level is below 14 does not accept
-/// such messages.
-pub fn is_topic_control_message(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|kind| (RESERVE..=INQUIRE).contains(kind))
+/// The feature level that a shard needs to accept a control message. `None` for any other cross-shard message.
+pub fn control_message_level(bytes: &[u8]) -> Option<Level> {
+    match *bytes.first()? {
+        RESERVE..=INQUIRE => Some(Level::TOPIC_INCARNATIONS),
+        ADOPT_SUBSCRIBED..=CHANGES => Some(Level::SUBSCRIPTIONS),
+        _ => None,
+    }
 }
 
 impl<'a> Control<'a> {
@@ -63,7 +78,7 @@ impl<'a> Control<'a> {
     }
 
     fn is_for_coordinator(&self) -> bool {
-        matches!(self.verb, Verb::Vote { .. } | Verb::Inquire { .. })
+        matches!(self.verb, Verb::Vote { .. } | Verb::Inquire { .. } | Verb::Fetch { .. })
     }
 
     /// The name of the partition that sends the message.
@@ -95,11 +110,16 @@ impl<'a> Control<'a> {
                 out.put_u64(attempt);
                 SEAL
             }
-            Verb::Adopt { incarnation, version, policy } => {
+            Verb::Adopt { incarnation, version, policy, subscriptions } => {
                 out.put_u64(incarnation);
                 out.put_u64(version);
                 policy.write(&mut out);
-                ADOPT
+                if subscriptions == 0 {
+                    ADOPT
+                } else {
+                    out.put_u64(subscriptions);
+                    ADOPT_SUBSCRIBED
+                }
             }
             Verb::Release => RELEASE,
             Verb::Vote { attempt, refusal } => {
@@ -112,6 +132,16 @@ impl<'a> Control<'a> {
                 is_empty.write(&mut out);
                 policy.write(&mut out);
                 INQUIRE
+            }
+            Verb::Fetch { incarnation, after } => {
+                out.put_u64(incarnation);
+                out.put_u64(after);
+                FETCH
+            }
+            Verb::Changes { incarnation, page } => {
+                out.put_u64(incarnation);
+                page.write(&mut out);
+                CHANGES
             }
         };
         out
@@ -127,11 +157,14 @@ impl<'a> Control<'a> {
         let verb = match kind {
             RESERVE => Verb::Reserve { attempt: from.u64().ok()? },
             SEAL => Verb::Seal { attempt: from.u64().ok()? },
-            ADOPT => Verb::Adopt {
+            ADOPT | ADOPT_SUBSCRIBED => Verb::Adopt {
                 incarnation: from.u64().ok()?,
                 version: from.u64().ok().filter(|version| *version > 0)?,
                 policy: policy(from)?,
+                subscriptions: if kind == ADOPT { 0 } else { from.u64().ok()? },
             },
+            FETCH => Verb::Fetch { incarnation: from.u64().ok()?, after: from.u64().ok()? },
+            CHANGES => Verb::Changes { incarnation: from.u64().ok()?, page: Row::read(from).ok()? },
             RELEASE => Verb::Release,
             VOTE => Verb::Vote {
                 attempt: from.u64().ok()?,
@@ -166,7 +199,10 @@ mod tests {
         for verb in [
             Verb::Reserve { attempt: 7 },
             Verb::Seal { attempt: 7 },
-            Verb::Adopt { incarnation: 3, version: 9, policy },
+            Verb::Adopt { incarnation: 3, version: 9, policy, subscriptions: 0 },
+            Verb::Adopt { incarnation: 3, version: 9, policy, subscriptions: 11 },
+            Verb::Fetch { incarnation: 3, after: 9 },
+            Verb::Changes { incarnation: 3, page: b"page" },
             Verb::Release,
             Verb::Vote { attempt: 7, refusal: None },
             Verb::Vote { attempt: 7, refusal: Some(Code::TopicInUse) },
@@ -174,7 +210,7 @@ mod tests {
         ] {
             let message = Control { topic: b"mail", place: 5, verb };
             let bytes = message.encode();
-            assert!(is_topic_control_message(&bytes));
+            assert!(control_message_level(&bytes).is_some());
             assert_eq!(Control::decode(&bytes), Some(message));
             assert!((0..bytes.len()).all(|end| Control::decode(&bytes[..end]).is_none()));
         }

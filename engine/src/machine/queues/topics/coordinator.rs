@@ -61,8 +61,12 @@ pub(in crate::machine::queues) enum Phase {
 
 impl Queues {
     /// Returns the slot and state of a topic's coordinator, which is partition 0.
-    fn coordinator(&self, topic: &[u8]) -> Option<(u32, &Partition)> {
-        let queue = self.queues.find(topic)?;
+    pub(in crate::machine::queues) fn coordinator(
+        &self,
+        topic: &[u8],
+    ) -> Option<(u32, &Partition)> {
+        let queue =
+            self.queues.find(topic).filter(|it| self.queues[*it].subscription().is_none())?;
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
@@ -93,15 +97,28 @@ impl Queues {
         }
         let added = before.map_or(1, |(_, partitions)| partitions)..policy.partitions;
         if !added.is_empty() {
+            let subscriptions =
+                self.queues.find(topic).map_or(0, |it| self.queues[it].subscriptions().len());
+            self.validate_subscription_partitions(subscriptions * added.len())?;
             self.poll_change(registry, topic, false, added)?;
         }
         let (queue, version) = (self.queue(topic, SubQueue::Live), registry.issue());
         let incarnation = before.map(|it| it.0).or(incarnation).unwrap_or(version);
         self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
-        let announces = policy.partitions > 1 && !self.will_announce(topic);
-        self.set_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
+        self.schedule_announcement(registry, queue);
         self.advance(registry, queue, context);
         Ok(version)
+    }
+
+    /// Makes the coordinator in `queue` announce its policy and the version of its subscriptions soon.
+    pub(in crate::machine::queues) fn schedule_announcement(
+        &mut self,
+        registry: &SessionRegistry,
+        queue: u32,
+    ) {
+        let (topic, policy) = (&self.queues[queue].name, self.queues[queue].policy());
+        let announces = policy.partitions > 1 && !self.will_announce(topic);
+        self.set_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
     }
 
     /// Deletes a topic whose partitions are all empty.
@@ -206,7 +223,7 @@ impl Queues {
         place: u32,
         orphan: Option<(u64, Policy)>,
         context: &mut ApplyContext<'_>,
-    ) -> Option<Verb> {
+    ) -> Option<Verb<'static>> {
         let current = self.coordinator(topic).map(|(_, it)| it.policy);
         if current.is_some_and(|policy| place < policy.partitions) {
             // The partition still belongs to the topic. It needs no reply, because whatever made it ask (a restore, or
@@ -309,12 +326,13 @@ impl Queues {
     /// Sends the policy to each of the topic's other partitions. A partition index below `end` that is not part of the
     /// topic gets `Release` instead.
     fn announce(&self, topic: &[u8], end: u32, send: &mut impl FnMut(Control<'_>)) {
-        let current = self.coordinator(topic).map(|(_, it)| it);
+        let (queue, current) = self.coordinator(topic).unzip();
+        let subscriptions = queue.map_or(0, |queue| self.queues[queue].subscriptions_version());
         let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
         for place in 1..end.max(partitions) {
             let verb = match current.filter(|_| place < partitions) {
                 Some(&Partition { incarnation, version, policy, .. }) => {
-                    Verb::Adopt { incarnation, version, policy }
+                    Verb::Adopt { incarnation, version, policy, subscriptions }
                 }
                 None => Verb::Release,
             };
@@ -330,11 +348,14 @@ impl Queues {
     pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
         for queue in 0..self.queues.slots() {
-            let Some(row) = self.queues.get(queue) else { continue };
+            let Some(row) = self.queues.get(queue).filter(|it| it.subscription().is_none()) else {
+                continue;
+            };
             if let Some(place) = row.partition.as_ref().map(|it| it.place) {
                 if place == 0 {
                     self.partition_mut(queue).version = registry.issue();
                 }
+                self.reconcile_subscriptions(registry, queue);
                 self.set_due(queue, Elapsed::ZERO);
             }
             self.set_held(queue, false);

@@ -12,8 +12,10 @@ pub(in crate::machine) mod control;
 pub(super) mod coordinator;
 pub(super) mod dead_letters;
 mod participant;
+pub(super) mod subscriptions;
 
 use self::dead_letters::DeadLetters;
+use self::subscriptions::Subscriber;
 use super::{Queue, Queues};
 use crate::level::Level;
 use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
@@ -53,6 +55,8 @@ pub(super) struct Partition {
     pub(super) armed: Elapsed,
     pub(super) is_halted: bool,
     pub(super) dead: DeadLetters,
+    /// Set if the partition belongs to a subscription. `incarnation`, `version` and `policy` are then the subscription's.
+    pub(super) subscription: Option<Box<Subscriber>>,
 }
 
 /// Identifies a policy, and the partition that gets it.
@@ -81,6 +85,7 @@ impl Partition {
             armed: Elapsed::MAX,
             is_halted: false,
             dead: DeadLetters::default(),
+            subscription: None,
         }
     }
 
@@ -139,6 +144,9 @@ impl Queues {
         }
         let found = self.queues.find(it.name);
         let known = self.version(found);
+        if found.is_some_and(|queue| self.queues[queue].subscription().is_some()) {
+            return Err(Code::SubscriptionUnfit);
+        }
         match it.how {
             PolicyAction::Adopt => self.await_policy(it),
             PolicyAction::Delete if it.partition > 0 => self.await_deletion(it),
@@ -191,10 +199,12 @@ impl Queues {
         self.schedules.of(queue, 0).next().is_some()
     }
 
-    /// True if a queue has a schedule, or a message in any of its sub-queues.
+    /// True if a queue has a schedule, or a message in any of its sub-queues or subscriptions.
     pub(super) fn is_in_use(&self, queue: u32) -> bool {
-        self.sum_sub_queues(Some(queue), |side| u64::from(!side.backlog.is_empty())) > 0
-            || self.has_schedules(queue)
+        let has_messages = |queue| {
+            self.sum_sub_queues(Some(queue), |side| u64::from(!side.backlog.is_empty())) > 0
+        };
+        self.with_subscriptions(queue).any(has_messages) || self.has_schedules(queue)
     }
 
     pub(super) fn set_policy(
@@ -204,7 +214,8 @@ impl Queues {
         id: PolicyId,
         policy: Policy,
     ) {
-        let (before, has_rows) = (*self.queues[queue].policy(), self.has_rows(queue));
+        let before = *self.queues[queue].policy();
+        let has_rows = self.with_subscriptions(queue).any(|queue| self.has_rows(queue));
         if self.queues[queue].partition.is_none() {
             let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
             let new = Partition::new(registry.issue(), id, policy);
@@ -268,6 +279,7 @@ impl Queues {
         if registry.level() >= Level::TOPIC_INCARNATIONS {
             self.void_memos(registry, queue);
         }
+        self.end_subscribers(registry, queue);
         self.set_due(queue, Elapsed::MAX);
         let was = self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
         registry.disarm(was.armed, was.number);
@@ -295,6 +307,9 @@ impl Queues {
     pub(super) fn halt(&self, row: &Queue) -> Halt {
         match (&row.partition, row.side(SubQueue::Dead)) {
             (Some(it), _) if it.policy.paused => Halt::Paused,
+            (Some(it), _) if it.subscription.as_ref().is_some_and(|it| !it.delivers()) => {
+                Halt::Paused
+            }
             (Some(it), _) if it.breaker.is_open => Halt::Breaker,
             (Some(it), Some(dead)) if is_full(&self.queues[dead], it) => Halt::DeadFull,
             _ => Halt::No,
@@ -335,13 +350,14 @@ impl Queues {
         Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
     }
 
-    /// The deadline for a partition's timer: when its open circuit breaker closes or its oldest retained message
-    /// expires, whichever is first. The expiry time is rounded up, so that one firing drops many messages.
+    /// The deadline for a partition's timer: when its open circuit breaker closes, its oldest retained message expires,
+    /// or it has work as a subscription, whichever is first. The expiry time is rounded up, so that one firing drops many messages.
     pub(super) fn partition_deadline(&self, row: &Queue) -> Elapsed {
         let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(RETENTION_LATE_MS_MAX * 1_000_000));
         let retained = self.oldest_retained(row).map_or(Elapsed::MAX, |(.., until)| round(until));
+        let due = row.subscription().map_or(retained, |it| retained.min(it.work_due));
         let open = row.partition.as_ref().filter(|it| it.breaker.is_open);
-        open.map_or(retained, |it| retained.min(it.breaker.until))
+        open.map_or(due, |it| due.min(it.breaker.until))
     }
 
     /// Updates a partition's timer and halted flag after a change.
@@ -376,6 +392,9 @@ impl Queues {
             self.discard(&message);
             self.record_event(registry, &message, Event::Expired, 0);
         }
+        if self.queues[queue].subscription().is_some_and(|it| it.work_due <= now) {
+            self.subscription_due(registry, queue);
+        }
         queue
     }
 
@@ -406,14 +425,19 @@ pub(super) fn decode_policy(bytes: &[u8]) -> Result<Policy, Code> {
     Policy::only(bytes).ok().filter(Policy::is_fit).ok_or(Code::PolicyUnfit)
 }
 
-impl Queue {
-    /// True if the partition may still have a key that the policy assigns to another partition.
-    pub(super) fn has_unmigrated_keys(&self, now: Elapsed) -> bool {
-        let Some(it) = &self.partition else { return false };
+impl Queues {
+    /// True if the partition or one of its subscriptions may still have a key that the policy assigns to another partition.
+    pub(super) fn has_unmigrated_keys(&self, row: &Queue, now: Elapsed) -> bool {
+        let Some(it) = &row.partition else { return false };
         let ((upto, until), Policy { partitions, settled, .. }) = (it.unmigrated_keys, it.policy);
-        (now < until && self.memory > 0)
-            || self.backlog.first().is_some_and(|first| first.id <= upto)
-            || (settled < partitions && it.dead.has_unmigrated_keys(it.place, partitions))
+        let has_messages = |row: &Queue| {
+            let has_dead = |own: &Partition| own.dead.has_unmigrated_keys(it.place, partitions);
+            row.backlog.first().is_some_and(|first| first.id <= upto)
+                || (settled < partitions && row.partition.as_deref().is_some_and(has_dead))
+        };
+        (now < until && row.memory > 0)
+            || has_messages(row)
+            || row.subscriptions().iter().any(|queue| has_messages(&self.queues[*queue]))
     }
 }
 

@@ -14,16 +14,18 @@ use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
 use crate::machine::sessions::SessionRegistry;
 use crate::time::{Elapsed, millis};
+use alloc::vec::Vec;
 use wire::Code;
 use wire::message::QueueConfigure;
 use wire::queues::{Policy, SubQueue, partition};
 
 impl Queues {
-    /// Handles a control message. Returns the reply to its sender.
+    /// Handles a control message. Returns the reply to its sender, which may refer to `buffer`.
     pub(in crate::machine) fn on_control<'a>(
         &mut self,
         registry: &mut SessionRegistry,
         message: Control<'a>,
+        buffer: &'a mut Vec<u8>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Control<'a>> {
         let (Control { topic, place, verb }, name) = (message, &message.partition());
@@ -34,15 +36,22 @@ impl Queues {
             Verb::Seal { attempt } => {
                 Some(Verb::Vote { attempt, refusal: self.seal(name, place).err() })
             }
-            Verb::Adopt { incarnation, version, policy } => {
-                self.adopt(
-                    registry,
-                    name,
-                    PolicyId { incarnation, version, place },
-                    policy,
-                    context,
-                );
+            Verb::Adopt { incarnation, version, policy, subscriptions } => {
+                let id = PolicyId { incarnation, version, place };
+                self.adopt(registry, name, id, policy, subscriptions, context);
                 None
+            }
+            Verb::Fetch { incarnation, after } => {
+                let (queue, _) =
+                    self.coordinator(topic).filter(|(_, it)| it.incarnation == incarnation)?;
+                self.write_changes(queue, after, buffer)?;
+                Some(Verb::Changes { incarnation, page: buffer })
+            }
+            Verb::Changes { incarnation, page } => {
+                let is_current = |queue: &u32| self.partition(*queue).incarnation == incarnation;
+                let queue = self.participant(name, place).filter(is_current)?;
+                let after = self.apply_changes(registry, queue, page, context)?;
+                Some(Verb::Fetch { incarnation, after })
             }
             Verb::Release => {
                 self.release(registry, name, place, context);
@@ -65,7 +74,8 @@ impl Queues {
     fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
         assert!(place > 0, "partition 0 is the coordinator");
         let is_it = |queue: &u32| {
-            self.queues[*queue].partition.as_ref().is_some_and(|it| it.place == place)
+            let it = self.queues[*queue].partition.as_ref();
+            it.is_some_and(|it| it.place == place && it.subscription.is_none())
         };
         self.queues.find(name).filter(is_it)
     }
@@ -107,6 +117,7 @@ impl Queues {
         name: &[u8],
         id: PolicyId,
         policy: Policy,
+        subscriptions: u64,
         context: &mut ApplyContext<'_>,
     ) {
         assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
@@ -120,9 +131,11 @@ impl Queues {
         if before.is_none_or(|it| it.version <= id.version) {
             if before.is_none_or(|it| it.is_replaced_by(id)) {
                 self.void_memos(registry, queue);
+                self.end_subscribers(registry, queue);
             }
             self.set_policy(registry, queue, id, policy);
             self.set_due(queue, Elapsed::MAX);
+            self.expect_subscriptions(registry, queue, subscriptions);
         }
         self.set_held(queue, false);
         self.advance(registry, queue, context);
@@ -145,6 +158,7 @@ impl Queues {
         }
     }
 
+    /// Asks the coordinator for the changes of subscriptions that the partition lacks, or else whether it belongs to the topic.
     pub(in crate::machine::queues) fn inquire(
         &mut self,
         now: Elapsed,
@@ -153,7 +167,10 @@ impl Queues {
     ) {
         let (it, is_empty) = (self.partition(queue), !self.is_in_use(queue));
         assert!(it.place > 0 && it.due <= now, "another partition than the first is due");
-        let verb = Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy };
+        let verb = match self.queues[queue].changes_missing_after() {
+            Some(after) => Verb::Fetch { incarnation: it.incarnation, after },
+            None => Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy },
+        };
         let name = &self.queues[queue].name;
         let topic = partition::topic(name, it.place);
         // The topic's name is derived from the partition's name. That can fail, because below feature level 14 a client

@@ -58,7 +58,12 @@ impl Queues {
     /// Sends the replies whose pages of message bodies have been loaded, and runs the replica's page maintenance. If
     /// the leader cannot read a page, also continues asking whether any other replica can.
     pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let pinned = self.deliveries.serve_cold(cx, step);
+        let mut pinned = self.deliveries.serve_cold(cx, step);
+        if let Some(page) = self.duties.needed_page
+            && let Err(at) = pinned.binary_search(&page)
+        {
+            pinned.insert(at, page);
+        }
         cx.replica.maintain_pages(step, &pinned);
         cx.replica.pages.is_used |= !self.deliveries.is_empty();
         self.inquiry = Inquiry::advance(self.inquiry.take(), cx, step);

@@ -20,31 +20,39 @@ use crate::shard::replica::Replica;
 use crate::shard::step::{QueueBudget, Step};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
-use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::QueueSchedule;
 use wire::queues::{Missed, Schedule};
+use wire::{Code, Kind};
 
 /// The interval at which the wall clock is read while schedules exist. Polling is needed because the wall clock can
 /// jump.
 const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The delay before a refused entry is proposed again.
 const RETRY: Duration = Duration::from_millis(20);
+/// The maximum number of backfills that advance at once.
+const BACKFILLS_AT_ONCE_MAX: usize = 8;
 /// The minimum interval between warnings about halted or nearly full queues.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// The leader's state for its background queue tasks: proposing schedule ticks and queue budgets, and warning about
+/// The leader's state for its background queue tasks: proposing schedule ticks, queue budgets and backfills, and warning about
 /// full queues.
 pub struct QueueDuties {
     /// The log index of the last proposed tick or budget. No more are proposed until this index is applied.
     proposed: Index,
     pub wake_at: Time,
     warn_at: Time,
+    /// The page of message bodies that a new subscription's backfill waits for.
+    pub needed_page: Option<u64>,
 }
 
 impl QueueDuties {
-    pub const NONE: QueueDuties =
-        QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, warn_at: Time::ZERO };
+    pub const NONE: QueueDuties = QueueDuties {
+        proposed: Index::ZERO,
+        wake_at: Time::MAX,
+        warn_at: Time::ZERO,
+        needed_page: None,
+    };
 
     /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are computed from the
     /// applied state. The next loop iteration flushes the entries.
@@ -80,6 +88,29 @@ impl QueueDuties {
         }
     }
 
+    /// Adds the entries that let new subscriptions sort their copies of retained messages, and loads a page that one needs.
+    fn advance_backfills(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        entries: &mut Vec<(Kind, Vec<u8>)>,
+    ) {
+        self.needed_page = None;
+        let (machine, pages) = (replica.state.machine(), &replica.pages);
+        let steps = machine.backfill_steps(|at| pages.get(at.page())?.body(at.place()));
+        for next in steps.take(BACKFILLS_AT_ONCE_MAX) {
+            match next {
+                Ok(payload) => entries.push((kind::BACKFILL, payload)),
+                Err(page) => self.needed_page = self.needed_page.or(Some(page)),
+            }
+        }
+        if let Some(page) = self.needed_page {
+            replica.take_page_updates();
+            replica.need_page(step, page);
+            self.wake_at = self.wake_at.min(step.now + RETRY);
+        }
+    }
+
     fn propose_entries(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "no tick is proposed twice");
         if cx.replica.state.level() < Level::TOPICS {
@@ -103,6 +134,7 @@ impl QueueDuties {
             };
             entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
         }
+        self.advance_backfills(cx.replica, step, &mut entries);
         for (kind, payload) in entries {
             match cx.propose_own(step, kind, &payload) {
                 Some(index) => (self.proposed, self.wake_at) = (index, step.now),

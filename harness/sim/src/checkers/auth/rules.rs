@@ -5,7 +5,7 @@ use crate::workload::lists::operations;
 use wire::auth::{Credential, Policy, Principal, PrincipalId, Quota, Verb};
 use wire::cache::ops::Op;
 use wire::message::*;
-use wire::queues::PolicyAction;
+use wire::queues::{PolicyAction, SubscriptionAction};
 use wire::request::Family;
 use wire::{Kind, Request};
 
@@ -140,6 +140,7 @@ impl<'p> Subject<'p> {
             }
             Request::Lock(L::LockList(LockList { prefix, .. }))
             | Request::Queue(Q::QueueList(QueueList { prefix, .. }))
+            | Request::Queue(Q::SubscriptionList(SubscriptionList { prefix, .. }))
             | Request::Cache(C::CacheList(CacheList { prefix, .. }))
             | Request::Cache(C::CacheWatch(CacheWatch { prefix, .. })) => {
                 self.may_some_under(verbs, prefix)
@@ -182,7 +183,13 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (_, LockTake::KIND) => &[Verb::LockForce],
         (Family::Lock, _) => &[Verb::LockUse],
         (_, QueuePush::KIND | QueueSend::KIND | QueueSendKeyed::KIND) => &[Verb::QueuePush],
-        (_, QueueShow::KIND | QueueList::KIND) => ANY_QUEUE,
+        (
+            _,
+            QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND,
+        ) => ANY_QUEUE,
+        // The workload's names are not those of subscriptions, so no right on a topic is needed too.
+        (_, QueueSubscribe::KIND) if only_waits(request) => USE_QUEUE,
+        (_, QueueSubscribe::KIND) => &[Verb::QueueManage],
         (_, QueuePeek::KIND) => &[Verb::QueuePop, Verb::QueueManage],
         (_, QueueConfigure::KIND) if only_opens(request) => USE_QUEUE,
         (_, QueueConfigure::KIND | QueueChange::KIND | QueueSchedule::KIND | QueueQuota::KIND) => {
@@ -208,6 +215,10 @@ fn verbs_of_op(op: Op<&[u8]>) -> &'static [Verb] {
         Op::Ttl | Op::Length => &[Verb::CacheRead],
         _ => &[Verb::CacheWrite],
     }
+}
+
+fn only_waits(request: &Request<'_>) -> bool {
+    matches!(request, Request::Queue(QueueRequest::QueueSubscribe(it)) if it.how == SubscriptionAction::Await)
 }
 
 fn only_opens(request: &Request<'_>) -> bool {

@@ -23,6 +23,7 @@ pub(crate) struct Parameters {
     /// schedule would keep sending after the deletion, when the name refers to a plain queue. The model could not
     /// follow those messages, because a plain queue does not report their state changes.
     pub deleted_topic: Option<usize>,
+    pub has_subscriptions: bool,
 }
 
 pub(crate) fn one_of<T: Copy>(rng: &mut Random, all: &[T]) -> T {
@@ -30,7 +31,7 @@ pub(crate) fn one_of<T: Copy>(rng: &mut Random, all: &[T]) -> T {
 }
 
 impl Parameters {
-    pub fn draw(rng: &mut Random) -> Parameters {
+    pub fn draw(rng: &mut Random, has_subscriptions: bool) -> Parameters {
         Parameters {
             priorities: one_of(rng, &[1, 2, 3]),
             grouped_percent: one_of(rng, &[20, 60, 90]),
@@ -38,6 +39,7 @@ impl Parameters {
             failing_percent: one_of(rng, &[20, 40, 60]),
             phase_millis: one_of(rng, &[200, 500, 900]),
             deleted_topic: one_of(rng, &[None, None, Some(0), Some(1)]),
+            has_subscriptions,
         }
     }
 }
@@ -91,7 +93,11 @@ impl TopicClient {
     pub fn draft(&mut self) -> Vec<u8> {
         let payload = &self.payload();
         let dedup = format!("{}.{}", self.id, self.state.made);
-        let header = Header { name: b"from", value: dedup.as_bytes() }.to_bytes();
+        let mut header = Header { name: b"from", value: dedup.as_bytes() }.to_bytes();
+        if self.parameters.has_subscriptions {
+            let value = self.one_of(&[&b"order"[..], b"order.paid", b"refund"]);
+            Header { name: b"type", value }.write(&mut header);
+        }
         let is_grouped = self.rng.u32(..100) < self.parameters.grouped_percent;
         let (group, weight) = if is_grouped { self.one_of(&GROUPS) } else { (&[][..], 1) };
         let unique = match group {
@@ -107,7 +113,11 @@ impl TopicClient {
             group,
             dedup: self.one_of(&[b"", b"", dedup.as_bytes()]),
             tag: self.one_of(&[&b""[..], b"", b"", b"red"]),
-            headers: self.one_of(&[&[][..], &[], &header]),
+            headers: self.one_of(&[
+                &[][..],
+                if self.parameters.has_subscriptions { &header } else { &[] },
+                &header,
+            ]),
             payload,
         };
         draft.to_bytes()

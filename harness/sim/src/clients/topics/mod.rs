@@ -6,6 +6,7 @@ pub(crate) mod driver;
 mod generator;
 mod keyed;
 mod roles;
+mod subscriptions;
 
 use crate::Options;
 use crate::layout::EngineId;
@@ -27,7 +28,7 @@ pub(crate) struct TopicClients {
 impl TopicClients {
     pub(crate) fn new(options: &Options) -> TopicClients {
         let mut rng = Random::new(options.seed ^ 0x746f_7069_6373_0000);
-        let parameters = generator::Parameters::draw(&mut rng);
+        let parameters = generator::Parameters::draw(&mut rng, options.subscriptions);
         let roles = (FIRST_TOPIC_CLIENT..).zip(ROLES).filter(|_| are_used(options));
         TopicClients {
             clients: roles

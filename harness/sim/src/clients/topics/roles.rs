@@ -5,7 +5,7 @@ use super::generator::{self, GROUPS};
 use super::keyed::KeyedBatch;
 use crate::clients::encoded::Encoded;
 use crate::model::topics::partition::Partition;
-use crate::workload::topics::{Place, READER, TICKS, TOPICS, receipt, rows};
+use crate::workload::topics::{Place, READER, SUBSCRIPTIONS, TICKS, TOPICS, receipt, rows};
 use client::core::{Finished, Outcome, Reply, ShardRequest};
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ const CALL: Call = Call::NONE;
 /// The maximum number of open calls. A topic client that has this many starts no new call.
 const OPEN_MAX: usize = 4;
 /// The maximum number of partitions of a topic.
-const PARTITIONS_MAX: u32 = 4;
+pub(super) const PARTITIONS_MAX: u32 = 4;
 /// The number of recent messages with a deduplication id that are kept, so that one can be resent as a duplicate.
 const RESENT_MAX: usize = 12;
 /// The maximum number of messages that one receive asks for.
@@ -44,8 +44,8 @@ pub(crate) enum Role {
 pub(crate) struct ClientState {
     /// The number of payloads generated.
     pub made: u64,
-    /// The last known version and policy of each topic.
-    pub known: [Option<(u64, Policy)>; TOPICS.len()],
+    /// The last known version and policy of each topic and subscription.
+    pub known: [Option<(u64, Policy)>; TOPICS.len() + SUBSCRIPTIONS.len()],
     /// For each topic, recent messages that were sent with a deduplication id, whether or not the send succeeded.
     sent: [Vec<Vec<u8>>; TOPICS.len()],
     /// The last keyed batch that was sent to each topic, whether or not the send succeeded.
@@ -70,6 +70,7 @@ impl TopicClient {
             return;
         }
         let topic = self.one_of(&[0, 0, 1]);
+        let topic = self.choose_subscription(topic);
         let Some((version, policy)) = self.state.known[topic].filter(|_| self.rng.u32(..12) > 0)
         else {
             return self.show(Place(topic, 0));
@@ -97,7 +98,9 @@ impl TopicClient {
             (it.place, |policy: &Policy| *policy == generator::open_policy(policy));
         if it.schedule.is_some() {
             self.schedule(place, "", "");
-        } else if !is_open(&it.policy) {
+        } else if place.subscription().is_some() && (it.policy.paused || it.is_dead_full(false)) {
+            self.unsubscribe(place);
+        } else if place.subscription().is_none() && !is_open(&it.policy) {
             match self.state.known[place.0] {
                 Some((_, policy)) if is_open(&policy) => self.show(place),
                 Some((version, policy)) => {
@@ -222,8 +225,9 @@ impl TopicClient {
 
     /// Acknowledges a message and sends another one atomically, in a single log entry.
     fn ack_and_send(&mut self, place: Place, Receipt { id, number: delivery }: Receipt) {
-        let (name, first) = (&place.name()[..], TOPICS[place.0]);
-        let to = if wire::name::tag(name) == wire::name::tag(first) { first } else { name };
+        let (name, first) = (&place.name()[..], TOPICS[place.topic().0]);
+        let beside = &place.topic().name();
+        let to = if wire::name::tag(name) == wire::name::tag(first) { first } else { beside };
         let drafts = &Draft { priority: 0, ..Draft::of(&self.payload()) }.to_bytes();
         let ack = Encoded::of(QueueAck { call: CALL, id, delivery, name });
         let send = Encoded::of(QueueSend { call: CALL, version: 0, name: to, drafts });
@@ -233,6 +237,14 @@ impl TopicClient {
     }
 
     fn operate(&mut self, place: Place, version: u64, policy: Policy) {
+        if place.subscription().is_some() {
+            return match self.rng.u32(..100) {
+                0..20 => self.manage_subscription(place, version, policy),
+                20..45 => self.change(place),
+                45..70 => self.peek(place),
+                _ => self.show(place),
+            };
+        }
         let Policy { partitions, settled, paused, .. } = policy;
         let is_clean = |at| self.state.clean.contains(&(Place(place.0, at), version));
         let changed = match self.rng.u32(..100) {
@@ -262,7 +274,13 @@ impl TopicClient {
     fn delete(&mut self, topic: usize, version: u64, partitions: u32) {
         let (action, states) = (Action::Remove, MessageState::ANY);
         let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
-        for name in &(0..partitions).map(|it| Place(topic, it).name()).collect::<Vec<_>>() {
+        if self.parameters.has_subscriptions {
+            Place(topic, 0).subscriptions().skip(1).for_each(|it| self.unsubscribe(it));
+        }
+        let purged = Place(topic, 0).subscriptions().take(self.parameters.has_subscriptions.into());
+        let purged = [topic].into_iter().chain(purged.map(|it| it.0));
+        let names = purged.flat_map(|of| (0..partitions).map(move |it| Place(of, it).name()));
+        for name in &names.collect::<Vec<_>>() {
             for &sub_queue in SubQueue::ALL {
                 if self.rng.u32(..12) > 0 {
                     #[rustfmt::skip]
@@ -375,6 +393,9 @@ impl TopicClient {
         let (name, place) = (finished.ask.name(), Place::of(finished.ask.name()));
         let rows = match finished.outcome {
             Outcome::Done { reply: Reply::Queue(got), .. } => got.rows,
+            Outcome::Done { reply: Reply::Done { token, .. }, .. } => {
+                return self.await_change(place, &request, token);
+            }
             Outcome::Refused { code: Code::TopicBehind, .. } => return self.show(place),
             _ => return,
         };
@@ -432,6 +453,9 @@ impl TopicClient {
     }
 
     fn on_status(&mut self, place: Place, it: &QueueState<'_>) {
+        if place.subscription().is_some() {
+            return self.on_subscription_status(place, it);
+        }
         if !it.has_strays {
             self.state.clean.insert((place, it.version));
         }

@@ -14,6 +14,9 @@ const SHARE_OF_FREE: u64 = 8;
 /// The number of bytes that one schedule counts against its queue's memory limit.
 const SCHEDULE_BYTES: u64 = 5 << 10;
 
+/// An upper bound on the size of the workload's sends.
+const SEND_BYTES_MAX: u64 = 4 << 10;
+
 /// A queue's usage and its shard's free space, in bytes.
 #[derive(Clone, Copy)]
 pub struct Room {
@@ -32,6 +35,14 @@ impl Room {
             rows: (rows, i128::from(most.rows_bytes) - i128::from(all_rows)),
             bodies: (bodies, most.bodies_bytes.saturating_sub(machine.bodies_bytes())),
         }
+    }
+
+    /// True if the topic with these partitions of subscriptions, its own included, may be beyond its share.
+    pub fn is_crowded(machine: &Machine, names: &[Vec<u8>]) -> bool {
+        let each: Vec<_> = names.iter().map(|it| Room::of(machine, it)).collect();
+        let rows = each.iter().map(|it| it.rows.0).sum();
+        each.iter()
+            .any(|it| Room { rows: (rows, it.rows.1), ..*it }.refuses(SEND_BYTES_MAX).is_some())
     }
 
     pub fn has_rows(&self) -> bool {

@@ -1,10 +1,11 @@
 //! The control messages that a topic's partition 0 sends to its other partitions, and the invariants across partitions.
 
 use super::partition::{Breaker, Partition};
-use super::partitions;
+use super::subscriptions::check_subscriptions;
+use super::{TopicModel, partitions};
 use crate::model::Model;
 use crate::workload::topics::{Place, TOPICS};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use wire::bytes::Reader;
 use wire::queues::{Policy, Row, SubQueue};
 
@@ -13,8 +14,19 @@ use wire::queues::{Policy, Row, SubQueue};
 pub(crate) enum Control {
     Reserve,
     Seal,
-    Adopt { incarnation: u64, version: u64, policy: Policy },
+    Adopt {
+        incarnation: u64,
+        version: u64,
+        policy: Policy,
+    },
     Release,
+    /// Not a message: a subscription's partition is created or gets new settings.
+    Subscribe {
+        incarnation: u64,
+        version: u64,
+        policy: Policy,
+        drops_oldest: bool,
+    },
 }
 
 impl Control {
@@ -26,7 +38,7 @@ impl Control {
         let order = match kind {
             0x81 => Control::Reserve,
             0x82 => Control::Seal,
-            0x83 => Control::Adopt {
+            0x83 | 0x87 => Control::Adopt {
                 incarnation: from.u64().ok()?,
                 version: from.u64().ok()?,
                 policy: Policy::read(from).ok()?,
@@ -46,6 +58,13 @@ impl Partition {
             Control::Adopt { incarnation, version, policy } => {
                 hold!(self.version > 0 || self.is_held, "a partition is created without a vote");
                 hold!(version >= self.version, "its version falls");
+                if self.version == 0 {
+                    self.fan.created = version;
+                }
+                self.take_policy(incarnation, version, policy);
+            }
+            Control::Subscribe { incarnation, version, policy, drops_oldest } => {
+                self.subscriber.get_or_insert_default().drops_oldest = drops_oldest;
                 self.take_policy(incarnation, version, policy);
             }
             Control::Release => {
@@ -69,6 +88,7 @@ impl Partition {
         self.take_policy(0, 0, Policy::PLAIN);
         self.seen.clear();
         self.position = (0, 0);
+        self.fan.end_topic();
     }
 }
 
@@ -77,8 +97,21 @@ impl Partition {
 pub fn check_topics(models: &[Model]) -> Result<(), String> {
     let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();
-    let mut groups = BTreeSet::new();
-    for (&Place(topic, number), it) in &all {
+    let is_idle = |it: &TopicModel| {
+        it.shadow.topics_due().is_none()
+            && !it.shadow.has_outbox_messages()
+            && !it.shadow.is_paused()
+    };
+    check_subscriptions(&all, models.iter().flat_map(|it| &it.topics).all(|it| is_idle(it)))?;
+    let mut groups = BTreeMap::new();
+    for (place, it) in &all {
+        let grouped = it.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept);
+        for group in grouped.map(|it| &it.group).filter(|it| !it.is_empty()) {
+            let first = *groups.entry((place.topic().0, group)).or_insert(place.1);
+            hold!(first == place.1, "two partitions have group {}", group.escape_ascii());
+        }
+    }
+    for (&Place(topic, number), it) in all.iter().filter(|it| it.0.subscription().is_none()) {
         let name = || it.place.name().escape_ascii().to_string();
         let first = all.get(&Place(topic, 0)).filter(|first| {
             first.incarnation == it.incarnation && number < first.policy.partitions
@@ -91,15 +124,6 @@ pub fn check_topics(models: &[Model]) -> Result<(), String> {
         if number == 0 {
             let has = |other| all.contains_key(&Place(topic, other));
             hold!((1..it.policy.partitions).all(has), "{} lacks a partition", name());
-        }
-        let grouped =
-            it.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept && !it.group.is_empty());
-        for group in grouped.map(|it| &it.group).collect::<BTreeSet<_>>() {
-            hold!(
-                groups.insert((topic, group)),
-                "two partitions have group {}",
-                group.escape_ascii()
-            );
         }
     }
     Ok(())

@@ -15,6 +15,7 @@ pub(crate) mod partition;
 pub(crate) mod replies;
 pub(crate) mod requests;
 mod splits;
+mod subscriptions;
 pub(crate) mod transitions;
 
 use super::{Id, Model};
@@ -24,7 +25,7 @@ use control::Control;
 use engine::entry::{Entry, EntryHeader, kind};
 use engine::ids::{Index, SessionId};
 use engine::machine::{Applied, Machine, MachineConfig, Outcome, ScheduleTick, View, Wake};
-use partition::{Partition, Receive, State, millis};
+use partition::{Partition, Receive, Schedule, State, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::rc::Rc;
@@ -32,9 +33,10 @@ use transitions::{Claims, is_asked_for};
 use wire::layout::Range;
 use wire::message::{
     CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
+    QueueSubscribe,
 };
 use wire::queues::{
-    Event, MessageState, QueueReport, QueueState, Quota, Receipt, Row, SubQueue, Transition,
+    Event, MessageState, Policy, QueueReport, QueueState, Quota, Receipt, Row, SubQueue, Transition,
 };
 use wire::{Code, Request, batch};
 
@@ -60,12 +62,16 @@ pub struct TopicModel {
     /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump, no run lasts long
     /// enough to miss one.
     may_miss_ticks: bool,
+    /// True if the run's topics have subscriptions.
+    pub has_subscriptions: bool,
 }
 
 /// A log entry that the shadow state machine (`TopicModel::shadow`) has applied.
 struct Step<'a> {
     /// The requests of a topic client's call, each with its partition. Empty for a duplicate call.
     writes: Vec<(Place, QueueRequest<'a>)>,
+    /// A call that changes or awaits a subscription.
+    subscribe: Option<QueueSubscribe<'a>>,
     /// The control messages that partitions received.
     orders: Vec<(Place, Control)>,
     tick: Option<ScheduleTick>,
@@ -98,12 +104,15 @@ impl TopicModel {
             deadlines,
             bodies,
             may_miss_ticks,
+            has_subscriptions: false,
         }
     }
 
     /// Counts the live messages whose state is `stage`, over all partitions.
     pub fn count(&self, stage: MessageState) -> usize {
-        self.partitions.values().map(|it| it.count(stage) as usize).sum()
+        let ended =
+            if self.has_subscriptions { self.shadow.ended_messages()[stage as usize] } else { 0 };
+        (ended + self.partitions.values().map(|it| it.count(stage)).sum::<u64>()) as usize
     }
 
     pub fn is_empty(&self) -> bool {
@@ -123,6 +132,9 @@ impl TopicModel {
             for (place, _) in writes(request) {
                 self.partitions.entry(place).or_insert_with(|| Partition::new(place));
             }
+        }
+        if self.has_subscriptions {
+            self.note_crowding();
         }
         for (place, it) in &mut self.partitions {
             (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());
@@ -161,48 +173,77 @@ impl TopicModel {
             self.partitions.values_mut().for_each(|it| it.count_outage(outage));
         }
         self.note_pages(header.index);
-        let step = self.read(entry, applied);
+        let mut step = self.read(entry, applied);
         let served = &self.serve(&step, wakes)?;
+        let gone = self.observe_subscriptions(&mut step, header.kind, ended)?;
         self.share_quota();
-        let mut is_refused = false;
+        let (mut is_refused, mut all) = (false, BTreeMap::new());
         for (place, it) in &mut self.partitions {
             it.now = self.shadow.clock().0;
             read_transitions(&self.shadow, it);
-            let (name, rows) = (place.name(), take(&mut it.transitions));
-            let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
-            let named = |why| format!("{}: {why}", name.escape_ascii());
-            is_refused |= step.check(it, Claims { rest, served, ended }).map_err(named)?;
-            let (_, standing) = show(&self.shadow, &name, QueueReport::Standing, 0);
-            it.compare(&QueueState::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
-            let is_held = self.shadow.is_queue_held(&name);
-            hold!(is_held == it.is_held, "{}", named(format!("it is held: {is_held}")));
-            if !rest.is_empty() {
-                compare_labels(&self.shadow, it).map_err(named)?;
-                self.cells
-                    .extend(rest.iter().map(|claim| ("a message", format!("{:?}", claim.event))));
-                self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
-                if let Some(schedule) = it.schedule.as_ref().filter(|it| {
-                    step.tick.is_some_and(|tick| tick.pushes && tick.schedule == it.number)
-                }) {
-                    let what =
-                        if schedule.when.starts_with(b"@") { "ticks" } else { "ticks by cron" };
-                    self.cells.insert(("a topic", what.into()));
-                }
-                self.cells.extend(
-                    (it.policy.settled > 1).then(|| ("a topic", "has grown and settled".into())),
-                );
-                for message in &it.messages {
-                    self.bodies
-                        .entry(message.id)
-                        .or_insert_with(|| (header.index, message.body.clone()));
-                }
+            let rows = take(&mut it.transitions);
+            if !gone.contains(place) {
+                all.insert(*place, Transition::each(&rows).flatten().collect::<Vec<_>>());
             }
+        }
+        let claims = Claims { rest: &[], served, ended };
+        for place in all.keys().map(|it| it.topic()).collect::<BTreeSet<_>>() {
+            is_refused |= self.check_partition(&step, place, &all, claims)?;
+        }
+        for (place, rest) in &all {
+            self.compare_partition(&step, *place, rest, header.index)
+                .map_err(|why| format!("{}: {why}", place.name().escape_ascii()))?;
         }
         hold!(
             step.writes.is_empty() || is_refused == step.refused().is_some(),
             "a call is refused without a reason: {:?}",
             step.refused()
         );
+        Ok(())
+    }
+
+    /// Compares a partition with the shadow's, after a log entry that caused the transitions in `rest`.
+    fn compare_partition(
+        &mut self,
+        step: &Step<'_>,
+        place: Place,
+        rest: &[Transition],
+        index: Index,
+    ) -> Result<(), String> {
+        let (name, topic) = (place.name(), self.partitions.get(&place.topic()).map(|it| it.policy));
+        let it = self.partitions.get_mut(&place).expect("it was checked");
+        if let Some(Policy { partitions, settled, dedup_ms, .. }) =
+            topic.filter(|_| it.subscriber.is_some())
+        {
+            it.policy = Policy { partitions, settled, dedup_ms, ..it.policy };
+        }
+        let (_, standing) = show(&self.shadow, &name, QueueReport::Standing, 0);
+        it.compare(&QueueState::only(&standing).map_err(|e| e.to_string())?)?;
+        let is_held = self.shadow.is_queue_held(&name);
+        // The model does not know whether a subscription that ended in this entry did so before the partition voted.
+        if take(&mut it.fan.has_lost_messages) {
+            it.is_held = is_held;
+        }
+        hold!(is_held == it.is_held, "it is held: {is_held}");
+        if rest.is_empty() {
+            return Ok(());
+        }
+        compare_labels(&self.shadow, it)?;
+        let row = place.subscription().map_or("a message", |_| "a subscription's message");
+        self.cells.extend(rest.iter().map(|claim| (row, format!("{:?}", claim.event))));
+        self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
+        let has_ticked = |it: &&Schedule| {
+            step.tick.is_some_and(|tick| tick.pushes && tick.schedule == it.number)
+        };
+        if let Some(schedule) = it.schedule.as_ref().filter(has_ticked) {
+            let what = if schedule.when.starts_with(b"@") { "ticks" } else { "ticks by cron" };
+            self.cells.insert(("a topic", what.into()));
+        }
+        self.cells
+            .extend((it.policy.settled > 1).then(|| ("a topic", "has grown and settled".into())));
+        for message in &it.messages {
+            self.bodies.entry(message.id).or_insert_with(|| (index, message.body.clone()));
+        }
         Ok(())
     }
 
@@ -262,7 +303,15 @@ impl TopicModel {
             }
         }
         let may_miss_ticks = self.may_miss_ticks;
-        let mut step = Step { writes: Vec::new(), orders, tick, may_miss_ticks, applied, made };
+        let mut step = Step {
+            writes: Vec::new(),
+            subscribe: None,
+            orders,
+            tick,
+            may_miss_ticks,
+            applied,
+            made,
+        };
         let Some((request, call)) = self.own_request(entry).and_then(|it| Some((it, it.call()?)))
         else {
             return step;
@@ -276,7 +325,10 @@ impl TopicModel {
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
         }
-        step.writes = writes(request);
+        match request {
+            Request::Queue(QueueRequest::QueueSubscribe(it)) => step.subscribe = Some(it),
+            _ => step.writes = writes(request),
+        }
         step
     }
 
@@ -400,7 +452,9 @@ impl Step<'_> {
             return apply_control(it, orders, *claims).map(|()| false);
         }
         let may_refuse = |code| writes.clone().any(|write| it.may_refuse(write, code));
-        let refusal = refusal.or(self.refused().filter(|code| may_refuse(*code)));
+        let allowed = self.refused().filter(|code| may_refuse(*code));
+        let refusal =
+            if it.fan.is_used && allowed.is_some() { allowed } else { refusal.or(allowed) };
         if self.refused().is_none() {
             hold!(refusal.is_none(), "a call is taken that is to be refused: {refusal:?}");
             for write in writes {

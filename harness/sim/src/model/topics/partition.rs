@@ -1,6 +1,7 @@
 //! A partition in the model: a single list of its messages, searched linearly. Times are in nanoseconds of the shard's clock.
 
 use super::capacity::Room;
+use super::subscriptions::{Fan, Subscriber};
 use crate::model::Id;
 use crate::workload::topics::Place;
 use engine::level::Level;
@@ -112,6 +113,10 @@ pub(crate) struct Partition {
     pub cursor: u64,
     /// The encoded transitions that were read and are not checked yet.
     pub transitions: Vec<u8>,
+    /// Set while this is a partition of a subscription.
+    pub subscriber: Option<Subscriber>,
+    /// What a topic's partition knows about its subscriptions.
+    pub fan: Fan,
 }
 
 impl Message {
@@ -162,11 +167,15 @@ impl Partition {
             room: Room::AMPLE,
             cursor: 0,
             transitions: Vec::new(),
+            subscriber: None,
+            fan: Fan::default(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.schedule.is_none()
+        self.messages.is_empty()
+            && self.schedule.is_none()
+            && self.fan.subscriptions.iter().all(Partition::is_empty)
     }
 
     pub fn on(&self, sub_queue: SubQueue) -> impl Iterator<Item = &Message> {
@@ -193,13 +202,19 @@ impl Partition {
         !key.is_empty() && partition::of(key, self.policy.partitions) != self.place.1
     }
 
+    pub fn has_unmigrated_keys(&self) -> bool {
+        let mut keys = self.groups_kept().chain(self.seen.values().map(|(_, key, _)| key));
+        keys.any(|key| self.is_unmigrated(key))
+    }
+
     pub fn has_moved(&self, key: &[u8]) -> bool {
         self.is_unmigrated(key) && !self.groups_kept().any(|group| group == key)
     }
 
-    /// The message groups that remain in this partition, because they have live messages or dead letters.
+    /// The message groups that remain in this partition, because a subscription has live messages or dead letters of them.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept).map(|it| &it.group)
+        let all = [self].into_iter().chain(&self.fan.subscriptions).flat_map(|it| &it.messages);
+        all.filter(|it| it.sub_queue != SubQueue::Kept).map(|it| &it.group)
     }
 
     /// True if the number of dead letters whose `has_expired` equals `expired` has reached the policy's `dead_max`.
@@ -312,11 +327,6 @@ impl Partition {
             "ready, in flight, delayed, dead, kept, bytes, waiters and halt are {theirs:?}, not {ours:?}"
         );
         hold!((it.version, it.policy) == (self.version, self.policy), "it has another policy");
-        let mut keys = self.groups_kept().chain(self.seen.values().map(|(_, key, _)| key));
-        hold!(
-            it.has_strays || !keys.any(|key| self.is_unmigrated(key)),
-            "it has an unmigrated key, and does not say so"
-        );
         Ok(())
     }
 }

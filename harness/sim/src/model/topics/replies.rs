@@ -7,7 +7,7 @@ use engine::ids::Index;
 use engine::machine::{Applied, Outcome};
 use wire::frames::Frame;
 use wire::message::{DetailedError, Done, Error, QueuePeek, QueueRequest, QueueRows};
-use wire::queues::{Envelope, PolicyAction, Receipt, Row};
+use wire::queues::{Body, Envelope, PolicyAction, Receipt, Row};
 use wire::{Code, Request};
 
 impl TopicModel {
@@ -69,8 +69,11 @@ impl TopicModel {
     fn envelopes<'a>(&self, rows: &'a [u8]) -> Result<Vec<Envelope<'a>>, String> {
         let all = Envelope::each(rows).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
         for Envelope { label, body } in &all {
-            let is_right =
-                self.bodies.get(&label.id).is_some_and(|(_, pushed)| **pushed == body.to_bytes());
+            // The model has 0 for an original id that no reply and no default subscription revealed.
+            let is_pushed = |pushed: &[u8]| {
+                [*body, Body { first: 0, ..*body }].iter().any(|it| it.to_bytes() == pushed)
+            };
+            let is_right = self.bodies.get(&label.id).is_some_and(|(_, pushed)| is_pushed(pushed));
             hold!(
                 is_right,
                 "message {} has other bytes than were pushed: {:.40}",

@@ -80,7 +80,9 @@ impl Partition {
     /// partition's model cannot see them, so it allows both that refusal and success. If the request succeeds wrongly,
     /// `check_topics` catches the resulting inconsistency.
     pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
-        let QueueRequest::QueueConfigure(it) = request else { return false };
+        let QueueRequest::QueueConfigure(it) = request else {
+            return self.may_refuse_send(request, code);
+        };
         let partitions = self.policy.partitions;
         match it.how {
             PolicyAction::Set => {
@@ -143,7 +145,7 @@ impl Partition {
         self.position.0 > 0 && self.now < self.position.1 + millis(POSITION_SLACK_MS)
     }
 
-    fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
+    pub fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
         let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
         let count = (self.on(SubQueue::Live).count() + drafts.len()) as u64;
@@ -182,17 +184,27 @@ impl Partition {
         if self.is_held {
             return Some(Code::Busy);
         }
+        if self.fans_out() {
+            return self.error_if_full(&drafts);
+        }
         let waits = self.policy.when_full == WhenFull::Wait;
         self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
+    }
+
+    /// The id of a group's last message, if that was never delivered.
+    pub fn undelivered(&self, group: &[u8]) -> Option<u64> {
+        let last = self.of_group(group).find(|it| it.id == self.groups[group].last);
+        last.filter(|it| it.delivery == 0 && it.id > self.groups[group].dead_up_to).map(|it| it.id)
     }
 
     /// Returns the status that sending a message must report, and the id of any existing message that it duplicates or
     /// conflicts with.
     fn send_status(&self, Routed { draft, key }: &Routed<'_>) -> (SendStatus, Option<u64>) {
-        let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
-        let queued = last
-            .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].dead_up_to)
-            .map(|it| it.id);
+        let queued = if self.fans_out() {
+            self.conflict_in_all(draft)
+        } else {
+            self.undelivered(draft.group)
+        };
         match (self.seen.get(draft.dedup), draft.unique) {
             (Some((id, ..)), _) => (SendStatus::Duplicate, Some(*id)),
             _ if key.is_none_or(|key| self.has_moved(key)) => (SendStatus::Moved, None),
@@ -210,8 +222,9 @@ impl Partition {
     ) -> Result<Vec<Receipt>, String> {
         let each = all.iter().map(|it| {
             let (status, met) = self.send_status(it);
+            let told = self.fan.told.pop_front().unwrap_or(0);
             let id = if status == SendStatus::Queued {
-                self.push(&it.draft, claims)?
+                self.publish(&it.draft, told, claims)?
             } else {
                 met.unwrap_or(0)
             };
@@ -230,7 +243,13 @@ impl Partition {
         each.collect()
     }
 
-    fn push(&mut self, draft: &Draft<'_>, claims: &mut Claims<'_>) -> Result<u64, String> {
+    /// Appends a message to this partition alone. `first` is the id in its body, if that is not the message's own.
+    pub fn push(
+        &mut self,
+        draft: &Draft<'_>,
+        first: Option<u64>,
+        claims: &mut Claims<'_>,
+    ) -> Result<u64, String> {
         let (id, entered_at) = (claims.take(Event::Pushed, None)?.id, self.now);
         let ttl_ms = [draft.ttl_ms, self.policy.ttl_ms].into_iter().find(|ms| *ms > 0);
         self.append(Message {
@@ -246,7 +265,7 @@ impl Partition {
             has_expired: false,
             group: draft.group.into(),
             tag: draft.tag.into(),
-            body: draft.body(id).to_bytes().into(),
+            body: draft.body(first.unwrap_or(id)).to_bytes().into(),
         })?;
         if let Some(group) = self.groups.get_mut(draft.group) {
             (group.last, group.weight, group.is_unique) =
@@ -415,8 +434,15 @@ impl Partition {
         it.next_ms = tick.next_ms;
         let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
         let draft = Draft { payload: &it.payload.clone(), ..draft };
-        if tick.pushes && self.limit_met(&[draft], self.room.of_tick()).is_none() {
-            self.push(&draft, claims)?;
+        let has_room = match self.fans_out() {
+            true => {
+                self.error_if_full(&[draft]).is_none()
+                    && (!self.fan.is_crowded || self.has_copies(claims))
+            }
+            false => self.limit_met(&[draft], self.room.of_tick()).is_none(),
+        };
+        if tick.pushes && has_room {
+            self.publish(&draft, 0, claims)?;
         }
         Ok(())
     }

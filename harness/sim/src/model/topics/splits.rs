@@ -20,6 +20,7 @@ impl Clone for TopicModel {
             partitions,
             outcomes: self.outcomes.clone(),
             bodies: self.bodies.clone(),
+            has_subscriptions: self.has_subscriptions,
             ..TopicModel::new(self.config, self.range, self.may_miss_ticks)
         }
     }

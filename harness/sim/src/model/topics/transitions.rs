@@ -57,6 +57,8 @@ impl Partition {
         let at = self.find(claim.id).ok_or("it is not there")?;
         let (it, now) = (&self.messages[at], self.now);
         let must_follow = self.groups.get(&it.group).is_some_and(|group| it.id <= group.dead_up_to);
+        let is_buried =
+            claims.rest.first().is_some_and(|next| (next.event, next.id) == (Event::Buried, it.id));
         match (claim.event, it.state) {
             (Event::Delivered, _) => self.deliver(at, claim, claims)?,
             (Event::Due, State::Delayed { until, .. }) if until <= now => self.requeue(at, 0),
@@ -76,6 +78,9 @@ impl Partition {
             {
                 self.close_breaker(now);
                 self.messages.remove(at);
+            }
+            (Event::Expired, _) if self.may_drop(at) && !is_buried => {
+                drop(self.messages.remove(at))
             }
             (Event::Expired, _) if it.expires <= now && !it.is_in_flight() => {
                 if self.is_dead_full(true) {

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod random;
+mod subscriptions;
 
 use crate::entry::kind;
 use crate::level::Level;

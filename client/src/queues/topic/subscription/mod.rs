@@ -1,0 +1,247 @@
+//! Creating, changing and deleting a topic's subscriptions.
+//!
+//! A change goes to partition 0, and the servers copy it to the others. The client then waits for each partition, so that the
+//! change is in effect for every later send.
+
+mod options;
+mod stats;
+
+pub use options::{Condition, SubscriptionOptions};
+pub use stats::SubscriptionStats;
+
+use super::policy::is_outdated;
+use super::{Policy, QueueState, Selection, SubQueue, Topic, all, partly};
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX};
+use crate::runtime::call::{Op, OwnedReply};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::message::QueueSubscribe;
+use wire::queues::subscription::{Address, DEFAULT};
+use wire::queues::{QueueReport, Row, Subscription, SubscriptionAction, SubscriptionState};
+use wire::text::Readable;
+use wire::{Call, Code};
+
+const CHANGE: &str = "change subscription of topic";
+
+impl Topic {
+    /// Creates a subscription, which gets its own copy of every later message, and returns its handle. If the subscription
+    /// exists, it gets the settings that `options` names and keeps the others, so a service can call this at every start.
+    ///
+    /// A name has up to 64 letters, digits and the characters `. _ - :`. The name `default` restores the topic's default
+    /// subscription.
+    pub fn subscribe(
+        &self,
+        name: impl AsRef<[u8]>,
+        options: SubscriptionOptions,
+    ) -> Operation<Topic> {
+        let (topic, subscription) = (self.whole_topic(), self.subscription(name));
+        Operation::new(async move {
+            subscription.validate_subscription()?;
+            options.validate().map_err(|why| subscription.invalid(CHANGE, why))?;
+            if options.is_temporary && subscription.handle.is_proxied() {
+                return Err(subscription.invalid(CHANGE, "a gateway's session cannot own one"));
+            }
+            let partitions = topic.open().await?.policy.partitions;
+            let from_retained = options.from_retained;
+            subscription.clone().set_subscription(options, Some(partitions)).await?;
+            if from_retained {
+                subscription.await_loaded().await?;
+            }
+            Ok(subscription)
+        })
+    }
+
+    /// Creates a subscription with a random name that ends with this client's session, and returns its handle. Each process
+    /// that calls this gets every message.
+    pub fn listen(&self, options: SubscriptionOptions) -> Operation<Topic> {
+        self.subscribe(format!("session-{:016x}", self.handle.random()), options.temporary())
+    }
+
+    /// Returns a handle to an existing subscription. Its methods receive, inspect, change and delete that subscription's
+    /// messages and policy. They fail with the code `SubscriptionUnknown` if there is no such subscription.
+    pub fn subscription(&self, name: impl AsRef<[u8]>) -> Topic {
+        Topic { subscription: Some(name.as_ref().into()), ..self.whole_topic() }
+    }
+
+    /// Returns the name of the subscription that this handle was made for.
+    pub fn subscription_name(&self) -> Option<&[u8]> {
+        self.subscription.as_deref()
+    }
+
+    /// Returns a new handle to the topic itself.
+    pub(super) fn whole_topic(&self) -> Topic {
+        Topic { creates: self.creates, ..Topic::new(Arc::clone(&self.handle), &self.name) }
+    }
+
+    fn address(&self, partition: u32) -> Address<'_> {
+        let subscription = self.subscription.as_deref().unwrap_or(DEFAULT);
+        Address { topic: &self.name, subscription, partition }
+    }
+
+    pub(super) fn validate_subscription(&self) -> Result<(), Error> {
+        let checked = self.named_subscription().map_or(Ok(()), |_| self.address(0).validate());
+        checked.map_err(|why| self.invalid("use topic", why))
+    }
+
+    pub(super) fn check_not_subscription(&self, verb: &str) -> Result<(), Error> {
+        match self.subscription {
+            Some(_) => Err(self.invalid(verb, "this works on a topic, and not on a subscription")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn configure_subscription(
+        &self,
+        change: impl Fn(&mut Policy) + Send + 'static,
+    ) -> Operation<Policy> {
+        self.steps(|it| async move {
+            it.validate_subscription()?;
+            it.clone().set_subscription(SubscriptionOptions::new().policy(change), None).await?;
+            Ok(it.read().await?.policy)
+        })
+    }
+
+    /// Applies `options` to the subscription. If it is missing and the topic's `partitions` are given, creates it.
+    async fn set_subscription(
+        self,
+        options: SubscriptionOptions,
+        partitions: Option<u32>,
+    ) -> Result<(), Error> {
+        let filter = options.encoded_filter();
+        for _ in 0..POLICY_CHANGES_MAX {
+            let page = self.show_subscription(0).await?;
+            let found = page.rows::<SubscriptionState<'_>>()?.pop();
+            let before = match (found, partitions) {
+                (Some(it), _) => it.subscription,
+                (None, None) => return Err(self.refused(CHANGE, 0, Code::SubscriptionUnknown)),
+                (None, Some(partitions)) => {
+                    self.validate_partition_names(partitions).await?;
+                    options.defaults()
+                }
+            };
+            // Changing only the policy keeps the owner, which the server then checks.
+            let is_temporary = partitions.map_or(before.is_temporary, |_| options.is_temporary);
+            let after = Subscription { is_temporary, ..options.apply(before, filter.as_deref()) };
+            self.validate_change(&before, &after)?;
+            let version = found.map_or(0, |it| it.state.version);
+            let changed = match found.is_some() && after == before && !is_temporary {
+                true if self.named_subscription().is_some() => Ok(version),
+                _ => self.change_subscription(0, SubscriptionAction::Set, version, &after).await,
+            };
+            if !is_outdated(&changed) {
+                return self.await_change(changed?, &self).await;
+            }
+        }
+        Err(self.refused(CHANGE, 0, Code::TopicChanged))
+    }
+
+    fn validate_change(
+        &self,
+        before: &Subscription<'_>,
+        after: &Subscription<'_>,
+    ) -> Result<(), Error> {
+        let of_topic = |it: &Policy| (it.partitions, it.dedup_ms);
+        let what = if of_topic(&before.policy) != of_topic(&after.policy) {
+            "the partitions and the deduplication window belong to the topic. Configure them there"
+        } else if self.named_subscription().is_none() && before != after {
+            "the default subscription has the topic's policy and no other settings. Configure the topic"
+        } else {
+            return Ok(());
+        };
+        Err(self.invalid(CHANGE, what))
+    }
+
+    /// Fails if another queue has the name of a partition other than 0. The servers would wait for that queue to disappear.
+    async fn validate_partition_names(&self, partitions: u32) -> Result<(), Error> {
+        let others = (1..partitions).filter(|_| self.named_subscription().is_some());
+        let pages = all(others.map(|it| self.show(it, QueueReport::Standing, 0))).await?;
+        for (at, page) in (1..).zip(&pages) {
+            let QueueState { version, partition, bytes, name, .. } = page.only()?;
+            if if version == 0 { bytes > 0 } else { partition != at } {
+                let what = format!(
+                    "the queue \"{}\" has the name of a partition. Delete it, or choose another name",
+                    name.readable()
+                );
+                return Err(self.invalid(CHANGE, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the handle's subscription. The default subscription's messages are purged here, and others' by the servers.
+    pub(super) async fn unsubscribe(self) -> Result<(), Error> {
+        self.address(0).validate().map_err(|why| self.invalid(CHANGE, why))?;
+        let delete = |it| self.change_subscription(0, SubscriptionAction::Delete, 0, it);
+        let mut deleted = delete(&Subscription::DEFAULT).await;
+        // Without the permission to manage, a client can still delete its own session's subscription.
+        if deleted.as_ref().is_err_and(|it| it.code() == Some(Code::NotAllowed)) {
+            deleted = delete(&Subscription::TEMPORARY).await.or(deleted);
+        }
+        self.await_change(deleted?, &self.whole_topic()).await?;
+        if self.named_subscription().is_none() {
+            self.purge(Selection::of(SubQueue::Live)).await?;
+            self.purge(Selection::of(SubQueue::Dead)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the topic's named subscriptions, if the cluster has the feature.
+    pub(super) async fn delete_subscriptions(&self) -> Result<(), Error> {
+        let found = match self.subscriptions().await {
+            Err(it) if matches!(it.code(), Some(Code::LevelTooLow | Code::UnknownKind)) => {
+                return Ok(());
+            }
+            found => found?,
+        };
+        for it in found.iter().filter(|it| it.name != DEFAULT) {
+            match self.subscription(&it.name).unsubscribe().await {
+                Err(error) if error.code() != Some(Code::SubscriptionUnknown) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every partition has applied the change with this version. The partitions are counted after the change,
+    /// through the handle `counted`, because only those added later fetch the subscriptions before they accept messages.
+    async fn await_change(&self, version: u64, counted: &Topic) -> Result<(), Error> {
+        let wait = async {
+            let partitions = counted.read().await?.policy.partitions;
+            let how = SubscriptionAction::Await;
+            let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
+            all((1..partitions).map(wait)).await.map(drop)
+        };
+        wait.await.map_err(|it| partly(self.subject(CHANGE), "partition 0 has the change", &it))
+    }
+
+    /// Waits until the subscription has copied the retained messages, but no longer than the client's deadline.
+    async fn await_loaded(&self) -> Result<(), Error> {
+        let (until, mut pause) =
+            (Moment::now() + self.handle.shared().config.deadline, BACKOFF_MIN);
+        while self.subscription_stats().await?.is_loading && Moment::now() < until {
+            self.handle.sleep(Moment::now() + pause).await?;
+            pause = BACKOFF_MAX.min(pause * 2);
+        }
+        Ok(())
+    }
+
+    /// Sends a `QueueSubscribe`, and returns the version of the change.
+    fn change_subscription(
+        &self,
+        partition: u32,
+        how: SubscriptionAction,
+        version: u64,
+        settings: &Subscription<'_>,
+    ) -> Pending<u64> {
+        let (name, subscription) = (&self.address(partition).name(), &settings.to_bytes());
+        let op = Op::new(QueueSubscribe { call: Call::NONE, version, how, name, subscription });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(token) => Ok(token),
+            _ => unreachable!("the core has checked the answer's kind"),
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! Listing subscriptions, with their settings and statistics.
+
+use super::Condition;
+use crate::queues::topic::inspect::nameless;
+use crate::queues::topic::{Page, QueueState, Stats, Topic, Topics, all};
+use crate::runtime::call::Op;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Operation;
+use crate::runtime::paging::Pages;
+use crate::runtime::pending::Pending;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Code;
+use wire::message::{SubscriptionList, SubscriptionShow};
+use wire::queues::subscription::{Address, DEFAULT};
+use wire::queues::{Row, SubscriptionState, partition};
+
+/// The settings and statistics of a subscription.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct SubscriptionStats {
+    /// The subscription's name.
+    pub name: Vec<u8>,
+    /// The filter, which is empty if the subscription gets all messages.
+    pub filter: Vec<Condition>,
+    /// True if the subscription drops its oldest messages when it is full.
+    pub drops_oldest: bool,
+    /// True if the subscription ends with a session.
+    pub is_temporary: bool,
+    /// True while a partition copies the retained messages.
+    pub is_loading: bool,
+    /// The number of messages dropped because the subscription was full, as counted by the current leaders.
+    pub dropped: u64,
+    /// The number of sends refused because the subscription was full, as counted by the current leaders.
+    pub refused: u64,
+    /// The message counts and the policy, under the topic's name.
+    pub stats: Stats,
+}
+
+/// Adds up the partitions of subscriptions. A partition that a listing repeats counts once.
+#[derive(Default)]
+struct Sums(BTreeMap<(Vec<u8>, Vec<u8>), (SubscriptionStats, Partitions)>);
+
+type Partitions = BTreeMap<u32, QueueState<'static>>;
+
+impl Sums {
+    fn add(&mut self, row: SubscriptionState<'_>, address: Address<'_>) {
+        let (key, state) =
+            ((address.topic.to_vec(), address.subscription.to_vec()), nameless(row.state));
+        let condition = |wire::queues::Condition { is_prefix, header, value }| Condition {
+            is_prefix,
+            ..Condition::equals(header, value)
+        };
+        let (sum, partitions) = self.0.entry(key).or_insert_with_key(|(topic, name)| {
+            let sum = SubscriptionStats {
+                name: name.clone(),
+                filter: wire::queues::Condition::each(row.subscription.filter)
+                    .flatten()
+                    .map(condition)
+                    .collect(),
+                drops_oldest: row.subscription.drops_oldest,
+                is_temporary: row.subscription.is_temporary,
+                is_loading: false,
+                dropped: 0,
+                refused: 0,
+                stats: Stats::of(topic.clone(), vec![state]),
+            };
+            (sum, BTreeMap::new())
+        });
+        if partitions.insert(state.partition, state).is_none() {
+            sum.is_loading |= row.is_loading;
+            (sum.dropped, sum.refused) = (sum.dropped + row.dropped, sum.refused + row.refused);
+        }
+    }
+
+    fn finish(self) -> Vec<SubscriptionStats> {
+        let finish = |((topic, _), (sum, partitions)): ((_, _), (_, BTreeMap<_, _>))| {
+            SubscriptionStats { stats: Stats::of(topic, partitions.into_values().collect()), ..sum }
+        };
+        self.0.into_iter().map(finish).collect()
+    }
+}
+
+impl Topics {
+    /// Lists the subscriptions of the topics whose names start with `prefix`, sorted by topic and name. A default subscription
+    /// is listed only if its topic has had another.
+    pub fn subscriptions(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<SubscriptionStats>> {
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        pages.prefix = prefix.into();
+        Operation::new(list(pages, usize::MAX))
+    }
+
+    /// Like `subscriptions`, but reads only one shard, and requests no further page once it has found `partitions_max`
+    /// partitions. The totals cover only the partitions that were found.
+    pub fn subscriptions_in(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        shard: u32,
+        partitions_max: usize,
+    ) -> Operation<Vec<SubscriptionStats>> {
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        (pages.prefix, pages.shard) = (prefix.into(), Some(shard));
+        Operation::new(list(pages, partitions_max))
+    }
+}
+
+async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<SubscriptionStats>, Error> {
+    let (mut sums, mut partitions, mut continues) = (Sums::default(), 0, true);
+    while continues && partitions < partitions_max {
+        let (shard, cursor) = pages.next();
+        let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
+        let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
+        let page = page.await?;
+        for row in page.rows::<SubscriptionState<'_>>()? {
+            let QueueState { name, partition, .. } = row.state;
+            let topic = partition::topic(name, partition);
+            let default = Address { topic, subscription: DEFAULT, partition };
+            sums.add(row, Address::parse(name).unwrap_or(default));
+            partitions += 1;
+        }
+        continues = pages.advance(shard, page.cursor);
+    }
+    Ok(sums.finish())
+}
+
+impl Topic {
+    /// Lists the topic's subscriptions, including the default one, sorted by name.
+    pub fn subscriptions(&self) -> Operation<Vec<SubscriptionStats>> {
+        let listed = Topics::new(Arc::clone(&self.handle)).subscriptions(self.name());
+        let default = self.subscription(DEFAULT);
+        Operation::new(async move {
+            let mut all = listed.await?;
+            all.retain(|it| it.stats.name == default.name());
+            if all.is_empty() && wire::name::is_valid(&default.address(255).name()) {
+                match default.subscription_stats().await {
+                    Err(it)
+                        if matches!(
+                            it.code(),
+                            Some(Code::SubscriptionUnknown | Code::NotAllowed)
+                        ) => {}
+                    found => all.push(found?),
+                }
+            }
+            Ok(all)
+        })
+    }
+
+    /// Reads the settings and statistics of this handle's subscription, or of a topic's default subscription.
+    pub fn subscription_stats(&self) -> Operation<SubscriptionStats> {
+        self.steps(|it| async move {
+            let (partitions, mut sums) = (it.read().await?.policy.partitions, Sums::default());
+            for page in all((0..partitions).map(|at| it.show_subscription(at))).await? {
+                page.rows()?.into_iter().for_each(|row| sums.add(row, it.address(0)));
+            }
+            let unknown = || it.refused("show subscription of topic", 0, Code::SubscriptionUnknown);
+            sums.finish().pop().ok_or_else(unknown)
+        })
+    }
+
+    pub(super) fn show_subscription(&self, partition: u32) -> Pending<Page> {
+        self.ask(SubscriptionShow { name: &self.address(partition).name() })
+    }
+}

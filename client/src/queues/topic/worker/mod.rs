@@ -1,0 +1,291 @@
+//! Workers, which run a handler for each message on a pool of threads.
+//!
+//! The calling thread receives messages and enforces the time limits. A job's thread sends its ack or nack. Whichever of the two
+//! first takes the job's [`Extension`] ends the delivery, so it ends once.
+
+mod extender;
+#[cfg(feature = "signals")]
+mod signals;
+
+pub use extender::{Extender, Extension};
+
+use super::{AckKind, Consumer, ConsumerOptions, Received, Topic};
+use crate::runtime::error::Error;
+use crate::runtime::io::park::wait_timeout;
+use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+/// The interval at which a worker checks its time limits and whether it must stop.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// The time for which a stopping worker waits until the cluster has its last acks and returned messages.
+const LAST_CALLS_WAIT: Duration = Duration::from_secs(2);
+/// The number of handlers that may still run after their time limit, before they count against the concurrency.
+const OVERDUE_MAX: usize = 16;
+/// The wait of a receive, if the worker has no idle limit.
+const RECEIVE_WAIT: Duration = Duration::from_secs(60);
+
+type Reporter = Arc<dyn Fn(&Received, &dyn Display) + Send + Sync>;
+
+/// The settings of a worker. Created by [`Topic::worker`].
+#[derive(Clone)]
+#[must_use = "it works only in `run`"]
+pub struct Worker {
+    topic: Topic,
+    consumer: ConsumerOptions,
+    concurrency: usize,
+    time_limit: Option<Duration>,
+    grace: Duration,
+    idle: Option<Duration>,
+    stop: Option<Arc<AtomicBool>>,
+    report: Reporter,
+}
+
+/// A message that a worker has given to its handler. It dereferences to the [`Received`] message.
+pub struct Job {
+    message: Received,
+    begun: Instant,
+    /// Present until the delivery is ended.
+    extension: Mutex<Option<Extension>>,
+}
+
+impl Topic {
+    /// Creates a worker with a concurrency of 1, no time limit and a grace period of 25 s.
+    pub fn worker(&self) -> Worker {
+        Worker {
+            topic: self.clone(),
+            consumer: ConsumerOptions::DEFAULT,
+            concurrency: 1,
+            time_limit: None,
+            grace: Duration::from_secs(25),
+            idle: None,
+            stop: None,
+            report: Arc::new(|message, why| eprintln!("tercet: message {}: {why}", message.first)),
+        }
+    }
+}
+
+impl Job {
+    /// True once the message has returned to its queue, because the time limit or the grace period has ended. A thread cannot
+    /// be interrupted, so a long handler should check this and return.
+    pub fn is_cancelled(&self) -> bool {
+        self.extension.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
+    /// Ends the delivery in another way than by returning, such as with [`AckKind::Reject`]. The handler's result is then
+    /// ignored. Returns `None` if the delivery has already ended.
+    pub fn end_with(&self, verdict: AckKind) -> Option<Pending<()>> {
+        let extension = self.extension.lock().unwrap_or_else(PoisonError::into_inner).take();
+        extension.map(|_| self.message.ack_with(verdict))
+    }
+}
+
+impl std::ops::Deref for Job {
+    type Target = Received;
+
+    fn deref(&self) -> &Received {
+        &self.message
+    }
+}
+
+impl Worker {
+    /// Sets the number of jobs that run at once.
+    pub fn concurrency(self, concurrency: usize) -> Self {
+        Worker { concurrency, ..self }
+    }
+
+    /// Sets the time after which a job counts as failed, and another takes its place. See [`Job::is_cancelled`].
+    pub fn time_limit(self, limit: Duration) -> Self {
+        Worker { time_limit: Some(limit), ..self }
+    }
+
+    /// Sets the time that running jobs get once the worker must stop.
+    pub fn grace(self, grace: Duration) -> Self {
+        Worker { grace, ..self }
+    }
+
+    /// Makes the worker end once no message has arrived for this long.
+    pub fn idle(self, idle: Duration) -> Self {
+        Worker { idle: Some(idle), ..self }
+    }
+
+    /// Sets the visibility timeout, the prefetch limit and the other options for receiving.
+    pub fn consumer(self, consumer: ConsumerOptions) -> Self {
+        Worker { consumer, ..self }
+    }
+
+    /// Makes the worker stop when `flag` is set, instead of at SIGTERM and SIGINT. Use it if the program handles signals itself.
+    pub fn stop_when(self, flag: Arc<AtomicBool>) -> Self {
+        Worker { stop: Some(flag), ..self }
+    }
+
+    /// Sets the function that learns of failed jobs and lost deliveries. By default they are written to standard error.
+    pub fn on_failure(
+        self,
+        report: impl Fn(&Received, &dyn Display) + Send + Sync + 'static,
+    ) -> Self {
+        Worker { report: Arc::new(report), ..self }
+    }
+
+    /// Runs `handler` for each message, and extends the message's visibility timeout meanwhile. `Ok` acknowledges the message.
+    /// An error or a panic is a failure, and the message is retried after the policy's backoff.
+    ///
+    /// At SIGTERM or SIGINT the worker takes no more messages, and waits for its jobs for the grace period. It gives the rest
+    /// back without a failure, and returns. It waits through elections and outages. Without the default feature `signals`,
+    /// only [`Worker::stop_when`] stops it in that way.
+    ///
+    /// # Errors
+    /// The concurrency is 0, or receiving fails for a lasting reason, such as a missing permission. Running jobs end first.
+    pub fn run<E: Display>(
+        self,
+        handler: impl Fn(&Job) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        if self.concurrency == 0 {
+            return Err(self
+                .topic
+                .invalid("receive from queue", "the concurrency must be at least 1"));
+        }
+        let stop = self.stop.clone().unwrap_or_default();
+        #[cfg(feature = "signals")]
+        let _caught = self.stop.is_none().then(|| signals::Caught::setting(&stop)).transpose()?;
+        let mut pool = Pool::new(&self, move |job| handler(job).map_err(|it| it.to_string()))?;
+        let mut consumer = self.topic.consumer(self.consumer);
+        let received = self.receive(&mut consumer, &mut pool, &stop);
+        let mut drained = consumer.drain();
+        let _ = wait_timeout(&mut drained, LAST_CALLS_WAIT);
+        pool.finish(&self, || received.is_err() || stop.load(SeqCst));
+        received
+    }
+
+    /// Starts jobs until the worker must stop or is idle.
+    fn receive(
+        &self,
+        consumer: &mut Consumer,
+        pool: &mut Pool,
+        stop: &AtomicBool,
+    ) -> Result<(), Error> {
+        let mut next: Option<Operation<Vec<Received>>> = None;
+        while !stop.load(SeqCst) {
+            pool.update(self, Duration::ZERO);
+            let free = pool.free(self.concurrency);
+            if free == 0 {
+                pool.update(self, CHECK_EVERY);
+                continue;
+            }
+            let wait = self.idle.unwrap_or(RECEIVE_WAIT);
+            let call = next.get_or_insert_with(|| consumer.next_batch(free, wait));
+            let Some(messages) = wait_timeout(call, CHECK_EVERY).transpose()? else { continue };
+            next = None;
+            if messages.is_empty() && self.idle.is_some() {
+                break;
+            }
+            messages.into_iter().try_for_each(|message| pool.start(message))?;
+        }
+        Ok(())
+    }
+}
+
+/// A worker's threads and jobs. There are as many threads as the most jobs that have run at once.
+struct Pool {
+    extender: Extender,
+    /// The jobs whose threads have not finished.
+    running: Vec<Arc<Job>>,
+    /// The jobs that have exceeded their time limit, and whose handlers still run.
+    overdue: Vec<Arc<Job>>,
+    /// The nacks of overdue jobs, which a stopping worker waits for.
+    last_calls: Vec<Pending<()>>,
+    threads: usize,
+    jobs: mpsc::Sender<Arc<Job>>,
+    finished: mpsc::Receiver<Arc<Job>>,
+    thread: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl Pool {
+    fn new(
+        worker: &Worker,
+        handler: impl Fn(&Job) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Result<Pool, Error> {
+        let ((jobs, queued), (done, finished)) = (mpsc::channel::<Arc<Job>>(), mpsc::channel());
+        let (queued, report) = (Mutex::new(queued), Arc::clone(&worker.report));
+        let thread = Arc::new(move || {
+            let take = || queued.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            while let Ok(job) = take() {
+                let result = catch_unwind(AssertUnwindSafe(|| handler(&job)));
+                let result = result.unwrap_or_else(|_| Err("the handler panicked".into()));
+                let verdict = if result.is_ok() { AckKind::Ack } else { AckKind::Backoff };
+                let ended = job.end_with(verdict).map_or(Ok(()), Pending::wait);
+                if let Err(why) = result.and(ended.map_err(|it| it.to_string())) {
+                    report(&job, &why);
+                }
+                let _ = done.send(job);
+            }
+        });
+        let (extender, (running, overdue, last_calls)) =
+            (Extender::start(worker.consumer.visibility)?, Default::default());
+        Ok(Pool { extender, running, overdue, last_calls, threads: 0, jobs, finished, thread })
+    }
+
+    fn free(&self, concurrency: usize) -> usize {
+        concurrency
+            .saturating_sub(self.running.len() + self.overdue.len().saturating_sub(OVERDUE_MAX))
+    }
+
+    fn start(&mut self, message: Received) -> Result<(), Error> {
+        if self.threads == self.running.len() + self.overdue.len() {
+            let thread = Arc::clone(&self.thread);
+            spawn("tercet-worker", move || thread())?;
+            self.threads += 1;
+        }
+        let extension = Mutex::new(Some(self.extender.hold(&message)));
+        let job = Arc::new(Job { message, begun: Instant::now(), extension });
+        self.running.push(Arc::clone(&job));
+        self.jobs.send(job).expect("the pool has the receiver");
+        Ok(())
+    }
+
+    /// Waits up to `wait` for a job to finish. Then forgets the finished jobs, and fails those that are over their time limit.
+    fn update(&mut self, worker: &Worker, wait: Duration) {
+        for job in self.finished.recv_timeout(wait).into_iter().chain(self.finished.try_iter()) {
+            self.running.retain(|it| !Arc::ptr_eq(it, &job));
+            self.overdue.retain(|it| !Arc::ptr_eq(it, &job));
+        }
+        let Some(limit) = worker.time_limit else { return };
+        self.running.retain(|job| {
+            let nack = (job.begun.elapsed() > limit).then(|| job.end_with(AckKind::Backoff));
+            let Some(nack) = nack.flatten() else { return true };
+            (worker.report)(job, &format_args!("the job exceeded its time limit of {limit:?}"));
+            self.overdue.push(Arc::clone(job));
+            self.last_calls.retain_mut(|it| wait_timeout(it, Duration::ZERO).is_none());
+            self.last_calls.push(nack);
+            false
+        });
+    }
+
+    /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest back.
+    fn finish(mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
+        let mut stopped: Option<Instant> = None;
+        while !self.running.is_empty() && stopped.is_none_or(|at| at.elapsed() < worker.grace) {
+            stopped = stopped.or_else(|| must_stop().then(Instant::now));
+            self.update(worker, CHECK_EVERY);
+        }
+        self.running.retain(|job| {
+            job.end_with(AckKind::GiveBack).map(|call| self.last_calls.push(call)).is_none()
+        });
+        let until = Instant::now() + LAST_CALLS_WAIT;
+        while !self.running.is_empty() && Instant::now() < until {
+            self.update(worker, CHECK_EVERY);
+        }
+        for call in &mut self.last_calls {
+            let _ = wait_timeout(call, until.saturating_duration_since(Instant::now()));
+        }
+    }
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    let spawned = std::thread::Builder::new().name(name.into()).spawn(work);
+    spawned.map(drop).map_err(|it| Error::Machine { what: format!("cannot start a thread: {it}") })
+}

@@ -1,0 +1,259 @@
+//! Fills a new subscription with the messages that its topic still has: the retained ones, and those that the default
+//! subscription has yet to acknowledge.
+//!
+//! # How it works
+//!
+//! 1. The creation reserves an id for each of those messages, so that their copies precede all later sends.
+//! 2. The partition's timer copies the handles, first of the live messages and then of the retained ones. A live message that
+//!    is acknowledged before its turn is copied at that moment.
+//! 3. Headers and group names are in the bodies, which applying an entry never reads. So the leader reads them, and proposes
+//!    [`BACKFILL`](crate::entry::kind::BACKFILL) entries. These remove the copies that the filter rejects, and put the others
+//!    into their groups.
+//!
+//! The partition delivers nothing until then.
+//!
+//! ```text
+//! entry:  partition's name | its number u64 | from u64 | next u64 | ( id u64 | selected u8 | group )...
+//! ```
+
+use super::MESSAGES_PER_STEP;
+use crate::machine::ApplyContext;
+use crate::machine::collections::slab::NIL;
+use crate::machine::queues::Queues;
+use crate::machine::queues::bodies::BodyAt;
+use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
+use crate::machine::queues::produce::expires;
+use crate::machine::sessions::SessionRegistry;
+use crate::time::millis;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::WireError;
+use wire::bytes::Reader;
+use wire::limits::LABEL_BYTES_MAX;
+use wire::queues::subscription::Headers;
+use wire::queues::{Body, Draft, Event, Row, SubQueue};
+
+/// The maximum number of copies that one `BACKFILL` entry lists.
+const SORTED_MAX: usize = 256;
+/// The delay before copying continues, when the shard has no memory for more copies, in milliseconds.
+const NO_ROOM_RETRY_MS: u32 = 1_000;
+
+/// The progress of a backfill.
+#[derive(Clone, Copy)]
+pub(super) struct Backfill {
+    /// The topic's sub-queue that is being copied, or `None` while the copies are being sorted.
+    pub(super) source: Option<SubQueue>,
+    /// The id at which copying or sorting continues.
+    pub(super) from: u64,
+    /// The id for the next copy.
+    pub(super) next: u64,
+    /// The reserved ids are those above `mark` and up to `last`. The messages to copy have ids up to `mark`.
+    pub(super) mark: u64,
+    pub(super) last: u64,
+}
+
+impl Backfill {
+    pub(super) fn is_copying(&self) -> bool {
+        self.source.is_some()
+    }
+}
+
+impl Queues {
+    /// Reserves the ids for copies of a topic partition's messages. Returns `None` if it has none.
+    pub(super) fn reserve_backfill(
+        &self,
+        registry: &mut SessionRegistry,
+        topic: u32,
+    ) -> Option<Backfill> {
+        let [live, retained] = [SubQueue::Live, SubQueue::Kept]
+            .map(|side| self.queues[self.side_of(topic, side)].counts.messages());
+        let mark = registry.issued();
+        registry.skip_to(mark + retained + live);
+        let (source, next, last) = (Some(SubQueue::Live), mark + retained + 1, registry.issued());
+        (last > mark).then_some(Backfill { source, from: 0, next, mark, last })
+    }
+
+    fn side_of(&self, topic: u32, side: SubQueue) -> u32 {
+        self.queues[topic].side(side).expect("it is a partition")
+    }
+
+    fn backfill_mut(&mut self, queue: u32) -> &mut Backfill {
+        self.subscriber_mut(queue).backfill.as_mut().expect("it is loading")
+    }
+
+    /// Copies the next few messages, if the subscription is copying any.
+    pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: u32) {
+        for _ in 0..MESSAGES_PER_STEP {
+            let it = self.subscriber(queue);
+            let Some(Backfill { source: Some(side), from, mark, .. }) = it.backfill else { return };
+            let source = self.side_of(it.topic, side);
+            let next = self.queues[source].backlog.from(from).next().filter(|it| it.id <= mark);
+            let Some(handle) = next else {
+                let it = self.backfill_mut(queue);
+                (it.source, it.from) = ((side == SubQueue::Live).then_some(SubQueue::Kept), 0);
+                it.next = mark + 1;
+                continue;
+            };
+            if self.validate_memory(Some(queue)).is_err() {
+                self.subscriber_mut(queue).work_due = registry.clock() + millis(NO_ROOM_RETRY_MS);
+                return;
+            }
+            self.copy(registry, &self.message_of(source, handle), queue);
+            self.backfill_mut(queue).from = handle.id + 1;
+        }
+    }
+
+    /// Copies an acknowledged message for each backfill that has yet to reach it. It is about to be retained under a new id,
+    /// which they would take for a later message's.
+    #[cold]
+    pub(in crate::machine::queues) fn copy_before_retention(
+        &mut self,
+        registry: &mut SessionRegistry,
+        message: &QueueMessage,
+    ) {
+        let (topic, id) = (message.queue, message.handle.id);
+        let lacks =
+            |it: Backfill| it.source == Some(SubQueue::Live) && (it.from..=it.mark).contains(&id);
+        let all = self.backfills.range((topic, 0)..=(topic, u64::MAX)).map(|(_, queue)| *queue);
+        let lacking: Vec<_> =
+            all.filter(|queue| self.subscriber(*queue).backfill.is_some_and(lacks)).collect();
+        lacking.into_iter().for_each(|queue| self.copy(registry, message, queue));
+    }
+
+    /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and any delay of its send.
+    fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: u32) {
+        let it = self.backfill_mut(queue);
+        let id = it.next;
+        assert!(id <= it.last, "each copy has a reserved id");
+        it.next += 1;
+        let handle = MessageHandle { id, pushed: registry.clock(), group: NIL, ..original.handle };
+        let is_new = original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
+        let state = self.state(original);
+        let mut extras = self.extras(original).map_or_else(MessageExtras::default, |it| {
+            let (tag, inline) = (it.tag.clone(), it.inline.clone());
+            MessageExtras { expires: it.expires, tag, inline, ..MessageExtras::default() }
+        });
+        let ttl_ms = self.queues[queue].policy().ttl_ms;
+        self.omit_from_snapshot((queue, id));
+        let (mut message, mut ready_at) = (self.insert(queue, handle), registry.expiry_clock());
+        if let MessageState::Delayed { deadline, .. } = state
+            && is_new
+        {
+            self.message_row(&mut message).state = self.delayed(queue, deadline);
+            ready_at = deadline;
+        }
+        extras.expires = extras.expires.or(expires(ready_at, ttl_ms));
+        if extras.expires.is_some() || !extras.tag.is_empty() || handle.body == BodyAt::INLINE {
+            self.message_row(&mut message).extras = Some(Box::new(extras));
+        }
+        if handle.body != BodyAt::INLINE {
+            self.bodies.hold(handle.body, handle.bytes());
+        }
+        self.link(registry, &message);
+    }
+
+    /// See [`Machine::backfill_steps`](crate::machine::Machine::backfill_steps).
+    pub(in crate::machine) fn backfill_steps<'a>(
+        &'a self,
+        registry: &'a SessionRegistry,
+        body: impl Fn(BodyAt) -> Option<Body<'a>>,
+    ) -> impl Iterator<Item = Result<Vec<u8>, u64>> {
+        self.backfills.values().filter_map(move |&queue| {
+            let backfill = self.subscriber(queue).backfill.filter(|it| !it.is_copying())?;
+            let is_own = !registry.is_foreign_row(&self.queues[queue].name);
+            is_own.then(|| self.backfill_entry(queue, backfill, &body))
+        })
+    }
+
+    fn backfill_entry<'a>(
+        &'a self,
+        queue: u32,
+        backfill: Backfill,
+        sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
+    ) -> Result<Vec<u8>, u64> {
+        let (row, mut rows, mut next) = (&self.queues[queue], Vec::new(), u64::MAX);
+        let copies = row.backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
+        for (nth, MessageHandle { id, body: at, .. }) in copies.enumerate() {
+            let body = match at {
+                BodyAt::INLINE => Some(Draft::of(&[]).body(id)),
+                _ if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
+                _ => sealed(at),
+            };
+            let Some(body) = body.filter(|_| nth < SORTED_MAX) else {
+                if nth == 0 {
+                    return Err(at.page());
+                }
+                next = id;
+                break;
+            };
+            id.write(&mut rows);
+            Headers::new(body.headers).satisfy(&self.subscriber(queue).filter).write(&mut rows);
+            body.group.write(&mut rows);
+        }
+        let mut out = (&row.name[..]).to_bytes();
+        [self.partition(queue).number, backfill.from, next]
+            .iter()
+            .for_each(|it| it.write(&mut out));
+        out.extend(rows);
+        Ok(out)
+    }
+
+    /// Applies a `BACKFILL` entry, unless an earlier one has covered its copies.
+    pub(in crate::machine) fn apply_backfill(
+        &mut self,
+        registry: &mut SessionRegistry,
+        payload: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) {
+        let mut from = Reader::new(payload);
+        let Some((queue, next)) = self.read_backfill_head(&mut from) else { return };
+        let mut row =
+            || Ok::<_, WireError>((from.u64()?, bool::read(&mut from)?, Row::read(&mut from)?));
+        while let Ok((id, is_selected, group)) = row() {
+            if let Some(handle) = self.queues[queue].backlog.get(id) {
+                self.sort_copy(registry, self.message_of(queue, handle), is_selected, group);
+            }
+        }
+        self.backfill_mut(queue).from = next;
+        if next == u64::MAX {
+            self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
+            self.subscriber_mut(queue).backfill = None;
+        }
+        self.advance(registry, queue, context);
+    }
+
+    /// Returns the slot of the entry's partition and the id at which it continues afterwards, if the entry is the next one.
+    fn read_backfill_head(&self, from: &mut Reader<'_>) -> Option<(u32, u64)> {
+        let queue = self.queues.find(<&[u8]>::read(from).ok()?)?;
+        let it = self.queues[queue].subscription()?.backfill.filter(|it| !it.is_copying())?;
+        let is_next =
+            (from.u64().ok()?, from.u64().ok()?) == (self.partition(queue).number, it.from);
+        Some((queue, from.u64().ok().filter(|_| is_next)?))
+    }
+
+    fn sort_copy(
+        &mut self,
+        registry: &mut SessionRegistry,
+        mut message: QueueMessage,
+        is_selected: bool,
+        name: &[u8],
+    ) {
+        self.unlink(registry, &message);
+        if !is_selected {
+            return self.discard(&message);
+        }
+        if (1..=LABEL_BYTES_MAX).contains(&name.len()) {
+            // Like a redriven message, the copy does not bring back a group that has moved to another partition.
+            let topic = self.topic_of(message.queue);
+            let joins = !self.is_unmigrated_key(topic, name) || self.must_keep_group(topic, name);
+            let group = self.group(registry, message.queue, name);
+            self.group_state(group).is_detached = !joins;
+            self.set_group(&mut message, group);
+            if joins {
+                self.note_key(registry, topic, name);
+            }
+        }
+        self.link(registry, &message);
+        self.record_event(registry, &message, Event::Pushed, 0);
+    }
+}

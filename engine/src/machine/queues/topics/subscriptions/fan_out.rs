@@ -1,0 +1,323 @@
+//! Sends to a topic that has subscriptions: the capacity checks, the copies, and dropping the oldest messages.
+//!
+//! One log entry appends a message to every subscription that selects it. Each copy has an id of its own, and all share one
+//! body. [`FAN_OUT_MAX`] bounds that work.
+
+use super::MESSAGES_PER_STEP;
+use crate::budget::node::Shortage;
+use crate::limits::{MESSAGES_SCANNED_MAX, QUEUE_SHARE_OF_FREE};
+use crate::machine::collections::slab::NIL;
+use crate::machine::queues::bodies::BodyAt;
+use crate::machine::queues::capacity::{QuotaRow, Refusal};
+use crate::machine::queues::messages::{MessageHandle, MessageState};
+use crate::machine::queues::{Pushed, Queue, Queues};
+use crate::machine::sessions::SessionRegistry;
+use crate::machine::{ApplyContext, Outcome};
+use wire::limits::FAN_OUT_MAX;
+use wire::queues::subscription::{self, Headers};
+use wire::queues::{Draft, Event, SubQueue, Unique, WhenFull};
+use wire::{Code, Detail};
+
+/// A subscription that crowds its shard drops one of this many waiting messages at once.
+const CROWDING_DROPS_ONE_IN: usize = 8;
+
+impl Queue {
+    /// The number of messages that are not in flight.
+    fn waiting(&self) -> u64 {
+        self.counts.ready + self.counts.delayed
+    }
+
+    #[inline]
+    fn drops_oldest(&self) -> bool {
+        self.subscription().is_some_and(|it| it.drops_oldest)
+    }
+
+    /// True if this partition of a topic or of a subscription delivers a new message with these headers.
+    #[inline]
+    fn selects(&self, headers: &Headers<'_>) -> bool {
+        self.subscription().map_or_else(|| self.has_default(), |it| headers.satisfy(&it.filter))
+    }
+
+    /// True for the partition of a topic without a default subscription that retains its messages as they are sent.
+    fn retains_sends(&self) -> bool {
+        !self.has_default() && self.policy().retain_ms > 0
+    }
+}
+
+impl Queues {
+    /// Checks that every subscription has room for those of `drafts` that it selects. `before` totals the messages of a batch's
+    /// earlier writes, which count for all subscriptions. `pushed` includes `drafts` too.
+    #[inline(never)]
+    pub(in crate::machine::queues) fn validate_fan_out(
+        &self,
+        topic: u32,
+        before: Pushed,
+        pushed: &mut Pushed,
+        drafts: &mut dyn Iterator<Item = Draft<'_>>,
+    ) -> Result<(), Refusal> {
+        let row = &self.queues[topic];
+        pushed.copies = pushed.count * row.subscriptions().len();
+        if self.is_batch {
+            return Ok(());
+        }
+        if pushed.copies > FAN_OUT_MAX {
+            return Err(Code::SendTooWide.into());
+        }
+        if row.is_held || row.subscriptions_version() == 0 {
+            return Err(Code::Busy.into());
+        }
+        // Filters are evaluated only if some limit has no room for all messages.
+        self.validate_loads(topic, |_| *pushed).or_else(|_| {
+            let mut loads = alloc::vec![before; 1 + row.subscriptions().len()];
+            for draft in drafts {
+                let headers = Headers::new(draft.headers);
+                for (load, queue) in loads.iter_mut().zip(self.with_subscriptions(topic)) {
+                    if self.queues[queue].selects(&headers) || self.queues[queue].retains_sends() {
+                        load.add(&draft);
+                    }
+                }
+            }
+            self.validate_loads(topic, |nth| loads[nth])
+        })?;
+        self.validate_share(topic, pushed.bytes)
+    }
+
+    /// Checks the namespace's quota and each subscription's policy. `load` returns the messages for the nth of
+    /// [`Queues::with_subscriptions`].
+    #[inline]
+    fn validate_loads(&self, topic: u32, load: impl Fn(usize) -> Pushed) -> Result<(), Refusal> {
+        if let Some(at) = self.queues[topic].quota {
+            let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+            let loads = || (0..=self.queues[topic].subscriptions().len()).map(&load);
+            let count: u64 = loads().map(|it| it.count as u64).sum();
+            let size: u64 = loads().map(|it| it.bytes).sum();
+            if count > 0
+                && (messages + count > quota.messages_max || bytes + size > quota.bytes_max)
+            {
+                return Err(self.when_full(topic, Code::NamespaceFull).into());
+            }
+        }
+        for (nth, queue) in self.with_subscriptions(topic).enumerate() {
+            let (row, Pushed { count, bytes, .. }) = (&self.queues[queue], load(nth));
+            if count == 0 || row.drops_oldest() {
+                continue;
+            }
+            let has_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
+            if row.counts.messages() + count as u64 > row.policy().messages_max
+                || has_bytes + bytes > row.policy().bytes_max
+            {
+                return Err(Refusal {
+                    code: self.when_full(queue, Code::QueueFull),
+                    full: Some(queue),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the topic, with all its subscriptions, is within one queue's share of the shard's disk and memory. A refusal
+    /// names the subscription that uses the most.
+    fn validate_share(&self, topic: u32, bytes: u64) -> Result<(), Refusal> {
+        let sizes = |size: fn(&Queue) -> u64| {
+            self.with_subscriptions(topic).map(move |it| (self.sum_sub_queues(Some(it), size), it))
+        };
+        let refuse = |code, size| {
+            let (_, largest) = sizes(size).max_by_key(|it| it.0).expect("the topic is one of them");
+            Err(Refusal { code: self.when_full(largest, code), full: Some(largest) })
+        };
+        // The shard's totals are compared first, because they need no visit to each subscription.
+        let (stored, disk): (u64, fn(&Queue) -> u64) = (self.bodies_bytes(), |it| it.counts.bytes);
+        let free = self.room.bodies_bytes.saturating_sub(stored + bytes);
+        if stored / QUEUE_SHARE_OF_FREE >= free
+            && sizes(disk).any(|it| it.0 / QUEUE_SHARE_OF_FREE >= free)
+        {
+            return refuse(Code::QueueDisk, disk);
+        }
+        if self.shortage.has(Shortage::DATA) {
+            let is_disk = self.shortage.has(Shortage::DISK);
+            let code = if is_disk { Code::QueueDisk } else { Code::QueueMemory };
+            return Err(self.when_full(topic, code).into());
+        }
+        let free = self.room.rows_bytes.saturating_sub(self.memory);
+        if self.memory / QUEUE_SHARE_OF_FREE >= free
+            && sizes(|it| it.memory).map(|it| it.0).sum::<u64>() / QUEUE_SHARE_OF_FREE >= free
+        {
+            return refuse(Code::QueueMemory, |it| it.memory);
+        }
+        Ok(())
+    }
+
+    fn when_full(&self, queue: u32, code: Code) -> Code {
+        if self.queues[queue].policy().when_full == WhenFull::Wait { Code::Busy } else { code }
+    }
+
+    /// Returns the outcome of a refused send, which names the subscription that is full.
+    #[cold]
+    pub(in crate::machine::queues) fn refuse(
+        &mut self,
+        registry: &mut SessionRegistry,
+        refusal: Refusal,
+    ) -> Result<Outcome, Code> {
+        let code = self.note_refusal(registry, refusal);
+        let row = &self.queues[refusal.full.filter(|_| code != Code::Busy).ok_or(code)?];
+        let name = row.subscription().map_or(subscription::DEFAULT, |_| row.address().subscription);
+        Ok(registry.refused_for(code, Detail::Subscription(name.to_vec().into())))
+    }
+
+    /// Counts a refused send against the subscription that is full, and returns the error code. If that subscription drops
+    /// its oldest messages, it makes room instead, and the code is `Busy`.
+    #[cold]
+    pub(in crate::machine::queues) fn note_refusal(
+        &mut self,
+        registry: &mut SessionRegistry,
+        refusal: Refusal,
+    ) -> Code {
+        let Some(queue) = refusal.full else { return refusal.code };
+        let row = &self.queues[queue];
+        if row.drops_oldest() && row.waiting() > 0 {
+            let most = (row.waiting() as usize).div_ceil(CROWDING_DROPS_ONE_IN);
+            self.drop_oldest(registry, queue, most.min(MESSAGES_SCANNED_MAX), |_, _| true);
+            self.update_unserved(registry, queue);
+            return Code::Busy;
+        }
+        match row.subscription() {
+            Some(_) => self.subscriber_mut(queue).refused += 1,
+            None => self.subscribers_mut(queue).refused += 1,
+        }
+        refusal.code
+    }
+
+    /// If a unique message conflicts with an undelivered one in every subscription that selects it, returns the first of those.
+    /// Otherwise the message is queued, and each subscription resolves its own conflict.
+    pub(in crate::machine::queues) fn conflict_in_all(
+        &self,
+        topic: u32,
+        draft: &Draft<'_>,
+    ) -> Option<u64> {
+        let headers = Headers::new(draft.headers);
+        let selecting =
+            self.with_subscriptions(topic).filter(|it| self.queues[*it].selects(&headers));
+        let mut conflicts = selecting.map(|queue| self.conflicting_message(queue, draft));
+        let first = conflicts.next()??;
+        (draft.unique != Unique::Replace && conflicts.all(|it| it.is_some())).then_some(first)
+    }
+
+    /// Appends a message to each subscription that selects it. `id` is its id in the default subscription.
+    #[inline(never)]
+    pub(in crate::machine::queues) fn fan_out(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: u32,
+        id: u64,
+        draft: &Draft<'_>,
+    ) {
+        let (headers, body) = (Headers::new(draft.headers), draft.body(id));
+        let mut stored: Option<BodyAt> = None;
+        let mut store = |queues: &mut Queues| match stored {
+            Some(at) => {
+                queues.bodies.hold(at, body.bytes() as u32);
+                at
+            }
+            None => *stored.insert(queues.bodies.put(&body, queues.room.page_bytes)),
+        };
+        if self.queues[topic].retains_sends() {
+            let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
+            let (body, packed) = (store(self), MessageHandle::pack(body.bytes(), draft.priority));
+            let handle = MessageHandle { id, body, pushed: registry.clock(), group: NIL, packed };
+            let message = self.insert(retained, handle);
+            self.link(registry, &message);
+            self.record_event(registry, &message, Event::Pushed, 0);
+        }
+        for nth in 0..=self.queues[topic].subscriptions().len() {
+            let queue =
+                nth.checked_sub(1).map_or(topic, |at| self.queues[topic].subscriptions()[at]);
+            if !self.queues[queue].selects(&headers) {
+                continue;
+            }
+            let replaced = self.conflicting_message(queue, draft);
+            if replaced.is_some() && draft.unique != Unique::Replace {
+                continue;
+            }
+            let (id, body) = (if queue == topic { id } else { registry.issue() }, store(self));
+            self.enqueue_stored(registry, queue, id, body, draft);
+            if let Some(replaced) = replaced {
+                self.remove(registry, &self.message(queue, replaced));
+            }
+        }
+    }
+
+    /// Serves the waiters of a queue, and of a topic's subscriptions, after `count` messages were sent.
+    #[inline(always)]
+    pub(in crate::machine::queues) fn advance_after_send(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        count: usize,
+        context: &mut ApplyContext<'_>,
+    ) {
+        if self.queues[queue].subscribers.is_some() {
+            self.advance_subscriptions(registry, queue, count, context);
+        }
+        self.advance(registry, queue, context);
+    }
+
+    #[inline(never)]
+    fn advance_subscriptions(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: u32,
+        count: usize,
+        context: &mut ApplyContext<'_>,
+    ) {
+        for at in 0..self.queues[topic].subscriptions().len() {
+            let queue = self.queues[topic].subscriptions()[at];
+            if self.queues[queue].is_awaited() {
+                self.advance(registry, queue, context);
+            }
+            if self.has_excess(queue) {
+                // A later write of a batch may acknowledge a message that would be dropped, so a batch leaves it to the timer.
+                let most = if self.is_batch { 0 } else { count + MESSAGES_PER_STEP };
+                self.drop_oldest(registry, queue, most, Queues::has_excess);
+                self.plan_work(registry, queue);
+                self.advance(registry, queue, context);
+            }
+        }
+    }
+
+    /// True if a subscription drops its oldest messages, and has more waiting than its policy allows.
+    #[inline]
+    pub(super) fn has_excess(&self, queue: u32) -> bool {
+        let row = &self.queues[queue];
+        row.drops_oldest()
+            && (row.waiting() > row.policy().messages_max
+                || (row.counts.bytes > row.policy().bytes_max && row.waiting() > 0))
+    }
+
+    /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound the work, only the first
+    /// `MESSAGES_SCANNED_MAX` messages in flight are spared.
+    pub(super) fn drop_oldest(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        most: usize,
+        must: fn(&Queues, u32) -> bool,
+    ) {
+        let (mut from, mut dropped, mut spared) = (0, 0, 0);
+        while dropped < most && must(self, queue) {
+            let Some(handle) = self.queues[queue].backlog.from(from).next() else { break };
+            let message = self.message_of(queue, handle);
+            from = handle.id + 1;
+            if matches!(self.state(&message), MessageState::InFlight { .. })
+                && spared < MESSAGES_SCANNED_MAX
+            {
+                spared += 1;
+                continue;
+            }
+            self.unlink(registry, &message);
+            self.discard(&message);
+            self.record_event(registry, &message, Event::Expired, 0);
+            dropped += 1;
+        }
+        self.subscriber_mut(queue).dropped += dropped as u64;
+    }
+}

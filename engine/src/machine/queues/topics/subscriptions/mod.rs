@@ -1,0 +1,360 @@
+//! Subscriptions: queues that each get a copy of a topic's messages.
+//!
+//! # How it works
+//!
+//! - A subscription has one partition for each partition of its topic, in the same shard
+//!   ([`wire::queues::subscription`]). It is an ordinary [`Partition`] with a [`Subscriber`], so deliveries, groups, retries and
+//!   dead letters need no code of their own. The topic's own partition is its *default* subscription.
+//! - A send appends a message to each subscription that selects it (`fan_out.rs`).
+//! - Clients change subscriptions in partition 0 (`manage.rs`). The other partitions fetch the changes (`sync.rs`).
+//! - A subscription that starts from the retained messages copies them in the background (`backfill.rs`).
+//! - A deleted subscription *ends* at once: it gets and delivers nothing more. Its timer then removes its messages, and finally
+//!   the partition.
+//!
+//! # Invariants
+//!
+//! - A topic's partition lists exactly the subscriptions that refer to it, ordered by position.
+//! - A partition that has learned of subscriptions accepts no message until it has fetched all of them once.
+//! - Ending a subscription removes no queue, so slots that a caller holds stay valid.
+
+mod backfill;
+pub(in crate::machine::queues) mod codec;
+mod fan_out;
+mod manage;
+mod show;
+mod sync;
+
+use self::backfill::Backfill;
+use super::{Partition, PolicyId};
+use crate::machine::ApplyContext;
+use crate::machine::collections::slab::NIL;
+use crate::machine::queues::{Queue, Queues};
+use crate::machine::sessions::SessionRegistry;
+use crate::time::Elapsed;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::queues::subscription::Address;
+use wire::queues::{SubQueue, Subscription, partition};
+
+/// The number of messages that one firing of a subscription's timer copies or removes.
+const MESSAGES_PER_STEP: usize = 8;
+
+/// The subscriptions of one partition of a topic.
+pub(in crate::machine::queues) struct Subscribers {
+    /// False if the default subscription was deleted.
+    has_default: bool,
+    /// The version up to which all changes are applied; 0 until the first fetch is complete.
+    version: u64,
+    /// The version after which the next fetch continues.
+    cursor: u64,
+    /// The newest version that the coordinator has announced.
+    announced: u64,
+    /// The slots of the named subscriptions' partitions, ordered by position. Derived state.
+    queues: Vec<u32>,
+    /// The number of sends for which the default subscription had no room. Not replicated state.
+    refused: u64,
+}
+
+impl Subscribers {
+    const NONE: Subscribers = Subscribers {
+        has_default: true,
+        version: 0,
+        cursor: 0,
+        announced: 0,
+        queues: Vec::new(),
+        refused: 0,
+    };
+}
+
+/// The additional state of a partition that belongs to a subscription.
+pub(in crate::machine::queues) struct Subscriber {
+    /// The slot of the topic's partition, or [`NIL`] once the subscription has ended.
+    topic: u32,
+    /// The subscription's number in its topic, below [`wire::limits::SUBSCRIPTIONS_MAX`]. It is reused after a deletion.
+    position: u32,
+    from_retained: bool,
+    drops_oldest: bool,
+    is_temporary: bool,
+    /// The session that the subscription ends with. Only partition 0 knows it.
+    owner: Option<[u8; 16]>,
+    filter: Box<[u8]>,
+    backfill: Option<Backfill>,
+    /// The time at which the partition next copies or removes messages; [`Elapsed::MAX`] = never.
+    pub(in crate::machine::queues) work_due: Elapsed,
+    /// Metrics. Not replicated state.
+    dropped: u64,
+    refused: u64,
+}
+
+/// A subscription as the coordinator defines it.
+#[derive(Clone, Copy)]
+struct Definition<'a> {
+    position: u32,
+    /// The version at which the subscription was created, which distinguishes it from others of the same name or position.
+    incarnation: u64,
+    version: u64,
+    name: &'a [u8],
+    settings: Subscription<'a>,
+}
+
+impl Subscriber {
+    fn new(position: u32) -> Subscriber {
+        Subscriber {
+            topic: NIL,
+            position,
+            from_retained: false,
+            drops_oldest: false,
+            is_temporary: false,
+            owner: None,
+            filter: Box::default(),
+            backfill: None,
+            work_due: Elapsed::MAX,
+            dropped: 0,
+            refused: 0,
+        }
+    }
+
+    pub(in crate::machine::queues) fn has_ended(&self) -> bool {
+        self.topic == NIL
+    }
+
+    #[inline]
+    pub(in crate::machine::queues) fn delivers(&self) -> bool {
+        !self.has_ended() && self.backfill.is_none()
+    }
+}
+
+impl Queue {
+    /// The subscription that this partition belongs to.
+    #[inline]
+    pub(in crate::machine::queues) fn subscription(&self) -> Option<&Subscriber> {
+        self.partition.as_ref()?.subscription.as_deref()
+    }
+
+    /// The slots of a topic partition's named subscriptions.
+    #[inline]
+    pub(in crate::machine::queues) fn subscriptions(&self) -> &[u32] {
+        self.subscribers.as_ref().map_or(&[], |it| &it.queues)
+    }
+
+    /// The version up to which a topic's partition has applied all changes of subscriptions.
+    pub(in crate::machine::queues) fn subscriptions_version(&self) -> u64 {
+        self.subscribers.as_ref().map_or(0, |it| it.version)
+    }
+
+    fn has_default(&self) -> bool {
+        self.subscribers.as_ref().is_none_or(|it| it.has_default)
+    }
+
+    fn address(&self) -> Address<'_> {
+        Address::parse(&self.name).expect("it is a subscription's partition")
+    }
+}
+
+impl Queues {
+    /// Iterates over the slots of a queue and of its named subscriptions.
+    pub(in crate::machine::queues) fn with_subscriptions(
+        &self,
+        queue: u32,
+    ) -> impl Iterator<Item = u32> {
+        [queue].into_iter().chain(self.queues[queue].subscriptions().iter().copied())
+    }
+
+    /// The slot of the topic's partition that a subscription's partition belongs to. For any other queue, its own slot.
+    pub(in crate::machine::queues) fn topic_of(&self, queue: u32) -> u32 {
+        self.queues[queue].subscription().filter(|it| !it.has_ended()).map_or(queue, |it| it.topic)
+    }
+
+    #[inline]
+    fn subscriber(&self, queue: u32) -> &Subscriber {
+        self.queues[queue].subscription().expect("it is a subscription's partition")
+    }
+
+    fn subscriber_mut(&mut self, queue: u32) -> &mut Subscriber {
+        let it = self.partition_mut(queue).subscription.as_mut();
+        it.expect("it is a subscription's partition")
+    }
+
+    fn subscribers_mut(&mut self, topic: u32) -> &mut Subscribers {
+        self.save_queue(topic);
+        self.queues.row_mut(topic).subscribers.get_or_insert_with(|| Box::new(Subscribers::NONE))
+    }
+
+    /// The index of the subscription with this position in a topic's list, or the index at which it would be inserted.
+    fn find_position(&self, topic: u32, position: u32) -> Result<usize, usize> {
+        let all = self.queues[topic].subscriptions();
+        all.binary_search_by_key(&position, |queue| self.subscriber(*queue).position)
+    }
+
+    fn definition(&self, queue: u32) -> Definition<'_> {
+        let (it, &Partition { incarnation, version, policy, .. }) =
+            (self.subscriber(queue), self.partition(queue));
+        let &Subscriber { position, from_retained, drops_oldest, is_temporary, .. } = it;
+        let settings =
+            Subscription { policy, from_retained, drops_oldest, is_temporary, filter: &it.filter };
+        let name = self.queues[queue].address().subscription;
+        Definition { position, incarnation, version, name, settings }
+    }
+
+    /// The name that a subscription's partition has beside the topic's partition in slot `topic`.
+    fn name_beside(&self, topic: u32, subscription: &[u8]) -> Vec<u8> {
+        let partition = self.partition(topic).place;
+        let topic = partition::topic(&self.queues[topic].name, partition);
+        Address { topic, subscription, partition }.name()
+    }
+
+    /// Creates a subscription's partition beside the topic's. Its name and its position must be free.
+    fn create_subscription(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: u32,
+        it: &Definition<'_>,
+        owner: Option<[u8; 16]>,
+        context: &mut ApplyContext<'_>,
+    ) {
+        let queue = self.queue(&self.name_beside(topic, it.name), SubQueue::Live);
+        let place = self.partition(topic).place;
+        let id = PolicyId { incarnation: it.incarnation, version: it.version, place };
+        let Subscription { policy, from_retained, is_temporary, .. } = it.settings;
+        let subscriber =
+            Subscriber { from_retained, is_temporary, owner, ..Subscriber::new(it.position) };
+        let partition = Partition {
+            is_managed: true,
+            due: Elapsed::MAX,
+            subscription: Some(Box::new(subscriber)),
+            ..Partition::new(registry.issue(), id, policy)
+        };
+        self.make_partition(queue, partition);
+        if from_retained {
+            self.subscriber_mut(queue).backfill = self.reserve_backfill(registry, topic);
+        }
+        self.attach(topic, queue);
+        self.update_subscription(registry, queue, it, context);
+    }
+
+    /// Gives a subscription's partition the settings that can change.
+    fn update_subscription(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        it: &Definition<'_>,
+        context: &mut ApplyContext<'_>,
+    ) {
+        let place = self.partition(queue).place;
+        let id = PolicyId { incarnation: it.incarnation, version: it.version, place };
+        self.set_policy(registry, queue, id, it.settings.policy);
+        let subscriber = self.subscriber_mut(queue);
+        (subscriber.drops_oldest, subscriber.filter) =
+            (it.settings.drops_oldest, it.settings.filter.into());
+        self.plan_work(registry, queue);
+        self.advance(registry, queue, context);
+    }
+
+    /// Enters a subscription's partition in the derived indexes.
+    fn attach(&mut self, topic: u32, queue: u32) {
+        let at = self.find_position(topic, self.subscriber(queue).position);
+        self.subscribers_mut(topic).queues.insert(at.expect_err("the position is free"), queue);
+        let (number, it) = (self.partition(queue).number, self.subscriber_mut(queue));
+        it.topic = topic;
+        let (owner, is_loading) = (it.owner, it.backfill.is_some());
+        self.temporary.extend(owner.map(|owner| ((owner, number), queue)));
+        self.backfills.extend(is_loading.then_some(((topic, number), queue)));
+    }
+
+    /// Detaches a subscription's partition from its topic, and starts to remove its messages.
+    pub(in crate::machine::queues) fn end_subscription(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+    ) {
+        let &Subscriber { topic, position, owner, .. } = self.subscriber(queue);
+        let at = self.find_position(topic, position).expect("its topic lists it");
+        self.subscribers_mut(topic).queues.remove(at);
+        let number = self.partition(queue).number;
+        owner.and_then(|owner| self.temporary.remove(&(owner, number)));
+        self.backfills.remove(&(topic, number));
+        let it = self.subscriber_mut(queue);
+        (it.topic, it.owner, it.backfill, it.work_due) = (NIL, None, None, registry.clock());
+        self.update_unserved(registry, queue);
+        self.refresh_partition(registry, queue);
+    }
+
+    /// Ends all named subscriptions of a topic's partition, which then has only its default subscription.
+    pub(in crate::machine::queues) fn end_subscribers(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: u32,
+    ) {
+        while let Some(&queue) = self.queues[topic].subscriptions().last() {
+            self.end_subscription(registry, queue);
+        }
+        if self.queues[topic].subscribers.is_some() {
+            self.save_queue(topic);
+            self.queues.row_mut(topic).subscribers = None;
+        }
+    }
+
+    /// Makes the partition's timer due if it has messages to copy or to remove. The caller must then refresh the partition.
+    fn plan_work(&mut self, registry: &SessionRegistry, queue: u32) {
+        let it = self.subscriber(queue);
+        let has_work = it.has_ended()
+            || it.backfill.is_some_and(|it| it.is_copying())
+            || self.has_excess(queue);
+        if has_work && it.work_due == Elapsed::MAX {
+            self.subscriber_mut(queue).work_due = registry.clock();
+        }
+    }
+
+    /// Does one step of a subscription's background work.
+    pub(in crate::machine::queues) fn subscription_due(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+    ) {
+        self.subscriber_mut(queue).work_due = Elapsed::MAX;
+        if self.subscriber(queue).has_ended() {
+            for side in self.queues[queue].sub_queues.expect("it is a partition") {
+                for _ in 0..MESSAGES_PER_STEP {
+                    let Some(first) = self.queues[side].backlog.first() else { break };
+                    self.remove(registry, &self.message_of(side, first));
+                }
+            }
+        } else {
+            self.drop_oldest(registry, queue, MESSAGES_PER_STEP, Queues::has_excess);
+            self.continue_copying(registry, queue);
+        }
+        self.plan_work(registry, queue);
+    }
+
+    /// True for the partition of an ended subscription that has no messages left.
+    pub(in crate::machine::queues) fn is_drained(&self, queue: u32) -> bool {
+        self.queues[queue].subscription().is_some_and(Subscriber::has_ended)
+            && !self.is_in_use(queue)
+    }
+
+    /// Checks the derived indexes of subscriptions.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(in crate::machine::queues) fn verify_subscriptions(&self, registry: &SessionRegistry) {
+        use alloc::collections::BTreeMap;
+        let (mut listed, mut temporary, mut backfills) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for (queue, row) in self.queues.iter() {
+            assert!(row.subscribers.is_none() || row.partition.is_some(), "only a topic has them");
+            let Some(it) = row.subscription() else { continue };
+            let number = self.partition(queue).number;
+            if it.has_ended() {
+                assert!(it.work_due < Elapsed::MAX, "an ended subscription is being removed");
+                continue;
+            }
+            assert_eq!(*row.name, *self.name_beside(it.topic, row.address().subscription));
+            let is_live = |id| registry.find_session(crate::ids::SessionId(id)).is_some();
+            assert!(it.owner.is_none_or(is_live), "a subscription ends with its session");
+            listed.insert((it.topic, it.position), queue);
+            temporary.extend(it.owner.map(|owner| ((owner, number), queue)));
+            backfills.extend(it.backfill.map(|_| ((it.topic, number), queue)));
+        }
+        let lists = self.queues.iter().flat_map(|(_, row)| row.subscriptions());
+        assert!(lists.eq(listed.values()), "a topic lists its subscriptions by position");
+        assert_eq!((&temporary, &backfills), (&self.temporary, &self.backfills));
+    }
+}

@@ -1,0 +1,88 @@
+//! Read-only views of subscriptions.
+
+use crate::machine::ReadAt;
+use crate::machine::pagination::ListPage;
+use crate::machine::queues::show::LIST_LIMITS;
+use crate::machine::queues::{Queue, Queues};
+use crate::machine::sessions::SessionRegistry;
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use wire::message::SubscriptionList;
+use wire::queues::subscription::{self, Address};
+use wire::queues::{Policy, Row, Subscription, SubscriptionState, partition};
+
+impl Queues {
+    /// A queue's policy. A subscription has its topic's partitions and deduplication window.
+    pub(in crate::machine::queues) fn policy_in_effect(&self, row: &Queue) -> Policy {
+        let Some(it) = row.subscription().filter(|it| !it.has_ended()) else {
+            return *row.policy();
+        };
+        let &Policy { partitions, settled, dedup_ms, .. } = self.queues[it.topic].policy();
+        Policy { partitions, settled, dedup_ms, ..*row.policy() }
+    }
+
+    /// Encodes the state of the subscription's partition with this name. Returns no bytes if there is none.
+    pub(in crate::machine::queues) fn show_subscription(
+        &self,
+        registry: &SessionRegistry,
+        name: &[u8],
+        now: Elapsed,
+    ) -> Vec<u8> {
+        let queue = match Address::parse(name) {
+            Some(it) if it.subscription == subscription::DEFAULT => {
+                let topic = self.queues.find(&partition::name(it.topic, it.partition));
+                topic.filter(|it| self.queues[*it].subscription().is_none())
+            }
+            _ => self.queues.find(name).filter(|it| self.queues[*it].subscription().is_some()),
+        };
+        let state = queue.and_then(|queue| self.subscription_state(registry, queue, now));
+        state.map_or_else(Vec::new, |it| it.to_bytes())
+    }
+
+    pub(in crate::machine::queues) fn list_subscriptions(
+        &self,
+        registry: &SessionRegistry,
+        list: &SubscriptionList<'_>,
+        at: ReadAt,
+    ) -> (u64, Vec<u8>) {
+        let is_listed = |row: &Queue| {
+            (row.subscribers.is_some() || row.subscription().is_some())
+                && row.name.starts_with(list.prefix)
+                && !registry.is_foreign_row(&row.name)
+        };
+        let slots = self.queues.slots();
+        let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
+            if self.queues.get(slot).is_some_and(|row| is_listed(row))
+                && let Some(state) = self.subscription_state(registry, slot, at.clock)
+            {
+                state.write(out);
+            }
+        });
+        (page.cursor, page.rows)
+    }
+
+    /// The state of a subscription's partition, or of the default subscription in a topic's partition.
+    fn subscription_state(
+        &self,
+        registry: &SessionRegistry,
+        queue: u32,
+        now: Elapsed,
+    ) -> Option<SubscriptionState<'_>> {
+        let row = &self.queues[queue];
+        let (settings, is_loading, dropped, refused) = match row.subscription() {
+            Some(it) if !it.has_ended() => {
+                (self.definition(queue).settings, it.backfill.is_some(), it.dropped, it.refused)
+            }
+            None if row.partition.is_some() && row.has_default() => (
+                Subscription::DEFAULT,
+                false,
+                0,
+                row.subscribers.as_ref().map_or(0, |it| it.refused),
+            ),
+            _ => return None,
+        };
+        let state = self.standing(registry, row, now);
+        let subscription = Subscription { policy: state.policy, ..settings };
+        Some(SubscriptionState { subscription, is_loading, dropped, refused, state })
+    }
+}
