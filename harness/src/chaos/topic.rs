@@ -4,13 +4,14 @@
 //!
 //! 1. Each producer sends to its own message groups. It resends each message, with a deduplication id, until it is
 //!    acknowledged.
-//! 2. Consumers alternate: slow until the backlog far exceeds the nodes' memory for bodies, then fast until it is gone.
-//!    So bodies move to page files and back, and groups become empty and can change partition.
+//! 2. Three subscriptions each get every message, and have their own consumers. Those alternate: slow until the backlog far
+//!    exceeds the nodes' memory for bodies, then fast until it is gone. So bodies move to page files and back, and groups
+//!    become empty and can change partition.
 //! 3. Consumers nack some messages and abandon others. Periodically one dies with unacked messages, without closing its
 //!    session.
 //! 4. Midway, the topic gets more partitions. At the end, it is drained.
 //!
-//! Every byte of a payload is compared, and each group has its own [`GroupCheck`].
+//! Every byte of a payload is compared, and each group of each subscription has its own [`GroupCheck`].
 //!
 //! # Left out
 //!
@@ -23,7 +24,9 @@ use crate::checks::{GroupCheck, Handed, Outcome, Violation, Violations};
 use crate::cluster::Servers;
 use crate::cluster::usage::disk_bytes;
 use crate::load::dataset::{fill_pattern, verify_pattern};
-use client::topic::{AckKind, ConsumerOptions, Outgoing, Policy, Received, SendStatus, Topic};
+use client::topic::{
+    AckKind, ConsumerOptions, Outgoing, Policy, Received, SendStatus, SubscriptionOptions, Topic,
+};
 use client::{Client, Config, Error};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -38,12 +41,14 @@ use wire::random::Random;
 /// all ids in the deduplication window.
 pub const QUEUE_MEMORY: &str = "48MiB";
 const TOPIC: &str = "chaos/topic";
+const SUBSCRIPTIONS: [&str; 3] = ["default", "audit", "billing"];
 const PARTITIONS_FIRST: u32 = 3;
 const PARTITIONS_LATER: u32 = 8;
 const PRODUCERS: usize = 2;
 /// The number of message groups per producer.
 const GROUPS: usize = 16;
-/// For each consumer, its prefetch count and its visibility timeout in milliseconds. Two timeouts are shorter than the
+const ALL_GROUPS: usize = PRODUCERS * GROUPS;
+/// For each consumer of a subscription, its prefetch count and its visibility timeout in milliseconds. Two timeouts are shorter than the
 /// session TTL and one is longer. A dead consumer's messages are thus redelivered sometimes by the timeout, and
 /// sometimes by the end of its session.
 const CONSUMERS: [(u32, u32); 3] = [(0, 1_500), (0, 6_000), (16, 1_500)];
@@ -72,7 +77,7 @@ pub struct TopicReport {
     pub deduplicated: u64,
     /// The number of messages that went to a partition added during the run.
     pub moved: u64,
-    /// The number of sent messages that no consumer had acked when the topic was empty.
+    /// The number of sent messages that some subscription had not acked when the topic was empty, once for each.
     pub lost: u64,
     /// The number of deliveries, including redeliveries.
     pub delivered: u64,
@@ -103,7 +108,7 @@ impl TopicReport {
         let TopicReport { sent, deduplicated, moved, lost, delivered, redelivered, .. } = self;
         let TopicReport { orphaned, deaths, backlog_max, violations_total, .. } = self;
         let text = format!(
-            "topic: {sent} messages acknowledged, {lost} lost, {deduplicated} deduplicated, {moved} in added partitions; \
+            "topic: {sent} messages acknowledged, for 3 subscriptions each, {lost} lost, {deduplicated} deduplicated, {moved} in added partitions; \
              {delivered} deliveries, {redelivered} of them again, {orphaned} for a lost session; {deaths} consumers died; at most {backlog_max} messages \
              waited, with {} MiB of page files; {violations_total} violations",
             self.page_bytes_max >> 20
@@ -130,6 +135,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     phase: Phase,
+    /// The message groups of the first subscription, then those of the second, and so on.
     groups: Vec<GroupCheck>,
     /// For each message group, the last delivery and its consumer, as long as that consumer is alive.
     held: BTreeMap<usize, (usize, Handed, Received)>,
@@ -162,8 +168,12 @@ impl Traffic {
         let policy = Policy { partitions: PARTITIONS_FIRST, deliveries_max: 0, ..Policy::DEFAULT };
         let (topic, dir) = (client.topic(TOPIC), dir.to_owned());
         topic.create(policy).wait().map_err(failed)?;
-        let state =
-            State { groups: vec![GroupCheck::default(); PRODUCERS * GROUPS], ..State::default() };
+        for name in &SUBSCRIPTIONS[1..] {
+            let options = SubscriptionOptions::new().policy(|it| it.deliveries_max = 0);
+            topic.subscribe(name, options).wait().map_err(failed)?;
+        }
+        let groups = vec![GroupCheck::default(); SUBSCRIPTIONS.len() * ALL_GROUPS];
+        let state = State { groups, ..State::default() };
         let shared = Arc::new(Shared { config, since: Instant::now(), state: Mutex::new(state) });
         let producers = (0..PRODUCERS).map(|at| {
             // Give each producer its own `Topic` handle, so that each must discover by itself when the topic gains
@@ -172,7 +182,8 @@ impl Traffic {
             shared.spawn(move |it| it.produce(&topic, at * GROUPS))
         });
         let producers = producers.collect();
-        let consumers = (0..CONSUMERS.len()).map(|at| shared.spawn(move |it| it.consume(at)));
+        let consumers = (0..SUBSCRIPTIONS.len() * CONSUMERS.len())
+            .map(|at| shared.spawn(move |it| it.consume(at)));
         let others = consumers
             .chain([shared.spawn(move |it| it.manage(&topic, &dir, length / 2))])
             .collect();
@@ -186,13 +197,15 @@ impl Traffic {
         let (since, mut is_empty) = (Instant::now(), false);
         while !is_empty && since.elapsed() < DRAIN_MAX {
             sleep(PAUSE);
-            let total = self.topic.stats().wait().map(|stats| stats.total);
-            is_empty = total.is_ok_and(|it| it.ready + it.in_flight + it.delayed == 0);
+            is_empty = SUBSCRIPTIONS.iter().all(|name| {
+                let total = self.topic.subscription(name).stats().wait().map(|stats| stats.total);
+                total.is_ok_and(|it| it.ready + it.in_flight + it.delayed == 0)
+            });
         }
         let shared = Arc::clone(&self.shared);
         drop(self);
         let mut state = shared.state();
-        let (left, mut report) = (state.backlog(), state.report.clone());
+        let (left, mut report) = (state.backlogs().sum::<usize>(), state.report.clone());
         if is_empty && left > 0 {
             report.lost = left as u64;
             let what = format!("{left} acknowledged messages are gone, and nobody handled them");
@@ -257,7 +270,7 @@ impl Shared {
             state.report.backlog_max = state.report.backlog_max.max(backlog);
             match state.phase {
                 Phase::Rising if backlog >= BACKLOG_HIGH => state.phase = Phase::Falling,
-                Phase::Falling if backlog <= PRODUCERS * GROUPS => state.phase = Phase::Rising,
+                Phase::Falling if backlog <= ALL_GROUPS => state.phase = Phase::Rising,
                 _ => {}
             }
         }
@@ -265,8 +278,8 @@ impl Shared {
 
     fn produce(&self, topic: &Topic, first: usize) {
         let message = |group: usize| {
-            let (place, mut payload) =
-                (self.state().groups[group].sending() as u64, vec![0; PAYLOAD_BYTES]);
+            let place = self.state().copies(group).fold(0, |_, it| it.sending()) as u64;
+            let mut payload = vec![0; PAYLOAD_BYTES];
             fill_pattern((group as u64) << 32 | place, &mut payload);
             Outgoing::new(payload).group(group.to_string()).sequence(group.to_string(), place)
         };
@@ -279,7 +292,7 @@ impl Shared {
             let mut state = self.state();
             for (group, result) in (first..).zip(results.unwrap_or_else(|why| vec![Err(why)])) {
                 let Some(sent) = state.tolerate(result) else { continue };
-                state.groups[group].sent();
+                state.copies(group).for_each(GroupCheck::sent);
                 state.report.sent += 1;
                 state.report.deduplicated += u64::from(sent.fate == SendStatus::Duplicate);
                 state.report.moved += u64::from(sent.id.partition >= PARTITIONS_FIRST);
@@ -299,9 +312,10 @@ impl Shared {
     }
 
     fn live(&self, client: Client, at: usize, random: &mut Random) {
-        let (prefetch, visibility_ms) = CONSUMERS[at];
+        let (prefetch, visibility_ms) = CONSUMERS[at % CONSUMERS.len()];
         let visibility = Duration::from_millis(visibility_ms.into());
-        let mut consumer = client.topic(TOPIC).consumer(ConsumerOptions {
+        let subscription = client.topic(TOPIC).subscription(SUBSCRIPTIONS[at / CONSUMERS.len()]);
+        let mut consumer = subscription.consumer(ConsumerOptions {
             prefetch,
             visibility,
             ..ConsumerOptions::DEFAULT
@@ -358,8 +372,18 @@ impl Shared {
 }
 
 impl State {
+    /// The number of messages that each subscription has yet to ack.
+    fn backlogs(&self) -> impl Iterator<Item = usize> {
+        self.groups.chunks(ALL_GROUPS).map(|it| it.iter().map(GroupCheck::outstanding).sum())
+    }
+
     fn backlog(&self) -> usize {
-        self.groups.iter().map(GroupCheck::outstanding).sum()
+        self.backlogs().max().unwrap_or(0)
+    }
+
+    /// A message group's checker in each subscription.
+    fn copies(&mut self, group: usize) -> impl Iterator<Item = &mut GroupCheck> {
+        self.groups.iter_mut().skip(group).step_by(ALL_GROUPS)
     }
 
     /// Tolerates timeouts, lost sessions and a node's full disk, which faults explain. Any other error fails the run,
@@ -401,11 +425,10 @@ impl State {
         self.report.redelivered += u64::from(message.delivery > 1);
         let number = verify_pattern::<PAYLOAD_BYTES>(&message.payload).unwrap_or(u64::MAX);
         let (group, place) = ((number >> 32) as usize, number as u32 as usize);
-        let check = self
-            .groups
-            .get_mut(group)
-            .filter(|it| it.knows(place) && message.group == group.to_string());
-        let Some(check) = check else {
+        let is_named = group < ALL_GROUPS && message.group == group.to_string();
+        let group = consumer / CONSUMERS.len() * ALL_GROUPS + group;
+        let Some(check) = self.groups.get_mut(group).filter(|it| is_named && it.knows(place))
+        else {
             let what = format!("message {} of the group {:?}", message.id, message.group);
             self.violations.take(Err(Violation { rule: "message-wrong-bytes", what }));
             return None;
