@@ -10,6 +10,8 @@ pub const KEYS: usize = 10_000;
 pub const CLIENTS_MAX: usize = 64;
 /// The numbers of concurrent clients that are measured.
 pub const CLIENTS: [usize; 2] = [CLIENTS_MAX, 1];
+/// The number of subscriptions, or of queues behind a fanout exchange. Each has a fifth of the consumers.
+pub const SUBSCRIPTIONS: usize = 5;
 /// The duration of the unmeasured warm-up at the start of each timed sample.
 pub const RAMP_UP: Duration = Duration::from_millis(200);
 /// The maximum time spent warming up an operation before the first round.

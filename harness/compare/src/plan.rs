@@ -1,6 +1,6 @@
 //! The systems and operations that are compared, and the order in which each round measures them.
 
-use crate::limits::CLIENTS;
+use crate::limits::{CLIENTS, SUBSCRIPTIONS};
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -36,6 +36,10 @@ pub enum Operation {
     Publish,
     /// One delivery and its acknowledgement.
     Consume,
+    /// One message that is published to all subscriptions.
+    FanOutPublish,
+    /// One delivery of one subscription, and its acknowledgement.
+    FanOutConsume,
 }
 
 /// A benchmark case: an operation, a system and a client count. Each round measures each case once.
@@ -93,7 +97,13 @@ impl System {
     pub fn operations(self) -> &'static [Operation] {
         match self {
             System::Tercet => &Operation::ALL,
-            System::Nats | System::Rabbitmq => &[Operation::Publish, Operation::Consume],
+            System::Nats => &[Operation::Publish, Operation::Consume],
+            System::Rabbitmq => &[
+                Operation::Publish,
+                Operation::Consume,
+                Operation::FanOutPublish,
+                Operation::FanOutConsume,
+            ],
             _ => &[Operation::Put, Operation::Get, Operation::LockPair],
         }
     }
@@ -102,13 +112,27 @@ impl System {
 impl Operation {
     /// All operations, in the order in which they run. The order matters: gets verify the values that the puts wrote,
     /// and consumers drain the published messages.
-    pub const ALL: [Operation; 5] = [
+    pub const ALL: [Operation; 7] = [
         Operation::Put,
         Operation::Get,
         Operation::LockPair,
         Operation::Publish,
         Operation::Consume,
+        Operation::FanOutPublish,
+        Operation::FanOutConsume,
     ];
+
+    /// The number of times that each of the operation's messages is delivered.
+    pub fn copies(self) -> usize {
+        match self {
+            Operation::FanOutPublish | Operation::FanOutConsume => SUBSCRIPTIONS,
+            _ => 1,
+        }
+    }
+
+    pub fn consumes(self) -> bool {
+        matches!(self, Operation::Consume | Operation::FanOutConsume)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -117,6 +141,8 @@ impl Operation {
             Operation::LockPair => "lock + unlock",
             Operation::Publish => "publish",
             Operation::Consume => "deliver + ack",
+            Operation::FanOutPublish => "fan-out publish",
+            Operation::FanOutConsume => "fan-out deliver + ack",
         }
     }
 }
@@ -126,7 +152,8 @@ impl Operation {
 pub fn round(systems: &[System], round: u32) -> Vec<Case> {
     let mut cases = Vec::new();
     for clients in CLIENTS {
-        for operation in Operation::ALL {
+        // Each subscription needs a consumer.
+        for operation in Operation::ALL.into_iter().filter(|it| it.copies() <= clients) {
             let able = systems.iter().filter(|system| system.operations().contains(&operation));
             let turn: Vec<_> = able.map(|&system| Case { system, operation, clients }).collect();
             cases.extend(paired::order(round as usize, turn.len()).map(|side| turn[side]));
@@ -144,7 +171,7 @@ mod tests {
     #[test]
     fn rounds_have_the_same_cases_and_start_with_different_systems() {
         let (first, second) = (round(&SYSTEMS, 0), round(&SYSTEMS, 1));
-        assert_eq!((first.len(), second.len()), (20, 20));
+        assert_eq!((first.len(), second.len()), (22, 22));
         assert!(first.iter().all(|case| second.contains(case)));
         assert_ne!(first[0].system, second[0].system);
     }

@@ -15,8 +15,8 @@ pub struct Ledger {
     serials: AtomicU64,
     /// Each key's name, and the serial number of its value.
     keys: Vec<(String, AtomicU64)>,
-    /// The serial numbers of the messages that the server has accepted but not yet delivered.
-    backlog: Mutex<HashSet<u64>>,
+    /// The serial number and the subscription of each copy of a message that the server has accepted but not yet delivered.
+    backlog: Mutex<HashSet<(u64, usize)>>,
 }
 
 impl Ledger {
@@ -46,13 +46,13 @@ impl Ledger {
         Ok(())
     }
 
-    pub fn on_published(&self, message: &Value) {
-        self.messages().insert(message.serial());
+    pub fn on_published(&self, message: &Value, copies: usize) {
+        self.messages().extend((0..copies).map(|copy| (message.serial(), copy)));
     }
 
-    pub fn on_delivered(&self, message: &Value) -> Result<()> {
+    pub fn on_delivered(&self, message: &Value, copy: usize) -> Result<()> {
         let serial = message.serial();
-        let expected = self.messages().remove(&serial);
+        let expected = self.messages().remove(&(serial, copy));
         ensure!(expected, "message {serial} was delivered twice, or was never confirmed");
         Ok(())
     }
@@ -67,7 +67,7 @@ impl Ledger {
         std::mem::take(&mut *self.messages()).len()
     }
 
-    fn messages(&self) -> MutexGuard<'_, HashSet<u64>> {
+    fn messages(&self) -> MutexGuard<'_, HashSet<(u64, usize)>> {
         self.backlog.lock().expect("nothing panics while it holds the mutex")
     }
 }

@@ -66,15 +66,15 @@ pub async fn timed(
     Ok(Outcome { elapsed: end - start, ..outcome.await? })
 }
 
-/// Consumes every published message. The sample ends with the last acknowledgement.
-pub async fn drain(sessions: Sessions, ledger: &Arc<Ledger>) -> Result<Outcome> {
+/// Consumes all `copies` of every published message. The sample ends with the last acknowledgement.
+pub async fn drain(sessions: Sessions, ledger: &Arc<Ledger>, copies: usize) -> Result<Outcome> {
     let start = Instant::now();
     let outcome = run_clients(sessions, ledger, |mut client| async move {
         let (mut backlog, mut progress) = (client.ledger.backlog(), start);
         let mut began = Instant::now();
         while backlog > 0 && progress.elapsed() < STALL_MAX {
             // If no message arrives, the latency timer keeps running, so the wait counts towards the next delivery.
-            match client.consume().await {
+            match client.consume(client.index % copies).await {
                 Ok(false) => {}
                 Ok(true) => {
                     let ended = Instant::now();
@@ -131,20 +131,22 @@ impl Client {
             }
             Operation::Get => ledger.on_read(key, &session.get(ledger.name(key)).await?)?,
             Operation::LockPair => session.lock_pair().await?,
-            Operation::Publish => {
+            Operation::Publish | Operation::FanOutPublish => {
                 let message = ledger.next_value();
                 session.publish(&message).await?;
-                ledger.on_published(&message);
+                ledger.on_published(&message, operation.copies());
             }
-            Operation::Consume => unreachable!("consumers run until the queue is empty"),
+            Operation::Consume | Operation::FanOutConsume => {
+                unreachable!("consumers run until the queue is empty")
+            }
         }
         Ok(())
     }
 
     /// Tries to consume one message. Returns true if a message was delivered.
-    async fn consume(&mut self) -> Result<bool> {
+    async fn consume(&mut self, copy: usize) -> Result<bool> {
         let Some(message) = self.session.consume().await? else { return Ok(false) };
-        self.ledger.on_delivered(&message).map(|()| true)
+        self.ledger.on_delivered(&message, copy).map(|()| true)
     }
 
     fn record(&mut self, latency: Duration) {

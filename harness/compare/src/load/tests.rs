@@ -70,7 +70,7 @@ async fn write_then_check(write: Operation, bug: Bug) -> [Outcome; 2] {
     let ledger = Arc::new(Ledger::new());
     if write == Operation::Publish {
         let written = timed(sessions(), &ledger, write, &window()).await.unwrap();
-        return [written, drain(sessions(), &ledger).await.unwrap()];
+        return [written, drain(sessions(), &ledger, 1).await.unwrap()];
     }
     fill(sessions(), &ledger).await.unwrap();
     let written = timed(sessions(), &ledger, write, &window()).await.unwrap();

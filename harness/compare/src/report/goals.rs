@@ -8,12 +8,13 @@ use serde::Serialize;
 const QUEUES: &[System] = &[System::Nats, System::Rabbitmq];
 
 /// The goals, as (operation, peers, minimum throughput ratio). Tercet is compared with the fastest of a goal's peers.
-const GOALS: [(Operation, &[System], f64); 7] = [
+const GOALS: [(Operation, &[System], f64); 8] = [
     (Operation::Put, &[System::Etcd], 8.0),
     (Operation::Get, &[System::Etcd], 12.0),
     (Operation::LockPair, &[System::Etcd], 10.0),
     (Operation::Publish, QUEUES, 5.0),
     (Operation::Consume, QUEUES, 5.0),
+    (Operation::FanOutConsume, &[System::Rabbitmq], 6.0),
     (Operation::Put, &[System::Valkey], 1.0),
     (Operation::Get, &[System::Valkey], 1.0),
 ];

@@ -102,9 +102,9 @@ impl Subject {
             clients: cpu_time(&[std::process::id()]),
             idle_systems: cpu_time(idle),
         };
-        if operation == Operation::Consume {
+        if operation.consumes() {
             let before = read_cpu();
-            let outcome = load::drain(sessions, &self.ledger).await?;
+            let outcome = load::drain(sessions, &self.ledger, operation.copies()).await?;
             return Ok((outcome, [before, read_cpu()]));
         }
         let start = Instant::now() + RAMP_UP;

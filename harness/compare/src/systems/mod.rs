@@ -23,6 +23,8 @@ use std::path::Path;
 
 /// The name of the one queue that all clients of a system share.
 const QUEUE: &str = "jobs";
+/// The name of the topic or exchange that fans out.
+const TOPIC: &str = "events";
 
 /// A running system's description in the report.
 #[derive(Clone, Debug, Serialize)]
@@ -78,4 +80,9 @@ pub async fn start(system: System, group: &mut Group, tercetd: &Path) -> Result<
 /// Returns the name of a client's lock, which is also a valid ZooKeeper path.
 fn lock_name(client: usize) -> String {
     format!("/lock-{client:02}")
+}
+
+/// Returns the name of the subscription or queue that a client consumes after a fan-out.
+fn subscription_name(client: usize) -> String {
+    format!("events-{}", client % crate::limits::SUBSCRIPTIONS)
 }

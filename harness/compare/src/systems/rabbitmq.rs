@@ -1,4 +1,4 @@
-//! RabbitMQ with three nodes and one quorum queue.
+//! RabbitMQ with three nodes, one quorum queue, and a fanout exchange with five more.
 //!
 //! Each client has a channel. A publisher waits for each confirm. AMQP has no reply to a consumer's acknowledgement.
 //! But a consumer has a prefetch of 1, so it gets its next message only after the broker has processed that
@@ -7,17 +7,17 @@
 //! The nodes use a private Erlang port mapper (epmd) in the same process group. The default one would listen on every
 //! interface and outlive the run.
 
-use super::{Cluster, Connection, Product, QUEUE};
-use crate::limits::RECEIVE_WAIT;
+use super::{Cluster, Connection, Product, QUEUE, TOPIC, subscription_name};
+use crate::limits::{RECEIVE_WAIT, SUBSCRIPTIONS};
 use crate::load::{Session, Value};
 use crate::plan::Operation;
 use crate::process::{Group, NotInstalled, address, find, free_ports, version_in};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use lapin::options::{BasicPublishOptions, QueueDeclareOptions};
+use lapin::options::{BasicPublishOptions, ExchangeDeclareOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
-use lapin::{BasicProperties, Channel, Confirmation};
+use lapin::{BasicProperties, Channel, Confirmation, ExchangeKind};
 use std::fs::{self, File, Permissions};
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -137,7 +137,7 @@ async fn connect(port: u16) -> Result<lapin::Connection> {
     Ok(lapin::Connection::connect(&uri, Default::default()).await?)
 }
 
-/// Creates the queue. With the `passive` option, only checks that the node knows the queue, which proves that the node
+/// Creates the queues. With the `passive` option, only checks that the node knows them, which proves that the node
 /// is in the same cluster.
 async fn declare(port: u16, options: QueueDeclareOptions) -> Result<()> {
     let mut arguments = FieldTable::default();
@@ -145,7 +145,18 @@ async fn declare(port: u16, options: QueueDeclareOptions) -> Result<()> {
     arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(3));
     let connection = connect(port).await?;
     let channel = connection.create_channel().await?;
-    channel.queue_declare(QUEUE.into(), options, arguments).await?;
+    channel.queue_declare(QUEUE.into(), options, arguments.clone()).await?;
+    let durable = ExchangeDeclareOptions { durable: true, ..Default::default() };
+    channel
+        .exchange_declare(TOPIC.into(), ExchangeKind::Fanout, durable, Default::default())
+        .await?;
+    for name in (0..SUBSCRIPTIONS).map(subscription_name) {
+        channel.queue_declare(name.as_str().into(), options, arguments.clone()).await?;
+        let (options, arguments) = Default::default();
+        channel
+            .queue_bind(name.as_str().into(), TOPIC.into(), "".into(), options, arguments)
+            .await?;
+    }
     Connection::close(&connection).await
 }
 
@@ -164,17 +175,25 @@ impl Cluster for Rabbitmq {
 
 #[async_trait(?Send)]
 impl Connection for lapin::Connection {
-    async fn session(&self, _: usize, operation: Operation) -> Result<Box<dyn Session>> {
+    async fn session(&self, client: usize, operation: Operation) -> Result<Box<dyn Session>> {
         let channel = self.create_channel().await?;
-        if operation == Operation::Publish {
+        let (exchange, queue) = match operation.copies() {
+            1 => ("", QUEUE.into()),
+            _ => (TOPIC, subscription_name(client)),
+        };
+        if !operation.consumes() {
             channel.confirm_select(Default::default()).await?;
-            return Ok(Box::new(RabbitmqSession { channel, consumer: None }));
+            return Ok(Box::new(RabbitmqSession { channel, exchange, consumer: None }));
         }
         channel.basic_qos(1, Default::default()).await?;
-        let consumer =
-            channel.basic_consume(QUEUE.into(), "".into(), Default::default(), Default::default());
+        let consumer = channel.basic_consume(
+            queue.as_str().into(),
+            "".into(),
+            Default::default(),
+            Default::default(),
+        );
         let consumer = Some(consumer.await?);
-        Ok(Box::new(RabbitmqSession { channel, consumer }))
+        Ok(Box::new(RabbitmqSession { channel, exchange, consumer }))
     }
 
     async fn close(&self) -> Result<()> {
@@ -184,6 +203,7 @@ impl Connection for lapin::Connection {
 
 struct RabbitmqSession {
     channel: Channel,
+    exchange: &'static str,
     consumer: Option<lapin::Consumer>,
 }
 
@@ -193,7 +213,7 @@ impl Session for RabbitmqSession {
         let options = BasicPublishOptions { mandatory: true, immediate: false };
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
         let sent = self.channel.basic_publish(
-            "".into(),
+            self.exchange.into(),
             QUEUE.into(),
             options,
             message.bytes(),

@@ -1,13 +1,14 @@
 //! Tercet, driven through the public API of its client library, or through its Redis port.
 
 use super::valkey::RespServer;
-use super::{Cluster, Connection, Product, QUEUE, lock_name};
-use crate::limits::{LEASE, RECEIVE_WAIT};
+use super::{Cluster, Connection, Product, QUEUE, TOPIC, lock_name, subscription_name};
+use crate::limits::{LEASE, RECEIVE_WAIT, SUBSCRIPTIONS};
 use crate::load::{Session, Value};
 use crate::plan::{Operation, System};
 use crate::process::{Group, NotInstalled, address, free_ports, version_of};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
+use client::topic::{ConsumerOptions, Policy, SubscriptionOptions, Topic};
 use client::{Cache, Client, Config, Queue};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,7 +22,14 @@ pub struct Tercet {
 }
 
 pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Tercet> {
-    start_nodes(group, tercetd, nodes, None).await
+    let cluster = start_nodes(group, tercetd, nodes, None).await?;
+    let topic = Config::new(&cluster.addresses).start().await?.topic(TOPIC);
+    topic.create(Policy { partitions: 1, ..Policy::DEFAULT }).await?;
+    for it in 0..SUBSCRIPTIONS {
+        topic.subscribe(subscription_name(it), SubscriptionOptions::new()).await?;
+    }
+    topic.subscription("default").delete().await?;
+    Ok(cluster)
 }
 
 /// Starts a cluster of `nodes` nodes. Only the first serves the Redis protocol.
@@ -99,7 +107,12 @@ impl Cluster for Tercet {
 
 #[async_trait(?Send)]
 impl Connection for Client {
-    async fn session(&self, client: usize, _: Operation) -> Result<Box<dyn Session>> {
+    async fn session(&self, client: usize, operation: Operation) -> Result<Box<dyn Session>> {
+        if operation.copies() > 1 {
+            let topic = self.topic(TOPIC);
+            let subscription = topic.subscription(subscription_name(client));
+            return Ok(Box::new(FanOutSession { topic, subscription }));
+        }
         let (cache, queue, lock) = (self.cache(), self.queue(QUEUE), lock_name(client));
         Ok(Box::new(TercetSession { client: self.clone(), cache, queue, lock }))
     }
@@ -143,5 +156,26 @@ impl Session for TercetSession {
         let value = Value::parse(&message.payload);
         message.ack().await?;
         value.map(Some)
+    }
+}
+
+struct FanOutSession {
+    topic: Topic,
+    subscription: Topic,
+}
+
+#[async_trait]
+impl Session for FanOutSession {
+    async fn publish(&mut self, message: &Value) -> Result<()> {
+        self.topic.send(message.bytes().to_vec()).await?;
+        Ok(())
+    }
+
+    async fn consume(&mut self) -> Result<Option<Value>> {
+        let options = ConsumerOptions { visibility: LEASE, ..ConsumerOptions::DEFAULT };
+        let popped = self.subscription.pop(options, RECEIVE_WAIT).await?;
+        let Some(message) = popped else { return Ok(None) };
+        message.ack().await?;
+        Value::parse(&message.payload).map(Some)
     }
 }

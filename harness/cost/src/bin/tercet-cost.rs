@@ -16,7 +16,8 @@ use wire::auth::{Credential, Permission, Policy, Quota, Token, TokenHash, Verb};
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
-use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
+use wire::queues::subscription::Address;
+use wire::queues::{self, Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Header, Kind};
 
 /// Runs operations on a single-node engine with an instantaneous disk, for instruction counting.
@@ -46,6 +47,9 @@ struct Args {
     /// Sets every quota for the principal of `--principal`, at values too high to be reached.
     #[arg(long, requires = "principal")]
     quota: bool,
+    /// The number of subscriptions for `--operation send`, including the default one.
+    #[arg(long, default_value_t = 1)]
+    subscriptions: u32,
 }
 
 /// The size of the state that the operations run on.
@@ -79,6 +83,8 @@ enum Operation {
     Messages,
     /// Like `messages`, with 8 messages in different message groups.
     Groups,
+    /// Sends a message of 128 bytes to a topic. Prints the number of bytes that the run has written to the WAL.
+    Send,
     /// Releases a lock that has 15 waiters, and rejoins its wait queue. Requires `--batch 1`.
     Line,
     /// Like `line`, but acquires the locks in transactions, so that deadlock detection runs.
@@ -135,10 +141,12 @@ struct Node {
     /// The sequence number of each client's last call.
     sequences: Vec<u64>,
     frame: Vec<u8>,
+    wal_bytes: usize,
 }
 
 fn main() {
-    let Args { operation, batch, rounds, size, late_start, principal, quota } = Args::parse();
+    let Args { operation, batch, rounds, size, late_start, principal, quota, subscriptions } =
+        Args::parse();
     let mut node = Node::new(size);
     let credential =
         principal.then(|| node.add_principal(if quota { QUOTA } else { Quota::default() }));
@@ -152,12 +160,18 @@ fn main() {
         );
         return node.rotate_holders(rounds, operation == Operation::WatchedLine);
     }
+    if operation == Operation::Send {
+        node.create_topic(subscriptions);
+    }
     let first = if late_start { WARM_UP / batch } else { 0 };
     for round in 0..first + rounds {
         if late_start && round == first {
             start_instrumentation();
         }
         node.run(operation, round * batch..(round + 1) * batch);
+    }
+    if operation == Operation::Send {
+        println!("{}", node.wal_bytes);
     }
 }
 
@@ -198,6 +212,7 @@ impl Node {
             }
             Operation::Messages => self.pass_messages(numbers, LOOSE_MESSAGES, false),
             Operation::Groups => self.pass_messages(numbers, GROUPS_MESSAGES, true),
+            Operation::Send => self.send_messages(numbers, 1, false),
             Operation::Line | Operation::WatchedLine => unreachable!("it went round"),
         }
         assert_eq!(self.answers().len() as u64, batch, "each call is answered");
@@ -239,7 +254,8 @@ impl Node {
         let engine =
             Engine::open(config(size), now, disk, &mut effects).expect("the disk is blank");
         let sequences = vec![0; size.connections as usize];
-        let mut node = Node { engine, effects, now, size, sequences, frame: Vec::new() };
+        let mut node =
+            Node { engine, effects, now, size, sequences, frame: Vec::new(), wal_bytes: 0 };
         for _ in 0..TICKS_MAX {
             node.now = node.now + Duration::from_millis(10);
             node.on(Input::Tick);
@@ -457,11 +473,28 @@ impl Node {
         self.send(name, number, QueueAck::KIND, |b| ack.encode(b));
     }
 
-    /// Runs one operation for each of `numbers`: it sends `messages` messages to a queue, then receives and acks that
-    /// many. The caller must call `answers` to complete the acks.
-    fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
+    fn create_topic(&mut self, subscriptions: u32) {
+        let topic = &name("queue", 0)[..];
+        let policy = &queues::Policy { partitions: 1, ..queues::Policy::DEFAULT }.to_bytes();
+        let (call, how) = (self.call(0), queues::PolicyAction::Set);
+        let set = QueueConfigure { call, version: 0, partition: 0, how, name: topic, policy };
+        self.send(topic, 0, QueueConfigure::KIND, |b| set.encode(b));
+        self.answers();
+        for nth in 1..subscriptions {
+            let name =
+                &Address { topic, subscription: nth.to_string().as_bytes(), partition: 0 }.name();
+            let (call, how) = (self.call(nth.into()), queues::SubscriptionAction::Set);
+            let subscription = &queues::Subscription::DEFAULT.to_bytes();
+            let subscribe = QueueSubscribe { call, version: 0, how, name, subscription };
+            self.send(name, nth.into(), QueueSubscribe::KIND, |b| subscribe.encode(b));
+            self.answers();
+        }
+    }
+
+    /// Sends one batch of `messages` messages for each of `numbers`.
+    fn send_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
         let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
-        for number in numbers.clone() {
+        for number in numbers {
             rows.clear();
             for nth in 0..u64::from(messages) {
                 let group = (number * u64::from(messages) + nth).to_le_bytes();
@@ -471,6 +504,13 @@ impl Node {
             let send = QueueSend { call: self.call(number), version: 0, name, drafts: &rows };
             self.send(name, number, QueueSend::KIND, |b| send.encode(b));
         }
+    }
+
+    /// Runs one operation for each of `numbers`: it sends `messages` messages to a queue, then receives and acks that
+    /// many. The caller must call `answers` to complete the acks.
+    fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
+        let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
+        self.send_messages(numbers.clone(), messages, has_groups);
         self.answers();
         for number in numbers {
             let (call, most, side, fill) =
@@ -509,6 +549,7 @@ impl Node {
                 self.on(Input::SegmentReady { slot });
             }
             let Some(write) = self.effects.write.take() else { break };
+            self.wal_bytes += write.length;
             self.on(Input::Synced { position: write.position });
         }
         let mut answers = Vec::new();
