@@ -295,7 +295,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
 
 fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::topic::Topic) {
     let (browser, text) = (&scene.browser, "<b>it's a test");
-    let audit = mail.subscribe("audit", Default::default()).wait().unwrap();
+    let audit = mail.subscribe("audit", Default::default()).wait().expect("it is created");
     browser.click("[aria-label^='Push']");
     browser.press(&[text, ENTER].concat());
     browser.until_shown("#done", "Done: Push");
@@ -304,7 +304,7 @@ fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::
     browser.until_shown("h1", "audit");
     browser.until_shown("main", text);
     assert!(scene.confirm("Purge").ends_with("queue purge --subscription=audit mail"));
-    assert_eq!([&audit, mail].map(|it| it.stats().wait().unwrap().total.ready), [0, 1]);
+    assert_eq!([&audit, mail].map(|it| it.stats().wait().expect("it exists").total.ready), [0, 1]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of subscriptions, with all partitions in one shard that sends control messages to itself.
 
 use super::*;
+use crate::machine::{Slice, SliceProgress};
 use wire::limits::{FAN_OUT_MAX, SUBSCRIPTIONS_MAX};
 use wire::queues::subscription::Address;
 
@@ -284,4 +285,29 @@ fn a_backfill_applies_the_filter_and_keeps_groups() {
     let taken = rows(kit.asks(2, QueueReceive { most: 9, name: &name_of("a", 0), ..RECEIVE }));
     assert_eq!(kit.texts(&taken), "g1 h1");
     assert_eq!(kit.standing_of(&name_of("a", 0)).ready, 1);
+}
+
+#[test]
+fn a_snapshot_that_is_written_during_a_backfill_has_the_state_of_its_beginning() {
+    let step = |kit: &mut Kit| {
+        let entry = kit.machine.backfill_steps(|_| None).next();
+        match entry {
+            Some(entry) => kit.apply(kind::BACKFILL, &entry.unwrap()),
+            None => kit.apply(kind::TICK, &[]),
+        };
+        kit.next_of(NAME, Settlement::Ack);
+    };
+    for (steps_before, slice_rows) in (0..8).flat_map(|it| [(it, 1), (it, 9)]) {
+        let mut kit = Kit::topic(RETAINING, &"g1 -2 h3 ".repeat(12));
+        (0..9).for_each(|_| kit.next_is(Settlement::Ack, 0));
+        kit.subscribe("a", FROM_RETAINED);
+        (0..steps_before).for_each(|_| step(&mut kit));
+        let (beginning, mut sliced) = (kit.snapshot(), Vec::new());
+        kit.machine.snapshot_begin(&mut sliced);
+        let slice = Slice { rows: slice_rows, bytes: 900 };
+        while kit.machine.snapshot_slice(slice, &mut sliced) != SliceProgress::Done {
+            step(&mut kit);
+        }
+        assert!(kit.sorted(&sliced) == beginning, "{steps_before} {slice_rows}");
+    }
 }
