@@ -28,7 +28,9 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     let mut cluster = Cluster::start(three_nodes("monitoring")).expect("three nodes start");
     let (prometheus, client) =
         (Prometheus::of(&cluster), Client::connect(servers(&cluster)).unwrap());
-    client.topic("\"stays\"").send("x").wait().unwrap();
+    let topic = client.topic("\"stays\"");
+    topic.subscribe("audit", Default::default()).wait().unwrap();
+    topic.send("x").wait().unwrap();
     let (begun, queries) = (Instant::now(), queries());
     assert!(queries.len() > 30, "the queries were not found");
     for query in queries {
