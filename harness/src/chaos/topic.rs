@@ -24,6 +24,7 @@ use crate::checks::{GroupCheck, Handed, Outcome, Violation, Violations};
 use crate::cluster::Servers;
 use crate::cluster::usage::disk_bytes;
 use crate::load::dataset::{fill_pattern, verify_pattern};
+use client::limits::TAKE_TIMEOUT;
 use client::topic::{
     AckKind, ConsumerOptions, Outgoing, Policy, Received, SendStatus, SubscriptionOptions, Topic,
 };
@@ -325,10 +326,18 @@ impl Shared {
         // the consumer asks, so with prefetch, 0 turns the check off.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
+        // A slow call can return while a partition has yet to answer it. That partition's next batch is then as old as the call.
+        let mut slow_call_ms = [None; PARTITIONS_LATER as usize];
         while self.state().phase < Phase::Over {
-            let safe_until_ms = self.now_ms() + u64::from(safe_ms);
+            let called_ms = self.now_ms();
             let batch = consumer.next_batch(BATCH_MAX, PAUSE).wait();
             let batch = self.state().tolerate(batch).unwrap_or_default();
+            if self.now_ms() + 1 - called_ms >= TAKE_TIMEOUT.as_millis() as u64 {
+                slow_call_ms = slow_call_ms.map(|it| it.or(Some(called_ms)));
+            }
+            let asked_ms =
+                batch.first().and_then(|it| slow_call_ms[it.id.partition as usize].take());
+            let safe_until_ms = asked_ms.unwrap_or(called_ms) + u64::from(safe_ms);
             let judge = |it| self.state().delivered(self.now_ms(), at, it, safe_until_ms);
             let handed: Vec<_> = batch.iter().map(judge).collect();
             let phase = self.state().phase;

@@ -260,9 +260,12 @@ fn a_backfill_has_each_retained_or_waiting_message_once_before_later_ones() {
     kit.verify = Verify::Never;
     rows(kit.send(NAME, &Vec::from_iter(texts.iter().map(|it| draft(it)))));
     (0..20).for_each(|_| kit.next_is(Settlement::Ack, 0));
+    kit.sent(Draft { priority: 0, ..draft("-urgent") });
+    let urgent = kit.takes(2, 1);
     kit.subscribe("a", FROM_RETAINED);
+    // The last message is acknowledged before its turn to be copied, and the first ones after theirs.
+    assert_eq!(kit.ack_or_nack(2, Settlement::Ack, 0, &urgent), None);
     kit.sent(draft("glater"));
-    // These leave the live messages while the copy is under way, some before their turn and some after it.
     for _ in 0..3 {
         (0..12).for_each(|_| kit.next_is(Settlement::Ack, 0));
         kit.apply(kind::TICK, &[]);
@@ -270,7 +273,7 @@ fn a_backfill_has_each_retained_or_waiting_message_once_before_later_ones() {
     }
     assert_eq!(kit.drain("a"), "");
     kit.finish_backfills();
-    assert_eq!(kit.drain("a"), texts.join(" ") + " glater");
+    assert_eq!(kit.drain("a"), format!("-urgent {} glater", texts.join(" ")));
 }
 
 #[test]
