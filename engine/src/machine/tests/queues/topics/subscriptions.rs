@@ -26,6 +26,19 @@ fn holding(messages_max: u64, drops_oldest: bool) -> Subscription<'static> {
 }
 
 impl Kit {
+    /// Creates a topic with so many messages that a backfill takes several log entries. The first 20 are acknowledged and
+    /// retained. Also returns the texts of all.
+    fn with_backlog() -> (Kit, Vec<String>) {
+        let texts: Vec<String> = (0..8_000).map(|it| format!("g{it}")).collect();
+        let mut kit = Kit::topic(RETAINING, "");
+        kit.verify = Verify::Never;
+        for chunk in texts.chunks(1_000) {
+            rows(kit.send(NAME, &Vec::from_iter(chunk.iter().map(|it| draft(it)))));
+        }
+        (0..20).for_each(|_| kit.next_is(Settlement::Ack, 0));
+        (kit, texts)
+    }
+
     fn changes(
         &mut self,
         session: u8,
@@ -255,25 +268,20 @@ fn a_topic_takes_a_thousand_subscriptions_and_a_new_partition_gets_them_all() {
 
 #[test]
 fn a_backfill_has_each_retained_or_waiting_message_once_before_later_ones() {
-    let texts: Vec<String> = (0..600).map(|it| format!("g{it}")).collect();
-    let mut kit = Kit::topic(RETAINING, "");
-    kit.verify = Verify::Never;
-    rows(kit.send(NAME, &Vec::from_iter(texts.iter().map(|it| draft(it)))));
-    (0..20).for_each(|_| kit.next_is(Settlement::Ack, 0));
+    let (mut kit, texts) = Kit::with_backlog();
     kit.sent(Draft { priority: 0, ..draft("-urgent") });
     let urgent = kit.takes(2, 1);
     kit.subscribe("a", FROM_RETAINED);
     // The last message is acknowledged before its turn to be copied, and the first ones after theirs.
     assert_eq!(kit.ack_or_nack(2, Settlement::Ack, 0, &urgent), None);
     kit.sent(draft("glater"));
-    for _ in 0..3 {
-        (0..12).for_each(|_| kit.next_is(Settlement::Ack, 0));
-        kit.apply(kind::TICK, &[]);
+    for _ in 0..4 {
         kit.restored();
+        kit.next_is(Settlement::Ack, 0);
     }
     assert_eq!(kit.drain("a"), "");
     kit.finish_backfills();
-    assert_eq!(kit.drain("a"), format!("-urgent {} glater", texts.join(" ")));
+    assert!(kit.drain("a") == format!("-urgent {} glater", texts.join(" ")));
 }
 
 #[test]
@@ -300,14 +308,13 @@ fn a_snapshot_that_is_written_during_a_backfill_has_the_state_of_its_beginning()
         };
         kit.next_of(NAME, Settlement::Ack);
     };
-    for (steps_before, slice_rows) in (0..8).flat_map(|it| [(it, 1), (it, 9)]) {
-        let mut kit = Kit::topic(RETAINING, &"g1 -2 h3 ".repeat(12));
-        (0..9).for_each(|_| kit.next_is(Settlement::Ack, 0));
+    for (steps_before, slice_rows) in (0..3).flat_map(|it| [(it, 500), (it, 6_000)]) {
+        let mut kit = Kit::with_backlog().0;
         kit.subscribe("a", FROM_RETAINED);
         (0..steps_before).for_each(|_| step(&mut kit));
         let (beginning, mut sliced) = (kit.snapshot(), Vec::new());
         kit.machine.snapshot_begin(&mut sliced);
-        let slice = Slice { rows: slice_rows, bytes: 900 };
+        let slice = Slice { rows: slice_rows, bytes: 1 << 20 };
         while kit.machine.snapshot_slice(slice, &mut sliced) != SliceProgress::Done {
             step(&mut kit);
         }
