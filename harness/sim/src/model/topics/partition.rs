@@ -115,7 +115,7 @@ pub(crate) struct Partition {
     pub transitions: Vec<u8>,
     /// Set while this is a partition of a subscription.
     pub subscriber: Option<Subscriber>,
-    /// What a topic's partition knows about its subscriptions.
+    /// The state that subscriptions add to a topic's partition.
     pub fan: Fan,
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct Subscriber {
     unexplained: Vec<Transition>,
 }
 
-/// What a topic's partition knows about its subscriptions.
+/// The state that subscriptions add to a topic's partition.
 #[derive(Clone, Default)]
 pub(crate) struct Fan {
     /// True if the run has subscriptions.
