@@ -1,9 +1,11 @@
 """`tercet cluster resp-layout` converts the databases, with their TTLs and their held locks."""
 
+import contextlib
 import json
+import time
 
 from harness.compat.tools.nodes import SMALL, wait_for
-from harness.redis.cluster import running
+from harness.redis.cluster import Node, running
 from harness.redis.tests.support import RELEASE, SHARDS, Raw, key_in, repeating
 
 VALUES = {**{f"key{n}": b"%d" % n for n in range(3000)}, "k" * 503: b"edge", "k" * 4000: b"long", "{tag}a": b""}
@@ -69,6 +71,24 @@ def test_a_refused_conversion_names_its_cause_and_changes_nothing():
         assert raw.pipeline(("GET", "a"), ("DEL", "{db0}a")) == [b"1", 1]
         assert cluster.tool("cluster resp-layout single") == [{"layout": "single", "wanted": "single", "refusal": None}]
         assert raw("GET", "a") == b"1"
+
+
+def test_a_new_cluster_serves_as_soon_as_it_is_ready():
+    def is_ready(node):
+        with contextlib.suppress(OSError):
+            return node.request("GET", "/readyz")[0] == 200
+
+    with running(1) as cluster:
+        for number in range(4, 12):
+            node = Node(cluster, number, cluster.build.address(), "--resp-layout single")
+            while not is_ready(node):
+                node.check_alive()
+            with Raw(node) as raw:
+                sent = time.monotonic()
+                reply = raw("SET", "key", 1)
+                # An overloaded machine may need longer than a command waits.
+                assert reply == "+OK" or (reply.startswith("-LOADING") and time.monotonic() - sent >= 1), reply
+            node.kill()
 
 
 def test_the_flag_does_not_convert_a_cluster_that_has_keys():

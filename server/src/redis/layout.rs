@@ -27,6 +27,8 @@ use wire::cluster::Change;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// The interval at which a change of the meta shard is awaited, and the time after which it is made again.
 const POLL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(2));
+/// The longest time for which a command waits for a new cluster's layout. It then gets `LOADING`.
+const START_WITHIN: Duration = Duration::from_secs(1);
 /// The minimum interval between two warnings about a conversion that is stuck.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
@@ -48,17 +50,20 @@ pub struct Keeper {
     asked: Mutex<Option<KeyLayout>>,
     /// True while `--resp-layout single` may still take effect.
     is_choosing: AtomicBool,
+    /// True until the databases first serve after a start with `--resp-layout single`.
+    is_starting: AtomicBool,
     /// True while the thread runs.
     is_running: Mutex<bool>,
 }
 
 impl Keeper {
     pub fn new(site: Arc<Site>, asked: Option<KeyLayout>) -> Arc<Keeper> {
-        let is_choosing = (asked == Some(KeyLayout::Single)).into();
+        let is_single = asked == Some(KeyLayout::Single);
         Arc::new(Keeper {
             site,
             asked: Mutex::new(asked),
-            is_choosing,
+            is_choosing: is_single.into(),
+            is_starting: is_single.into(),
             is_running: Mutex::default(),
         })
     }
@@ -72,6 +77,21 @@ impl Keeper {
             is_current: meta.level() >= Level::LAYOUTS,
             is_converting: !epoch.is_serving() || (is_choosing && epoch == Epoch::FIRST),
         }
+    }
+
+    /// Waits while a new cluster takes the layout of `--resp-layout single`, which it does just after it has become ready.
+    pub async fn await_start(&self) {
+        if !self.is_starting.load(SeqCst) || self.site.serving.get().is_none() {
+            return;
+        }
+        let began = Instant::now();
+        while self.view().is_converting {
+            if began.elapsed() >= START_WITHIN {
+                return;
+            }
+            crate::http::sleep(POLL.0).await;
+        }
+        self.is_starting.store(false, SeqCst);
     }
 
     /// Starts the thread if it has work.

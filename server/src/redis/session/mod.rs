@@ -127,6 +127,7 @@ impl<'a> Session<'a> {
             if !has_input {
                 self.note_login();
                 self.link.read().await?;
+                self.port.keeper.await_start().await;
             }
             // A stopping node waits while `_answering` exists. Create it before checking `is_stopping`. In the opposite
             // order, the node could begin to stop between the two steps, and exit while these commands run.
