@@ -93,6 +93,7 @@ pub use queues::capacity::QueueRoom;
 pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;
+pub use queues::topics::BackfillTurn;
 pub use queues::topics::control::control_message_level;
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};

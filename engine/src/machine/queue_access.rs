@@ -65,12 +65,13 @@ impl Machine {
 
     /// The leader's next step for each subscription that has copied a topic's retained messages: the payload of a
     /// [`BACKFILL`](crate::entry::kind::BACKFILL) entry, or the number of a page that must be loaded first. `body` returns
-    /// a body from a sealed page, if that page is in memory.
+    /// a body from a sealed page, if that page is in memory. The steps begin with the turn that follows `last`.
     pub fn backfill_steps<'a>(
         &'a self,
+        last: super::BackfillTurn,
         body: impl Fn(BodyAt) -> Option<Body<'a>>,
-    ) -> impl Iterator<Item = Result<Vec<u8>, u64>> {
-        self.queues.backfill_steps(&self.registry, body)
+    ) -> impl Iterator<Item = (super::BackfillTurn, Result<Vec<u8>, u64>)> {
+        self.queues.backfill_steps(&self.registry, last, body)
     }
 
     /// Sets the log index of the entry that is applied next, so that its effects can record the index.

@@ -295,7 +295,7 @@ impl Queues {
             let Some(row) = self.queues.get(slot) else { continue };
             let quota = self.quota_of(&row.name);
             // Dead letters and retained messages count towards the quota too.
-            if let Some(at) = quota {
+            if let Some(at) = quota.filter(|_| !self.is_temporary(slot)) {
                 self.quotas[at].messages += row.counts.messages();
                 self.quotas[at].bytes += row.counts.bytes;
             }

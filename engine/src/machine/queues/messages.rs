@@ -291,7 +291,9 @@ impl Queues {
         add(&mut self.counts[row.side as usize].bytes, bytes);
         add(&mut row.memory, by * HANDLE_BYTES);
         add(&mut self.memory, by * HANDLE_BYTES);
-        if let Some(quota) = row.quota {
+        if let Some(quota) = row.quota
+            && !self.is_temporary(queue)
+        {
             add(&mut self.quotas[quota].messages, by);
             add(&mut self.quotas[quota].bytes, bytes);
         }

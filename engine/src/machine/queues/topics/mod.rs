@@ -15,6 +15,7 @@ mod participant;
 pub(super) mod subscriptions;
 
 use self::dead_letters::DeadLetters;
+pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
 use super::{Queue, Queues};
 use crate::level::Level;

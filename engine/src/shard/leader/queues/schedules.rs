@@ -12,7 +12,7 @@ use crate::limits::{
     ANSWER_PAGES_MAX, FIRINGS_AT_ONCE_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE,
     TICK_LATE_MS_MAX,
 };
-use crate::machine::{Machine, Phase, QueueRoom, ScheduleTick};
+use crate::machine::{BackfillTurn, Machine, Phase, QueueRoom, ScheduleTick};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -44,6 +44,8 @@ pub struct QueueDuties {
     warn_at: Time,
     /// The page of message bodies that a new subscription's backfill waits for.
     pub needed_page: Option<u64>,
+    /// The backfill that was last looked at.
+    last_backfill: BackfillTurn,
 }
 
 impl QueueDuties {
@@ -52,6 +54,7 @@ impl QueueDuties {
         wake_at: Time::MAX,
         warn_at: Time::ZERO,
         needed_page: None,
+        last_backfill: BackfillTurn::FIRST,
     };
 
     /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are computed from the
@@ -97,8 +100,10 @@ impl QueueDuties {
     ) {
         self.needed_page = None;
         let (machine, pages) = (replica.state.machine(), &replica.pages);
-        let steps = machine.backfill_steps(|at| pages.get(at.page())?.body(at.place()));
-        for next in steps.take(BACKFILLS_AT_ONCE_MAX) {
+        let steps =
+            machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
+        for (turn, next) in steps.take(BACKFILLS_AT_ONCE_MAX) {
+            self.last_backfill = turn;
             match next {
                 Ok(payload) => entries.push((kind::BACKFILL, payload)),
                 Err(page) => self.needed_page = self.needed_page.or(Some(page)),

@@ -27,6 +27,7 @@ use crate::machine::sessions::SessionRegistry;
 use crate::time::millis;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::ops::Bound::{Excluded, Unbounded};
 use wire::WireError;
 use wire::bytes::Reader;
 use wire::limits::LABEL_BYTES_MAX;
@@ -50,6 +51,15 @@ pub(super) struct Backfill {
     /// The reserved ids are those above `mark` and up to `last`. The messages to copy have ids up to `mark`.
     pub(super) mark: u64,
     pub(super) last: u64,
+}
+
+/// A position in the order in which a shard's backfills take turns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BackfillTurn((u32, u64));
+
+impl BackfillTurn {
+    /// The position before all backfills.
+    pub const FIRST: BackfillTurn = BackfillTurn((0, 0));
 }
 
 impl Backfill {
@@ -156,12 +166,14 @@ impl Queues {
     pub(in crate::machine) fn backfill_steps<'a>(
         &'a self,
         registry: &'a SessionRegistry,
+        BackfillTurn(last): BackfillTurn,
         body: impl Fn(BodyAt) -> Option<Body<'a>>,
-    ) -> impl Iterator<Item = Result<Vec<u8>, u64>> {
-        self.backfills.values().filter_map(move |&queue| {
+    ) -> impl Iterator<Item = (BackfillTurn, Result<Vec<u8>, u64>)> {
+        let later = self.backfills.range((Excluded(last), Unbounded));
+        later.chain(self.backfills.range(..=last)).filter_map(move |(&key, &queue)| {
             let backfill = self.subscriber(queue).backfill.filter(|it| !it.is_copying())?;
             let is_own = !registry.is_foreign_row(&self.queues[queue].name);
-            is_own.then(|| self.backfill_entry(queue, backfill, &body))
+            is_own.then(|| (BackfillTurn(key), self.backfill_entry(queue, backfill, &body)))
         })
     }
 

@@ -15,7 +15,7 @@ use crate::machine::sessions::SessionRegistry;
 use crate::machine::{ApplyContext, Outcome};
 use wire::limits::FAN_OUT_MAX;
 use wire::queues::subscription::{self, Headers};
-use wire::queues::{Draft, Event, SubQueue, Unique, WhenFull};
+use wire::queues::{Draft, Event, Policy, SubQueue, Unique, WhenFull};
 use wire::{Code, Detail};
 
 /// A subscription that crowds its shard drops one of this many waiting messages at once.
@@ -88,7 +88,8 @@ impl Queues {
     fn validate_loads(&self, topic: u32, load: impl Fn(usize) -> Pushed) -> Result<(), Refusal> {
         if let Some(at) = self.queues[topic].quota {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
-            let loads = || (0..=self.queues[topic].subscriptions().len()).map(&load);
+            let all = || self.with_subscriptions(topic).enumerate();
+            let loads = || all().filter(|it| !self.is_temporary(it.1)).map(|it| load(it.0));
             let count: u64 = loads().map(|it| it.count as u64).sum();
             let size: u64 = loads().map(|it| it.bytes).sum();
             if count > 0
@@ -103,8 +104,8 @@ impl Queues {
                 continue;
             }
             let has_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
-            if row.counts.messages() + count as u64 > row.policy().messages_max
-                || has_bytes + bytes > row.policy().bytes_max
+            let (messages_max, bytes_max) = self.capacity(queue);
+            if row.counts.messages() + count as u64 > messages_max || has_bytes + bytes > bytes_max
             {
                 return Err(Refusal {
                     code: self.when_full(queue, Code::QueueFull),
@@ -113,6 +114,20 @@ impl Queues {
             }
         }
         Ok(())
+    }
+
+    /// The most messages and bytes that a subscription's partition may have.
+    ///
+    /// Any consumer may create a temporary subscription, so it must not use up the producers' quota. It does not count towards
+    /// its namespace's quota, and is limited to that amount by itself.
+    #[inline]
+    fn capacity(&self, queue: u32) -> (u64, u64) {
+        let row = &self.queues[queue];
+        let &Policy { messages_max, bytes_max, .. } = row.policy();
+        match row.quota.filter(|_| self.is_temporary(queue)).map(|at| &self.quotas[at].quota) {
+            Some(quota) => (messages_max.min(quota.messages_max), bytes_max.min(quota.bytes_max)),
+            None => (messages_max, bytes_max),
+        }
     }
 
     /// Checks that the topic, with all its subscriptions, is within one queue's share of the shard's disk and memory. A refusal
@@ -284,13 +299,14 @@ impl Queues {
         }
     }
 
-    /// True if a subscription drops its oldest messages, and has more waiting than its policy allows.
+    /// True if a subscription drops its oldest messages, and has more waiting than its capacity.
     #[inline]
     pub(super) fn has_excess(&self, queue: u32) -> bool {
         let row = &self.queues[queue];
-        row.drops_oldest()
-            && (row.waiting() > row.policy().messages_max
-                || (row.counts.bytes > row.policy().bytes_max && row.waiting() > 0))
+        row.drops_oldest() && {
+            let (messages_max, bytes_max) = self.capacity(queue);
+            row.waiting() > messages_max || (row.counts.bytes > bytes_max && row.waiting() > 0)
+        }
     }
 
     /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound the work, only the first

@@ -25,6 +25,7 @@ mod show;
 mod sync;
 
 use self::backfill::Backfill;
+pub use self::backfill::BackfillTurn;
 use super::{Partition, PolicyId};
 use crate::machine::ApplyContext;
 use crate::machine::collections::slab::NIL;
@@ -163,6 +164,13 @@ impl Queues {
     /// The slot of the topic's partition that a subscription's partition belongs to. For any other queue, its own slot.
     pub(in crate::machine::queues) fn topic_of(&self, queue: u32) -> u32 {
         self.queues[queue].subscription().filter(|it| !it.has_ended()).map_or(queue, |it| it.topic)
+    }
+
+    /// True for each sub-queue of a subscription that ends with a session.
+    #[inline(never)]
+    pub(in crate::machine::queues) fn is_temporary(&self, queue: u32) -> bool {
+        let live = self.queues[queue].side(SubQueue::Live);
+        live.and_then(|it| self.queues[it].subscription()).is_some_and(|it| it.is_temporary)
     }
 
     #[inline]

@@ -1,7 +1,7 @@
 //! Tests of subscriptions, with all partitions in one shard that sends control messages to itself.
 
 use super::*;
-use crate::machine::{Slice, SliceProgress};
+use crate::machine::{BackfillTurn, Slice, SliceProgress};
 use wire::limits::{FAN_OUT_MAX, SUBSCRIPTIONS_MAX};
 use wire::queues::subscription::Address;
 
@@ -82,12 +82,16 @@ impl Kit {
         self.drain_partition(subscription, 0)
     }
 
+    fn next_backfill(&self) -> Option<Vec<u8>> {
+        let (_, step) = self.machine.backfill_steps(BackfillTurn::FIRST, |_| None).next()?;
+        Some(step.expect("the bodies are in the open page"))
+    }
+
     /// Does the timers' and the leader's part of all backfills. Each entry is applied twice, as after a change of leader.
     fn finish_backfills(&mut self) {
         self.tick(0);
         loop {
-            let Some(step) = self.machine.backfill_steps(|_| None).next() else { return };
-            let entry = step.expect("the bodies are in the open page");
+            let Some(entry) = self.next_backfill() else { return };
             (0..2).for_each(|_| _ = self.apply(kind::BACKFILL, &entry));
         }
     }
@@ -200,6 +204,34 @@ fn a_namespace_quota_counts_each_copy() {
 }
 
 #[test]
+fn a_listener_takes_none_of_the_producers_quota_and_is_limited_to_it() {
+    let mut kit = Kit::topic(ONE, "");
+    let quota = &Quota { messages_max: 2, ..Quota::NONE }.to_bytes();
+    kit.subscribe("early", Subscription::TEMPORARY);
+    kit.sent(draft("-1"));
+    kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota });
+    kit.subscribe("late", Subscription::TEMPORARY);
+    for text in ["-2", "-3", "-4"] {
+        kit.drained();
+        kit.sent(draft(text));
+        kit.restored();
+    }
+    kit.drained();
+    assert_eq!(kit.fill("ns/other"), Some((2, Code::NamespaceFull)));
+    assert_eq!([kit.drain("early"), kit.drain("late")], ["-3 -4", "-3 -4"]);
+}
+
+#[test]
+fn backfills_take_turns() {
+    let mut kit = Kit::topic(RETAINING, "-1");
+    ["a", "b", "c"].iter().for_each(|it| _ = kit.subscribe(it, FROM_RETAINED));
+    kit.tick(0);
+    let turns = |after| Vec::from_iter(kit.machine.backfill_steps(after, |_| None).map(|it| it.0));
+    let [a, b, c] = turns(BackfillTurn::FIRST)[..] else { panic!("three are loading") };
+    assert_eq!([turns(a), turns(c)], [[b, c, a], [a, b, c]]);
+}
+
+#[test]
 fn a_topic_with_all_its_subscriptions_leaves_memory_to_other_queues() {
     let mut kit = Kit::topic(ONE, "");
     (0..10).for_each(|it| _ = kit.subscribe(&it.to_string(), PLAIN));
@@ -301,9 +333,8 @@ fn a_backfill_applies_the_filter_and_keeps_groups() {
 #[test]
 fn a_snapshot_that_is_written_during_a_backfill_has_the_state_of_its_beginning() {
     let step = |kit: &mut Kit| {
-        let entry = kit.machine.backfill_steps(|_| None).next();
-        match entry {
-            Some(entry) => kit.apply(kind::BACKFILL, &entry.unwrap()),
+        match kit.next_backfill() {
+            Some(entry) => kit.apply(kind::BACKFILL, &entry),
             None => kit.apply(kind::TICK, &[]),
         };
         kit.next_of(NAME, Settlement::Ack);
