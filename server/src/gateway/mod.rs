@@ -44,9 +44,6 @@ use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::SESSION_TTL_MS_MAX;
 
-/// The name of a topic, and of one of its subscriptions.
-type TopicKey = (Vec<u8>, Option<String>);
-
 /// The memory limit of the node's near cache for anonymous callers, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
 /// The near cache's memory limit in each principal's gateway, in bytes.
@@ -79,7 +76,8 @@ pub struct Gateway {
     /// This principal's near cache, created on first use. Anonymous callers use `Shared::near` instead.
     near: OnceCell<NearCache>,
     link: OnceCell<Link>,
-    topics: RefCell<HashMap<TopicKey, Topic>>,
+    /// The handles of each topic and of its subscriptions, by the topic's name.
+    topics: RefCell<HashMap<Vec<u8>, Vec<Topic>>>,
     /// Whether the cluster is known to be at feature level 15 or above.
     is_upgraded: Cell<bool>,
     is_retired: Cell<bool>,
@@ -150,7 +148,7 @@ impl Gateway {
 
     /// Drops the cached handles of a topic and its subscriptions, after a change to them.
     pub fn forget_topic(&self, name: &[u8]) {
-        self.topics.borrow_mut().retain(|(topic, _), _| topic != name);
+        self.topics.borrow_mut().remove(name);
     }
 
     /// The advertised addresses of the cluster's nodes.

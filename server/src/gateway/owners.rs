@@ -73,8 +73,9 @@ impl Gateway {
     /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named.
     pub async fn subscription(&self, name: &[u8], of: Option<&str>) -> Result<Topic, Problem> {
         let delegate = self.delegate_if_upgraded().await?;
-        let key = (name.to_vec(), of.map(String::from));
-        if let Some(topic) = self.topics.borrow().get(&key) {
+        let is_wanted = |it: &&Topic| it.subscription_name() == of.map(str::as_bytes);
+        if let Some(topic) = self.topics.borrow().get(name).and_then(|it| it.iter().find(is_wanted))
+        {
             return Ok(topic.clone());
         }
         let topic = match delegate {
@@ -82,11 +83,12 @@ impl Gateway {
             None => self.legacy().await?.client.topic(name),
         };
         let mut topics = self.topics.borrow_mut();
-        if topics.len() >= TOPICS_MAX {
+        if topics.values().map(Vec::len).sum::<usize>() >= TOPICS_MAX {
             topics.clear();
         }
         let topic = of.into_iter().fold(topic.without_creating(), |it, name| it.subscription(name));
-        Ok(topics.entry(key).or_insert(topic).clone())
+        topics.entry(name.to_vec()).or_default().push(topic.clone());
+        Ok(topic)
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {
