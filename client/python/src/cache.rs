@@ -5,6 +5,7 @@ use crate::convert::{Binary, Data, Integer, Results, Seconds, Text, error, failu
 use crate::local::Local;
 use crate::locks::Guard;
 use client::cache::{Change, ChangeKind, List, Position};
+use client::namespaces::{OnFull, Policy};
 use client::{Delete, Entry, Error, Filled, Freshness, LostWrites, Put};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -152,6 +153,24 @@ impl Cache {
 
     fn listing(&self, prefix: Data<'_>) -> PyResult<Listing> {
         Ok(Listing(Local::new(self.0.get()?.list().prefix(prefix))))
+    }
+
+    /// Reads whether no shard evicts a namespace's keys. The result is `None` if [`Cache::forbid_eviction`] would replace no
+    /// setting.
+    fn never_evicts(&self, namespace: Data<'_>) -> PyResult<Call> {
+        let (all, name) = (self.0.get()?.namespaces().list_with_on_full(), namespace.0.to_vec());
+        Ok(Call::new(async move {
+            Ok(match all.await?.into_iter().find(|(it, _)| it.name == name) {
+                Some((it, OnFull::Refuse)) if it.shards_apart == 0 => Some(true),
+                Some((it, _)) if it.policy != Policy::DEFAULT => Some(false),
+                _ => None,
+            })
+        }))
+    }
+
+    fn forbid_eviction(&self, namespace: Data<'_>) -> PyResult<Call> {
+        let namespaces = self.0.get()?.namespaces();
+        Ok(Call::new(namespaces.set_with(namespace, Policy::DEFAULT, OnFull::Refuse)))
     }
 
     fn own_key(&self, key: Data<'_>) -> PyResult<Call> {

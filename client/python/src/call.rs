@@ -143,6 +143,12 @@ impl Wakeups {
         Ok(self.0.get()?.reader.as_raw_fd())
     }
 
+    /// Adds a token, as a call does when it should be polled again.
+    fn wake(&self, token: u64) -> PyResult<()> {
+        self.0.get()?.add(token);
+        Ok(())
+    }
+
     fn take(&self) -> PyResult<Vec<u64>> {
         let channel = self.0.get()?;
         // Drain the descriptor before taking the tokens, so that a token added afterwards leaves the descriptor
@@ -152,15 +158,21 @@ impl Wakeups {
     }
 }
 
-impl Wake for Wakeup {
-    fn wake(self: Arc<Self>) {
-        let mut tokens = lock(&self.channel.tokens);
-        tokens.push(self.token);
+impl Channel {
+    fn add(&self, token: u64) {
+        let mut tokens = lock(&self.tokens);
+        tokens.push(token);
         let is_first = tokens.len() == 1;
         drop(tokens);
         if is_first {
-            let _readable_already = (&self.channel.writer).write(&[0]);
+            let _readable_already = (&self.writer).write(&[0]);
         }
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.channel.add(self.token);
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::call::{Call, lock};
 use crate::convert::{Binary, Data, Integer, Results, Seconds, Text, failure};
 use crate::local::Local;
-use client::topic::{AckKind, ConsumerOptions, Extender, Extension, Received, SubQueue};
+use client::topic::{AckKind, ConsumerOptions, Extender, Extension, Received, Selection, SubQueue};
 use pyo3::prelude::*;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use wire::limits::LEASE_MS_MAX;
+
+const BATCH_WAIT: Duration = Duration::from_secs(3600);
 
 type Headers<'py> = Vec<(Bound<'py, PyAny>, Bound<'py, PyAny>)>;
 
@@ -97,6 +99,11 @@ impl Topic {
         }))
     }
 
+    /// Removes all messages that are not in flight, and returns their number.
+    fn cancel_all(&self) -> PyResult<Call> {
+        Ok(Call::new(self.0.get()?.cancel(Selection::of(SubQueue::Live))))
+    }
+
     fn pop(&self, visibility: Seconds, wait: Seconds, dead: bool) -> PyResult<Call> {
         let popped = self.0.get()?.pop(options(visibility, 0, dead), wait.0);
         Ok(Call::new(async { Ok(popped.await?.map(|it| Message::new(None, it))) }))
@@ -147,6 +154,14 @@ impl Consumer {
             let message = |it: Received| Message::new(Some(extender.hold(&it)), it);
             Pin::new(&mut next).poll(context).map_ok(|received| received.map(message))
         })))
+    }
+
+    /// Receives up to `most` messages. It waits through outages, and returns none after a long time without any.
+    fn next_batch(&mut self, most: usize) -> PyResult<Call> {
+        let Consuming { consumer, extender } = self.0.get_mut()?;
+        let (batch, extender) = (consumer.next_batch(most, BATCH_WAIT), extender.clone());
+        let message = move |it: Received| Message::new(Some(extender.hold(&it)), it);
+        Ok(Call::new(async { Ok(Vec::from_iter(batch.await?.into_iter().map(message))) }))
     }
 
     /// Gives back the prefetched messages.

@@ -1,0 +1,110 @@
+"""What the broker and the backend share: URLs, one client per process, the size limit, and waiting through outages."""
+
+import functools
+import re
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+from celery import current_task
+from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import EncodeError
+
+from .._blocking._client import Client
+from .._blocking._link import TRANSIENT
+from .._blocking._runtime import run
+from ..errors import AccessDenied, ConnectError
+
+T = TypeVar("T")
+
+UNAVAILABLE = *TRANSIENT, ConnectError
+"""The exceptions that an outage causes."""
+TIME_MAX = 30 * 86400
+"""The longest delay or TTL that the cluster accepts, in seconds."""
+
+_URL = re.compile(r"(?P<scheme>tercets?)://(?:(?P<token>[^/?]*)@)?(?P<hosts>[^/?]*)(?P<path>[^?]*)(?P<query>\?.*)?")
+_DEFAULT_PREFIX = "celery"
+# The size of a message or a value, less room for its name and for the rest of its batch.
+_BYTES_MAX = (1 << 20) - 2048
+# The time in seconds for which a task waits for the cluster before it fails.
+_OUTAGE_WAIT = 300
+
+
+class TooLarge(EncodeError):
+    """A task or a result exceeds 1 MiB."""
+
+
+def check_size(what: str, data: bytes) -> bytes:
+    if len(data) > _BYTES_MAX:
+        raise TooLarge(
+            f"{what} has {len(data):,} bytes with its metadata, and Tercet takes up to 1 MiB ({_BYTES_MAX:,} bytes). "
+            "Store the data elsewhere, and pass a reference to it"
+        )
+    return data
+
+
+def masked(url: str, mask: str = "**") -> str:
+    """Returns the URL without its token."""
+    return re.sub(r"(?<=://)[^?]*@", lambda _: f"{mask}@", url)
+
+
+class Cluster:
+    """A client, and the prefix of the application's names."""
+
+    def __init__(self, servers: str, prefix: str, session_ttl: float, deadline: float) -> None:
+        self.client = Client(servers, name="celery", session_ttl=session_ttl, deadline=deadline)
+        self.link, self.cache = self.client._link, self.client.cache
+        self.prefix, self.session_ttl = f"{prefix}/", session_ttl
+        self._never_evicts = False
+
+    @staticmethod
+    def of(url: str, options: Mapping[str, Any]) -> "Cluster":
+        """Returns the process's cluster for `tercet[s]://[TOKEN@]HOSTS[/PREFIX][?PARAMETERS]`."""
+        parts = _URL.fullmatch(url.strip())
+        if parts is None or ";" in parts["hosts"] + parts["path"]:
+            raise ImproperlyConfigured(f"write the URL as tercet://HOST,HOST,HOST/PREFIX; got {masked(url)!r}")
+        servers = (parts["hosts"] or "127.0.0.1") + (parts["query"] or "")
+        token = (parts["token"] or "").removeprefix(":")
+        if parts["scheme"] == "tercets":
+            servers = f"tercets://{token}@{servers}" if token else f"tercets://{servers}"
+        elif token:
+            raise ImproperlyConfigured("a token needs TLS. Start the URL with tercets://")
+        prefix = unquote(parts["path"]).strip("/") or _DEFAULT_PREFIX
+        return _shared(servers, prefix, float(options.get("session_ttl", 10)), float(options.get("deadline", 5)))
+
+    def require_no_eviction(self) -> None:
+        """Makes sure that the cache keeps the keys. Only Celery's own namespace is changed, if it has no policy."""
+        if self._never_evicts:
+            return
+        namespace, cache = self.prefix.partition("/")[0], self.link.open().cache
+        advice = (
+            f"the cache could evict Celery's results and bindings from the namespace {namespace!r}. Forbid that with "
+            f"`tercet cache namespace set {namespace} --budget 64MiB --eviction never`"
+        )
+        never_evicts = run(cache.never_evicts(namespace))
+        if never_evicts is None and namespace == _DEFAULT_PREFIX:
+            try:
+                run(cache.forbid_eviction(namespace))
+            except AccessDenied as error:
+                raise ImproperlyConfigured(advice) from error
+        elif not never_evicts:
+            raise ImproperlyConfigured(advice)
+        self._never_evicts = True
+
+    def through_outages(self, attempt: Callable[[], T]) -> T:
+        until = time.monotonic() + _OUTAGE_WAIT
+        while True:
+            try:
+                return attempt()
+            except UNAVAILABLE as error:
+                if time.monotonic() > until:
+                    raise
+                self.link.pause_after(error)
+
+    def call(self, attempt: Callable[[], T]) -> T:
+        """Waits through an outage within a task. Other callers, such as web requests, get the error."""
+        return self.through_outages(attempt) if current_task else attempt()
+
+
+_shared = functools.cache(Cluster)

@@ -1,0 +1,70 @@
+"""A kombu message as a Tercet message. Its body is a line of JSON with the metadata, followed by the payload."""
+
+import contextlib
+import time
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from kombu.utils import json
+
+from .. import _native
+from ._cluster import TIME_MAX, check_size
+
+ROUTING_HEADER = "routing-key"
+_PRIORITY_MAX = 255
+# The largest offset of a time zone from UTC, in seconds.
+_OFFSET_MAX = 14 * 3600
+
+
+def routing_value(routing_key: str) -> bytes:
+    """The value of `ROUTING_HEADER`, which is never empty."""
+    return f"={routing_key}".encode()
+
+
+class Envelope(NamedTuple):
+    payload: bytes
+    content_type: str | None
+    content_encoding: str | None
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    exchange: str = ""
+    routing_key: str = ""
+
+    @staticmethod
+    def decode(body: bytes) -> "Envelope":
+        """Anything that this transport did not send becomes a payload without metadata."""
+        line, _, payload = body.partition(b"\n")
+        with contextlib.suppress(ValueError, TypeError, RecursionError):
+            match json.loads(line):
+                case [str() | None, str() | None, dict(), dict(), str(), str()] as metadata:
+                    return Envelope(payload, *metadata)
+        return Envelope(body, None, None, {}, {})
+
+    def encode(self) -> bytes:
+        body = b"\n".join([json.dumps(self[1:]).encode(), self.payload])
+        return check_size(f"the task {self.headers['task']}" if "task" in self.headers else "the message", body)
+
+    def delay(self) -> float:
+        """The seconds until a task's ETA. Without a time zone it assumes the earliest, and the worker waits on."""
+        if not isinstance(text := self.headers.get("eta"), str):
+            return 0
+        try:
+            eta = datetime.fromisoformat(text)
+        except ValueError:
+            return 0
+        due = eta.timestamp() if eta.tzinfo else eta.replace(tzinfo=UTC).timestamp() - _OFFSET_MAX
+        return max(due - time.time(), 0)
+
+    def outgoing(self, is_zero_first: bool, *, has_routing_header: bool = False) -> _native.Outgoing:
+        priority = min(max(int(self.properties.get("priority") or 0), 0), _PRIORITY_MAX)
+        # An expired task is delivered all the same, so that a worker marks it as revoked.
+        expiration = None if "task" in self.headers else self.properties.get("expiration")
+        return _native.Outgoing(
+            self.encode(),
+            priority if is_zero_first else _PRIORITY_MAX - priority,
+            min(self.delay(), TIME_MAX),
+            None if expiration is None else min(max(int(expiration), 1) / 1000, TIME_MAX),
+            "",
+            "",
+            [(ROUTING_HEADER, routing_value(self.routing_key))] if has_routing_header else [],
+        )

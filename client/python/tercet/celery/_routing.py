@@ -1,0 +1,160 @@
+"""AMQP's queues, exchanges and bindings.
+
+- A queue is the plain queue `PREFIX/queue/NAME`.
+- The bindings of an exchange are in the cache key `PREFIX/bindings/NAME`. A publisher reads it, and sends a copy to
+  each queue that matches.
+- A queue that ends with its consumer, as for remote control and events, is a temporary subscription of the topic
+  `PREFIX/exchange/NAME` instead, so that nothing remains after a crash.
+"""
+
+import contextlib
+import functools
+import json
+import re
+import secrets
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, field
+from urllib.parse import quote
+
+from .. import _native
+from .._blocking._queues import Queue, Topic
+from .._blocking._runtime import run
+from ..errors import Refused, VersionMismatch
+from ._cluster import TIME_MAX, Cluster
+from ._envelope import ROUTING_HEADER, Envelope, routing_value
+
+EXCHANGE_TYPES = frozenset(["direct", "fanout", "topic"])
+_CONDITIONS_MAX = 16
+
+
+def matches(exchange_type: str, binding_key: str, routing_key: str) -> bool:
+    if exchange_type == "topic":
+        return _pattern(binding_key).fullmatch(f".{routing_key}") is not None
+    return exchange_type == "fanout" or binding_key == routing_key
+
+
+@functools.lru_cache(1024)
+def _pattern(binding_key: str) -> re.Pattern[str]:
+    """`*` matches one word, and `#` any number. Each word is preceded by a dot."""
+    wildcards = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
+    return re.compile("".join(wildcards.get(word) or re.escape(f".{word}") for word in binding_key.split(".")))
+
+
+@dataclass
+class Bindings:
+    """The bindings of one exchange."""
+
+    type: str = "direct"
+    queues: list[list[str]] = field(default_factory=list)
+    """Pairs of a queue's name and a binding key."""
+    has_topic: bool = False
+
+
+class Router:
+    def __init__(self, cluster: Cluster, is_zero_first: bool) -> None:
+        self.cluster, self._is_zero_first = cluster, is_zero_first
+        # A handle caches its policy, which saves a round trip per message.
+        self.queue = functools.lru_cache(1024)(self._queue)
+        self.topic = functools.lru_cache(1024)(self._topic)
+
+    def _name(self, kind: str, name: str) -> str:
+        # `#`, `@` and braces have a meaning in Tercet's names.
+        return f"{self.cluster.prefix}{kind}/{quote(name, safe=':')}"
+
+    def _queue(self, name: str) -> Queue:
+        return self.cluster.client.queue(self._name("queue", name))
+
+    def _topic(self, exchange: str) -> Topic:
+        return self.cluster.client.topic(self._name("exchange", exchange))
+
+    def bindings(self, exchange: str) -> Bindings:
+        value = self.cluster.cache.get(self._name("bindings", exchange))
+        return Bindings() if value is None else Bindings(**json.loads(value))
+
+    def change_bindings(self, exchange: str, change: Callable[[Bindings], None]) -> None:
+        key, cache = self._name("bindings", exchange), self.cluster.cache
+        self.cluster.require_no_eviction()
+        while True:
+            stored, version = cache.entry(key) or (json.dumps(asdict(Bindings())).encode(), None)
+            change(bindings := Bindings(**json.loads(stored)))
+            if (changed := json.dumps(asdict(bindings)).encode()) == stored:
+                return
+            with contextlib.suppress(VersionMismatch):
+                cache.put(key, changed, if_absent=version is None, if_version=version)
+                return
+
+    def bind(self, queue: str, exchange: str, exchange_type: str | None, key: str) -> None:
+        def add(bindings: Bindings) -> None:
+            bindings.type = exchange_type or bindings.type
+            if [queue, key] not in bindings.queues:
+                bindings.queues.append([queue, key])
+
+        self.change_bindings(exchange, add)
+
+    def unbind(self, exchange: str, is_removed: Callable[[str, str], bool]) -> None:
+        def remove(bindings: Bindings) -> None:
+            bindings.queues = [it for it in bindings.queues if not is_removed(*it)]
+
+        self.change_bindings(exchange, remove)
+
+    def create_topic(self, exchange: str) -> None:
+        """Creates the exchange's topic, and then lets publishers use it."""
+
+        def create(bindings: Bindings) -> None:
+            if not bindings.has_topic:
+                self.topic(exchange).declare(partitions=1)
+                self.topic(exchange).subscription("default").delete()
+                bindings.has_topic = True
+
+        self.change_bindings(exchange, create)
+
+    def send(self, queue: str, envelope: Envelope) -> None:
+        run(self.queue(queue)._open().send(envelope.outgoing(self._is_zero_first)))
+
+    def publish(self, envelope: Envelope) -> None:
+        if not envelope.exchange:
+            return self.send(envelope.routing_key, envelope)
+        bindings = self.bindings(envelope.exchange)
+        for queue in {it for it, key in bindings.queues if matches(bindings.type, key, envelope.routing_key)}:
+            self.send(queue, envelope)
+        if bindings.has_topic:
+            outgoing = envelope.outgoing(self._is_zero_first, has_routing_header=True)
+            run(self.topic(envelope.exchange)._open().send(outgoing))
+
+
+class Listener:
+    """The subscription through which a temporary queue gets the messages of one exchange."""
+
+    def __init__(self, router: Router, exchange: str, exchange_type: str, ttl: float | None) -> None:
+        self._router, self._exchange, self._type = router, exchange, exchange_type
+        self._settings: dict[str, object] = {"ttl": ttl and min(ttl, TIME_MAX), "deliveries_max": 0, "dead_max": 1}
+        self.subscription = router.topic(exchange).subscription(f"kombu-{secrets.token_hex(8)}")
+        self.keys: set[str] = set()
+        self.is_started = False
+
+    def accepts(self, routing_key: str) -> bool:
+        """The cluster filters by a prefix only, so the consumer checks the rest."""
+        return any(matches(self._type, key, routing_key) for key in self.keys)
+
+    def start(self) -> None:
+        """Subscribes, or applies a change of the keys."""
+        if not self.is_started:
+            self._router.create_topic(self._exchange)
+        run(self.subscribe())
+        self.is_started = True
+
+    def subscribe(self) -> "_native.Call[object]":
+        conditions = [self._condition(key) for key in self.keys] if len(self.keys) <= _CONDITIONS_MAX else []
+        manager = self._router.topic(self._exchange)._manager()
+        return manager.subscribe(str(self.subscription.name), conditions, False, True, True, self._settings)
+
+    def _condition(self, key: str) -> tuple[str, bytes, bool]:
+        literal = {"direct": key, "fanout": "", "topic": re.split(r"\.?[*#]", key)[0]}[self._type]
+        return ROUTING_HEADER, routing_value(literal), self._type != "direct"
+
+    def end(self) -> None:
+        if self.is_started:
+            self.is_started = False
+            # It has already ended if the session was lost.
+            with contextlib.suppress(Refused):
+                self.subscription.delete()
