@@ -161,6 +161,15 @@ python-test: debug-programs ## Install the Python wheel, and test it against rea
 	$(call need,cargo cc python3)
 	client/python/run "$(TARGET)" $(if $(GIT),git,test) "$(TESTED)" $(ARGS)
 
+celery-test.test = harness/celery/run "$(TARGET)" test "$(TESTED)"
+celery-test.chaos = harness/celery/run "$(TARGET)" chaos "$(TESTED)"
+celery-test.suites = $(call need,ip unshare valkey-server)harness/celery/run "$(TARGET)" suites "$(TESTED)"
+
+.PHONY: celery-test
+celery-test: debug-programs ## Test Celery and kombu on real nodes (WHAT=chaos: 10,000 tasks under kills; WHAT=suites: Celery's own tests, also on Valkey; ARGS=)
+	$(call need,cargo cc python3)
+	$(call choose,test) $(ARGS)
+
 .PHONY: redis-test
 redis-test: debug-programs ## Run the test suites of redis-py and Redis against three nodes (needs tcl, apt and namespaces)
 	$(call need,python3 tclsh ip unshare)
@@ -348,9 +357,10 @@ pair.tls = $(BENCH) tls
 pair.near = $(BENCH) near
 pair.redis = $(BENCH) redis --data-dir "$(TARGET)"
 pair.python = $(call need,python3)client/python/run "$(TARGET)" pair "$(PACKED)"
+pair.celery = $(call need,python3 valkey-server)harness/celery/run "$(TARGET)" pair "$(PACKED)"
 
 .PHONY: pair
-pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (WHAT=commit with OLDER=, io, library, http, tls, near, redis or python; ARGS=)
+pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (WHAT=commit with OLDER=, io, library, http, tls, near, redis, python or celery; ARGS=)
 	$(call choose,commit) $(ARGS)
 
 .PHONY: compare
