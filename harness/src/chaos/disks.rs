@@ -8,8 +8,8 @@ use rustix::fs::FallocateFlags;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// The size of a node's disk: enough for snapshots and a few WAL segments of size [`SEGMENT`].
-const DISK_MIB: u64 = 256;
+/// The size of a node's disk: enough for all WAL segments, snapshots, the topic's largest backlog, and a split beside them.
+const DISK_MIB: u64 = 384;
 /// The WAL segment size. It is near the server's minimum, so that nodes allocate space often.
 pub const SEGMENT: &str = "20MiB";
 /// The maximum number of WAL segments per node.

@@ -402,8 +402,9 @@ impl State {
             Err(
                 Error::Deadline { .. } | Error::OutcomeUnknown { .. } | Error::SessionLost { .. },
             ) => {}
-            Err(Error::Refused { code: Code::QueueDisk, text, .. })
-                if text.contains("reserve of disk space") => {}
+            // A refusal for the budget names a subscription. The text does not tell the two apart, because a retry can get
+            // its stored refusal after the disk has room again.
+            Err(Error::Refused { code: Code::QueueDisk, detail: None, .. }) => {}
             Err(error) if self.report.failures.is_empty() => {
                 self.report.failures.push(error.to_string())
             }
