@@ -60,7 +60,7 @@ impl Load {
         load
     }
 
-    fn call(&mut self, session: [u8; 16]) -> Call {
+    pub fn call(&mut self, session: [u8; 16]) -> Call {
         self.sequence += 1;
         Call { session, sequence: self.sequence, answered_below: self.sequence }
     }
@@ -88,7 +88,7 @@ impl Load {
         assert_eq!(self.ask(|_| GroupId::META, NodeDrain::KIND, |b| drain.encode(b)).code, None);
     }
 
-    fn ask_for(&mut self, name: &str, kind: Kind, body: impl Fn(&mut Vec<u8>)) -> Answer {
+    pub fn ask_for(&mut self, name: &str, kind: Kind, body: impl Fn(&mut Vec<u8>)) -> Answer {
         self.ask(|layout| GroupId::of_shard(layout.shard(name.as_bytes())), kind, body)
     }
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod load;
+mod pages;
 
 use super::*;
 use crate::machine::Phase;

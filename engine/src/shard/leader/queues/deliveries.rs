@@ -124,7 +124,10 @@ impl Deliveries {
                 .reply(caller, QueueRows::KIND, |b| QueueRows { cursor, rows: &rows }.encode(b)),
         }
         step.shared.scratch = rows;
-        pages.into_iter().for_each(|page| cx.replica.need_page(step, page));
+        if let Some((&last, earlier)) = pages.split_last() {
+            earlier.iter().for_each(|page| cx.replica.need_page(step, *page));
+            cx.replica.need_page_and_next(step, last);
+        }
         served
     }
 

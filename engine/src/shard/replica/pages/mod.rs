@@ -440,24 +440,30 @@ impl Replica {
         }
     }
 
-    /// Loads a page that a reply needs, and reads ahead if the memory budget allows.
+    /// Loads a page that a reply needs, or marks it as recently used.
     pub(in crate::shard) fn need_page(&mut self, step: &mut Step<'_>, page: u64) {
-        let (machine, pages) = (self.state.machine(), &mut self.pages);
+        let pages = &mut self.pages;
         pages.is_used = true;
-        if pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
+        match pages.resident.get_mut(&page) {
+            Some((_, needed_at)) => *needed_at = step.now,
+            None => pages.read(step, self.group, page, FileWork::Load),
+        }
+    }
+
+    /// Like [`Replica::need_page`], and reads ahead if the memory budget allows.
+    ///
+    /// A reply that waits must not repeat this. The pages that it reads ahead may be evicted at once, and reading them again
+    /// would take the place of the reads that the reply needs.
+    pub(in crate::shard) fn need_page_and_next(&mut self, step: &mut Step<'_>, page: u64) {
+        if self.pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
             return;
         }
+        self.need_page(step, page);
+        let (machine, pages) = (self.state.machine(), &mut self.pages);
         let fit =
             step.shared.queue_share.pages_bytes / u64::from(machine.queue_room().1.page_bytes);
-        let ahead = machine.bodies().pages_from(page + 1).take(if fit >= ANSWER_PAGES_MAX as u64 {
-            PAGES_AHEAD
-        } else {
-            0
-        });
-        if let Some((_, needed_at)) = pages.resident.get_mut(&page) {
-            *needed_at = step.now;
-        }
-        for page in [page].into_iter().chain(ahead) {
+        let count = if fit >= ANSWER_PAGES_MAX as u64 { PAGES_AHEAD } else { 0 };
+        for page in machine.bodies().pages_from(page + 1).take(count) {
             if !pages.resident.contains_key(&page) {
                 pages.read(step, self.group, page, FileWork::Load);
             }
