@@ -9,7 +9,7 @@
 #[allow(dead_code, clippy::unwrap_used)]
 mod fake;
 
-use client::Client;
+use client::Config;
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -17,6 +17,8 @@ use std::time::Duration;
 use wire::message::{CacheGet, CachePut};
 
 const ROUNDS: usize = 200;
+/// The client's deadline and session TTL. CI runs this at the lowest priority, so it can stall for many seconds.
+const PATIENCE: Duration = Duration::from_secs(600);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let operation = std::env::args().nth(1).unwrap_or_default();
@@ -32,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .spawn()?;
     let output = BufReader::new(node.stdout.take().ok_or("no pipe")?);
     let address = output.lines().next().ok_or("the node did not start")??;
-    let client = Client::connect([address])?;
+    let client = Config::new([address]).deadline(PATIENCE).session_ttl(PATIENCE).connect()?;
     let (cache, key, value) = (client.cache(), "key/00000042", [7; 128]);
     cache.put(key, value).wait()?;
     let (mut gets, mut puts) = (Vec::new(), Vec::new());
