@@ -33,7 +33,7 @@ def main() -> None:
         urls = f"tercet://{','.join(built.servers)}", start_valkey(built, built.address())
         both = [stack.enter_context(deployed(url)) for url in urls]
         for deployment in both:
-            deployment.worker(f"--concurrency {flags.concurrency} --quiet")
+            deployment.worker(f"--concurrency {flags.concurrency}")
             rate(deployment, flags.tasks // 10)
         ratios = []
         for number in range(flags.rounds):
