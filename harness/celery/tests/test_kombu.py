@@ -148,3 +148,14 @@ def test_a_task_beyond_the_longest_delay_returns_to_the_cluster(cluster, connect
 def test_a_wrong_url_is_explained(url, cause):
     with pytest.raises(ImproperlyConfigured, match=cause):
         kombu.Connection(url).connect()
+
+
+@pytest.mark.parametrize(("setting", "cause"), [({"ssl": True}, "tercets://"), ({"password": "x"}, "token")])
+def test_the_security_settings_of_other_brokers_are_refused(url, setting, cause):
+    with pytest.raises(ImproperlyConfigured, match=cause):
+        kombu.Connection(url, **setting).connect()
+
+
+def test_an_expiration_above_the_limit_is_refused(connection):
+    with pytest.raises(tercet.InvalidArgument, match="30 days"):
+        connection.Producer().publish("late", routing_key="jobs", expiration=31 * 86400)

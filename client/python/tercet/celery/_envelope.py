@@ -59,11 +59,12 @@ class Envelope(NamedTuple):
         priority = min(max(int(self.properties.get("priority") or 0), 0), _PRIORITY_MAX)
         # An expired task is delivered all the same, so that a worker marks it as revoked.
         expiration = None if "task" in self.headers else self.properties.get("expiration")
+        ttl = None if expiration is None else max(int(expiration), 1) / 1000
         return _native.Outgoing(
             self.encode(),
             priority if is_zero_first else _PRIORITY_MAX - priority,
             min(self.delay(), TIME_MAX),
-            None if expiration is None else min(max(int(expiration), 1) / 1000, TIME_MAX),
+            ttl,
             "",
             "",
             [(ROUTING_HEADER, routing_value(self.routing_key))] if has_routing_header else [],
