@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from datetime import timedelta
 
 import kombu
 import pytest
@@ -154,6 +155,30 @@ def test_a_wrong_url_is_explained(url, cause):
 def test_the_security_settings_of_other_brokers_are_refused(url, setting, cause):
     with pytest.raises(ImproperlyConfigured, match=cause):
         kombu.Connection(url, **setting).connect()
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"global_keyprefix": "shop"}, "HOST/PREFIX"),
+        ({"session-ttl": 3}, "Did you mean 'session_ttl'"),
+        ({"DEADLINE": 3}, "Did you mean 'deadline'"),
+        ({"session_ttl": "10s"}, "session_ttl must be a number of seconds"),
+        ({"priority_zero_first": "perhaps"}, "true or false"),
+    ],
+)
+def test_a_wrong_option_is_explained(url, options, cause):
+    with pytest.raises(ImproperlyConfigured, match=cause):
+        kombu.Connection(url, transport_options=options).connect()
+
+
+def test_options_may_be_text_and_those_of_other_transports_are_ignored(url):
+    options = {"session_ttl": timedelta(seconds=20), "deadline": "30", "priority_zero_first": "false"}
+    others = {"visibility_timeout": 3600, "max_retries": 3, "priority_steps": [0, 1], "socket_timeout": 1}
+    with kombu.Connection(url, transport_options=options | others) as connection:
+        for priority in [0, 9]:
+            connection.Producer().publish(priority, routing_key="jobs", priority=priority)
+        assert [it.payload for it in received(connection, kombu.Queue("jobs"), 2)] == [9, 0]
 
 
 def test_an_expiration_above_the_limit_is_refused(connection):

@@ -16,6 +16,7 @@ from .._blocking._link import log
 from ..errors import VersionMismatch
 from ._chords import Chord
 from ._cluster import TIME_MAX, UNAVAILABLE, Cluster, TooLarge, check_size, masked
+from ._options import parse_options
 from ._watching import Follower
 
 Meta = dict[str, Any]
@@ -29,7 +30,7 @@ class Backend(KeyValueStoreBackend):
     def __init__(self, url: str | None = None, **options: Any) -> None:
         super().__init__(url=url or "tercet://", **options)
         self.thread_safe = True
-        self._cluster = Cluster.of(self.url, self.app.conf.get("result_backend_transport_options") or {})
+        self._cluster = Cluster.of(self.url, parse_options(self.app.conf.get("result_backend_transport_options") or {}))
         self._ttl = self._checked_ttl("result_expires", self.expires)
         self._failure_ttl, self._chord_ttl = (
             self._ttl if (value := self.app.conf.get(name)) is None else self._checked_ttl(name, value)

@@ -3,8 +3,8 @@
 import functools
 import re
 import time
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable
+from typing import TypeVar
 from urllib.parse import unquote
 
 from celery import current_task
@@ -15,6 +15,7 @@ from .._blocking._client import Client
 from .._blocking._link import TRANSIENT
 from .._blocking._runtime import run
 from ..errors import AccessDenied, ConnectError
+from ._options import Options
 
 T = TypeVar("T")
 
@@ -59,7 +60,7 @@ class Cluster:
         self._never_evicts = False
 
     @staticmethod
-    def of(url: str, options: Mapping[str, Any]) -> "Cluster":
+    def of(url: str, options: Options) -> "Cluster":
         """Returns the process's cluster for `tercet[s]://[TOKEN@]HOSTS[/PREFIX][?PARAMETERS]`."""
         parts = _URL.fullmatch(url.strip())
         if parts is None or ";" in parts["hosts"] + parts["path"]:
@@ -71,7 +72,7 @@ class Cluster:
         elif token:
             raise ImproperlyConfigured("a token needs TLS. Start the URL with tercets://")
         prefix = unquote(parts["path"]).strip("/") or _DEFAULT_PREFIX
-        return _shared(servers, prefix, float(options.get("session_ttl", 10)), float(options.get("deadline", 5)))
+        return _shared(servers, prefix, options.session_ttl, options.deadline)
 
     def require_no_eviction(self) -> None:
         """Makes sure that the cache keeps the keys. Only Celery's own namespace is changed, if it has no policy."""

@@ -14,6 +14,7 @@ from .._native import VERSION
 from ..errors import Refused, TercetError
 from ._channel import Channel, Declared
 from ._cluster import UNAVAILABLE, Cluster, masked
+from ._options import parse_options
 from ._receiver import Receiver
 from ._routing import EXCHANGE_TYPES, Router
 
@@ -50,14 +51,14 @@ class Transport(base.Transport):
         return uri if include_password else masked(uri, mask)
 
     def establish_connection(self) -> Self:
-        options = self.client.transport_options
+        options = parse_options(self.client.transport_options)
         if len(self.client.alt) > 1:
             raise ImproperlyConfigured("name all nodes in one URL, as in tercet://HOST,HOST,HOST")
         if self.client.ssl and not self.client.hostname.strip().startswith("tercets://"):
             raise ImproperlyConfigured("broker_use_ssl does not turn on TLS here. Start the URL with tercets://")
         if self.client.userid or self.client.password:
             raise ImproperlyConfigured("Tercet takes no user or password. Put a token or a token-file in the URL")
-        self.router = _router(Cluster.of(self.client.hostname, options), bool(options.get("priority_zero_first")))
+        self.router = _router(Cluster.of(self.client.hostname, options), options.priority_zero_first)
         self.router.cluster.client.connect()
         return self
 
