@@ -62,7 +62,8 @@ fn seeds_of_the_redis_port_run_clean_and_reach_every_cell() {
 #[test]
 fn seeds_with_subscriptions_run_clean_and_reach_every_cell() {
     let mut cells = Coverage::default();
-    for seed in 0..24 {
+    // In the added seeds, a dropped message was the last of a moving group, or unblocks a group during a refused send.
+    for seed in (0..24).chain([1199, 1552]) {
         let report = sim::run(Options::subscriptions(seed));
         cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
     }

@@ -57,6 +57,9 @@ pub(crate) struct Fan {
     ended: BTreeMap<usize, (u64, Option<u64>)>,
     /// True if a subscription with messages ended in the current log entry.
     pub has_lost_messages: bool,
+    /// True if a refused send has just made this subscription drop messages. That can unblock a message group, and a deferred
+    /// job serves its consumer at the next log entry.
+    pub has_made_room: bool,
 }
 
 impl Fan {
@@ -223,6 +226,10 @@ impl TopicModel {
             let it = self.partitions.get_mut(&place).expect("it has transitions");
             let (before, copies) =
                 rest.split_at(rest.iter().take_while(|it| it.event != Event::Pushed).count());
+            it.fan.has_made_room = step.refused() == Some(Code::Busy)
+                && it.drops_oldest()
+                && it.fan.is_crowded
+                && before.last().is_some_and(|it| it.event == Event::Expired);
             is_refused |=
                 step.check(it, Claims { rest: before, ..claims }).map_err(named(place))?;
             if it.subscriber.is_some() {
@@ -252,15 +259,16 @@ impl TopicModel {
                 it.fan.lacks_default.then(|| ("a send", "meets no default subscription".into())),
             );
         }
-        let has_strays = it.has_unmigrated_keys();
-        for mut it in take(&mut it.fan.subscriptions) {
+        for it in &mut it.fan.subscriptions {
             let rest = &take(it.unexplained());
             it.end_entry(&mut Claims { rest, ..claims }).map_err(named(it.place))?;
             let drops = rest.iter().filter(|it| it.event == Event::Expired).count();
             let is_trimmed = !sends || rest.is_empty() || !it.has_excess() || drops >= DROPS_MIN;
             hold!(is_trimmed, "{}", named(it.place)("it keeps more than its limit".into()));
-            self.partitions.insert(it.place, it);
         }
+        let (has_strays, subscriptions) =
+            (it.has_unmigrated_keys(), take(&mut it.fan.subscriptions));
+        self.partitions.extend(subscriptions.into_iter().map(|it| (it.place, it)));
         let says = || standing(&self.shadow, topic, |it| it.has_strays);
         hold!(
             !has_strays || says(),

@@ -141,7 +141,10 @@ impl Partition {
         );
         for ((_, ask), until) in &self.waiters {
             hold!(self.now < *until, "a wait is overdue");
-            hold!(!self.serves(ask), "a consumer waits beside a message that can be delivered");
+            hold!(
+                !self.serves(ask) || self.fan.has_made_room,
+                "a consumer waits beside a message that can be delivered"
+            );
         }
         let is_orphan = |state| matches!(state, State::InFlight { session, .. } if claims.ended.contains_key(&session));
         hold!(
