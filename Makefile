@@ -45,6 +45,7 @@ QUICK ?=
 FULL  ?=
 SEED  ?= 1
 N     ?= 200
+FROM  ?= 0
 SEEDS ?= 10000
 SCOPE ?=
 STATES ?=
@@ -291,8 +292,8 @@ sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUT
 	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
 
 .PHONY: sims
-sims: ## Run many seeds (N=200; TOPICS=1: only those with topics; the modes of sim)
-	$(SIMULATE) --count $(N) --cells $(if $(TOPICS),--topics) $(MODES)
+sims: ## Run many seeds (N=200; FROM=0: the first; TOPICS=1: only those with topics; the modes of sim)
+	$(SIMULATE) --from $(FROM) --count $(N) --cells $(if $(TOPICS),--topics) $(MODES)
 
 ENGINE_TESTS = SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib -- --nocapture
 model.raft = $(ENGINE_TESTS) --ignored no_state_of_a_large
