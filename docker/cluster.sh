@@ -53,6 +53,13 @@ refuse_foreign_containers() {
     done
 }
 
+# Compose would try to pull a missing image. Tercet's is in no registry, unless its name says so.
+require_image() {
+    local image
+    image=$(compose config | sed -nE 's#^ *image: (tercet[^/]*)$#\1#p' | sed -n 1p)
+    [ -z "$image" ] || docker image inspect "$image" >/dev/null 2>&1 || fail "There is no image $image. Build it first with \`make docker\`."
+}
+
 address() { docker port "$1" "$2" 2>/dev/null | sed -n 1p; }
 
 print_addresses() {
@@ -85,6 +92,7 @@ END
 choose_project
 refuse_foreign_containers
 if [ "$1" = up ]; then
+    require_image
     compose up -d --no-build
     print_addresses
 else

@@ -125,6 +125,9 @@ cp .env.example .env
 printf '%s\n' "COMPOSE_PROJECT_NAME=$project" "TERCET_IMAGE=$image" "TERCET_NET=$net" "TERCET_PUBLISH=$publish" TERCET_HEARTBEAT_MS=40 >>.env
 printf '%s\n' 'heartbeat-ms = 30' 'segment-size = "20MiB"' >>tercet.toml
 
+[[ $(./cluster.sh up 2>&1) = "There is no image $image."* ]]
+passed "cluster.sh asks for a build if the image is missing"
+
 if [ -n "$programs" ]; then ./prebuilt.sh "$programs" "$image" >/dev/null; else compose build; fi
 passed "the image has $(($(docker image inspect -f '{{.Size}}' "$image") >> 20)) MiB"
 compose --profile monitoring --profile full config --quiet

@@ -3,6 +3,7 @@
 use crate::common::program;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -71,6 +72,17 @@ fn the_readme_commands_work_verbatim() {
     let out = beside_nodes("readme", rest);
     assert_eq!(out.matches("hello").count(), 2, "{out}");
     assert!(out.contains("\"token\":"), "{out}");
+}
+
+#[test]
+fn local_nodes_name_a_port_that_is_in_use() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound");
+    let mut nodes = Command::new(program("tercet-bench"));
+    nodes.args(["nodes", "--port", &address.port().to_string()]).current_dir(clone("used-port"));
+    let refused = nodes.output().expect("it starts");
+    let err = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && err.contains(&format!("{address} is in use")), "{err}");
 }
 
 #[test]

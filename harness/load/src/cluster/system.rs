@@ -86,7 +86,13 @@ pub fn reserve(port: u16, reserved: &mut Vec<OwnedFd>) -> io::Result<SocketAddr>
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     net::sockopt::set_socket_reuseaddr(&socket, true)?;
-    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], port)))?;
+    let wanted = SocketAddr::from(([127, 0, 0, 1], port));
+    net::bind(&socket, &wanted).map_err(|why| match why {
+        Errno::ADDRINUSE => {
+            io::Error::new(why.kind(), format!("{wanted} is in use. Stop the process that uses it"))
+        }
+        _ => why.into(),
+    })?;
     let address = net::getsockname(&socket)?.try_into()?;
     reserved.push(socket);
     Ok(address)
