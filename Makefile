@@ -365,7 +365,7 @@ pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (
 	$(call choose,commit) $(ARGS)
 
 .PHONY: compare
-compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
+compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 9 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
 	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \
 		$(addprefix --peers=,$(PEERS)) $(addprefix --rounds=,$(ROUNDS)) $(addprefix --seconds=,$(SAMPLE)) \
 		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS)) \
