@@ -88,15 +88,16 @@ def test_broadcast_and_direct_queues_and_a_topic_exchange(url):
         wait_for("a run in each worker", lambda: it.runs()["everyone"] == len(workers))
 
 
-def test_a_long_task_runs_once_and_a_killed_workers_task_returns(url):
-    # The visibility timeout is three times the session's TTL.
-    with deployed(url, broker_transport_options={"session_ttl": 3}) as it:
+def test_a_long_task_runs_once_and_a_killed_workers_task_returns_within_the_ttl(cluster, url, prefix):
+    ttl = 5
+    with deployed(url, broker_transport_options={"session_ttl": ttl}) as it:
         first = it.worker()
-        long = work.delay("long", 15)
+        long = work.delay("long", 3 * ttl)
         work.delay("orphan", 3600)
         wait_for("both tasks", lambda: len(it.runs()) == 2)
         it.worker()
         assert (long.get(TIMEOUT), it.runs()) == ("long", {"long": 1, "orphan": 1})
+        assert 0 < max(task["due_ms"] for task in cluster.tool(f"queue peek {prefix}/queue/celery")) <= ttl * 1000
         kill(first)
         wait_for("a second delivery", lambda: it.runs()["orphan"] == 2)
 

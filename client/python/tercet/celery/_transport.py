@@ -18,8 +18,9 @@ from ._options import parse_options
 from ._receiver import Receiver
 from ._routing import EXCHANGE_TYPES, Router
 
-# The visibility timeout in session TTLs. Messages are extended, so it matters only if extensions fail to arrive.
-_VISIBILITY_TTLS = 3
+# The visibility timeout in session TTLs, which a live worker keeps extending. It is below 1 so that a killed worker's
+# tasks reach another within one TTL. The session itself can last for 1.5 TTLs.
+_VISIBILITY_TTLS = 0.95
 
 _router = functools.cache(Router)
 
