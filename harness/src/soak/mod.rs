@@ -7,9 +7,11 @@
 mod cgroups;
 mod floods;
 mod ports;
+mod usage;
 mod witnesses;
 
 use crate::chaos::disks::{Disks, Kind};
+use crate::cluster::ask::http_status;
 use crate::cluster::launch::sibling_program;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::crowds::Figure;
@@ -18,10 +20,12 @@ use cgroups::Cgroups;
 use client::namespaces::{OnFull, Policy};
 use node::host::environment::{disk_bytes, disk_free_bytes};
 use ports::Ports;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use usage::Sample;
 use witnesses::Witnesses;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -64,8 +68,9 @@ impl Plan {
 struct Run<'a> {
     cluster: Cluster,
     began: Instant,
-    /// Each node's memory and disk use in MiB, with the time of the sample.
-    samples: Vec<(Duration, Vec<[f64; 2]>)>,
+    samples: Vec<Sample>,
+    /// The nodes that were killed, and have not been ready since.
+    restarting: BTreeSet<u32>,
     interrupted: &'a AtomicBool,
 }
 
@@ -109,7 +114,8 @@ pub fn run(
         .wait()?;
     let _held = plan.stock.store(&client)?;
     let (witnesses, is_over) = (Witnesses::new(&ports)?, &AtomicBool::new(false));
-    let mut run = Run { cluster, began: Instant::now(), samples: Vec::new(), interrupted };
+    let (samples, restarting) = Default::default();
+    let mut run = Run { cluster, began: Instant::now(), samples, restarting, interrupted };
     let tally = floods::Tally::default();
     std::thread::scope(|scope| {
         witnesses.spawn(scope, is_over);
@@ -125,8 +131,8 @@ pub fn run(
         (keys + messages + locks) as f64,
         0.0,
     )];
-    figures
-        .extend(witnesses.figures()?.into_iter().chain(tally.figures()).chain(run.figures(plan)));
+    figures.extend(witnesses.figures()?.into_iter().chain(tally.figures()));
+    figures.extend(usage::figures(&run.samples, plan));
     figures.push(Figure::at_most(
         "replicas that diverged",
         run.cluster.diverged().len() as f64,
@@ -155,6 +161,7 @@ impl Run<'_> {
             }
             self.command(&["cluster", "status"])?;
             self.cluster.kill(node)?;
+            self.restarting.insert(node);
             self.say(&format!("killed node {node}"));
             self.watch_until(self.began.elapsed() + DOWN_FOR)?;
             if cycle == 1 {
@@ -212,52 +219,33 @@ impl Run<'_> {
             if self.interrupted.load(Relaxed) {
                 return Err("interrupted".into());
             }
-            let each =
-                self.cluster.nodes().iter().zip(self.cluster.usages()).map(|(node, usage)| {
-                    let disk =
-                        disk_bytes(&node.data_dir) - disk_free_bytes(&node.data_dir).unwrap_or(0);
-                    [usage.rss_anon_bytes, disk].map(|bytes| (bytes >> 20) as f64)
-                });
-            self.samples.push((self.began.elapsed(), each.collect()));
+            self.sample();
         }
         Ok(())
     }
 
-    fn say(&self, text: &str) {
-        let last = self.samples.last().map_or(&[][..], |it| &it.1);
-        eprintln!(
-            "{:5} s  {text}; memory and disk in MiB: {last:.0?}",
-            self.began.elapsed().as_secs()
-        );
-    }
-
-    /// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the limit. The means leave
-    /// out the time in which a node was down.
-    fn figures(&self, plan: &Plan) -> Vec<Figure> {
-        let mut figures = Vec::new();
-        for (what, name, limit) in
-            [(0, "memory", plan.memory_mib as f64), (1, "disk", plan.disk_mib as f64)]
-        {
-            for node in 0..NODES as usize {
-                let mean = |quarter: u32| {
-                    let period = plan.length * (quarter - 1) / 4..plan.length * quarter / 4;
-                    let within = || {
-                        self.samples
-                            .iter()
-                            .filter(|it| period.contains(&it.0) && it.1[node][0] > 0.0)
-                    };
-                    within().map(|it| it.1[node][what]).sum::<f64>() / within().count() as f64
-                };
-                let peak = self.samples.iter().map(|it| it.1[node][what]).fold(0.0, f64::max);
-                figures.push(Figure::of(&format!("{name} of node {}: peak, MiB", node + 1), peak));
-                figures.push(Figure::of("  mean in the third quarter", mean(3)));
-                figures.push(Figure::at_most(
-                    "  mean in the last quarter",
-                    mean(4),
-                    mean(3) + limit / 20.0,
-                ));
+    fn sample(&mut self) {
+        let at = self.began.elapsed();
+        for ((node, process), usage) in (1..).zip(self.cluster.nodes()).zip(self.cluster.usages()) {
+            let dir = &process.data_dir;
+            let disk = disk_bytes(dir) - disk_free_bytes(dir).unwrap_or(0);
+            let mib = [usage.rss_anon_bytes, disk].map(|bytes| (bytes >> 20) as f64);
+            let is_restarting = self.restarting.contains(&node);
+            self.samples.push(Sample { node, at, mib, is_restarting });
+            if is_restarting
+                && matches!(http_status(process.http, "/readyz", SAMPLE_EVERY), Ok(200))
+            {
+                self.restarting.remove(&node);
             }
         }
-        figures
+    }
+
+    fn say(&self, text: &str) {
+        let last = self.samples.rchunks(NODES as usize).next().unwrap_or_default();
+        eprintln!(
+            "{:5} s  {text}; memory and disk in MiB: {:.0?}",
+            self.began.elapsed().as_secs(),
+            Vec::from_iter(last.iter().map(|it| it.mib))
+        );
     }
 }
