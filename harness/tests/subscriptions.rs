@@ -29,6 +29,7 @@ fn subscriptions_and_workers_keep_their_promises() {
             a_full_subscription_is_named_and_delays_no_other,
             each_listener_gets_every_message_until_its_session_ends,
             bad_input_changes_nothing,
+            a_deleted_subscription_is_reported_as_unknown_and_not_as_empty,
             the_tool_manages_and_consumes_a_subscription,
             a_worker_runs_jobs_at_once_extends_them_and_retries_failures,
             a_worker_fails_a_job_at_its_time_limit,
@@ -160,6 +161,22 @@ fn bad_input_changes_nothing(on: &Servers) -> TestResult {
     }
     assert!(unknown.send("x").wait().is_err());
     assert_eq!(topic.subscriptions().wait()?.len(), 1);
+    Ok(())
+}
+
+fn a_deleted_subscription_is_reported_as_unknown_and_not_as_empty(on: &Servers) -> TestResult {
+    let topic = create(on, "deleted", FOUR)?;
+    topic.subscribe("audit", Default::default()).wait()?;
+    // Each handle caches the policy, and does not learn of the deletion.
+    let [popping, checking] = ["audit"; 2].map(|it| topic.subscription(it).without_creating());
+    assert!(popping.exists().wait()? && checking.exists().wait()?);
+    topic.subscription("audit").delete().wait()?;
+
+    let popped = popping.pop(ConsumerOptions::DEFAULT, Duration::ZERO).wait();
+    assert!(!checking.exists().wait()?);
+    let consumed = checking.consumer(ConsumerOptions::DEFAULT).next(Duration::ZERO).wait();
+    let codes = [popped, consumed].map(|it| it.err().and_then(|error| error.code()));
+    assert_eq!(codes, [Some(Code::SubscriptionUnknown); 2]);
     Ok(())
 }
 

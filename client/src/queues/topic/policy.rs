@@ -342,18 +342,23 @@ impl Topic {
         cache.known
     }
 
+    /// Caches the policy. A missing subscription is not cached, because it would then act as an empty plain queue.
     fn remember(&self, page: &Page) -> Result<KnownPolicy, Error> {
         let (known, mut cache) = (KnownPolicy::of(page)?, self.cache());
-        (cache.known, cache.read_at) = (Some(known), Moment::now());
+        cache.known = (!self.is_missing_subscription(known)).then_some(known);
+        cache.read_at = Moment::now();
         Ok(known)
+    }
+
+    fn is_missing_subscription(&self, known: KnownPolicy) -> bool {
+        known.version == 0 && self.named_subscription().is_some()
     }
 
     /// Reads the current policy from partition 0.
     pub(super) async fn read(&self) -> Result<KnownPolicy, Error> {
         self.validate_subscription()?;
         let known = self.remember(&self.show(0, QueueReport::Standing, 0).await?)?;
-        if known.version == 0 && self.named_subscription().is_some() {
-            self.cache().known = None;
+        if self.is_missing_subscription(known) {
             return Err(self.refused("use topic", 0, Code::SubscriptionUnknown));
         }
         Ok(known)

@@ -24,7 +24,7 @@ use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use wire::Code;
@@ -138,7 +138,7 @@ impl Pop {
         let (topic, most) = (self.topic.clone(), self.demand.most as u64);
         let read = |partition| topic.show(partition, QueueReport::Priorities, most);
         let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read).collect();
-        if let Some(policy) = timeout.race(topic.policy()).await {
+        if let Some(policy) = timeout.race(pin!(topic.read())).await {
             self.tolerate(policy)?;
         }
         let Policy { partitions, ageing_ms, .. } = self.cached_policy();
