@@ -298,14 +298,24 @@ fn counted(cluster: &Cluster, node: u32, path: &str) -> u64 {
     shard.and_then(|shard| shard.pointer(path)?.as_u64()).expect("the status has it")
 }
 
-fn leader(cluster: &Cluster) -> u32 {
-    cluster.leader_of(0).expect("the shard is led")
-}
-
+/// Transfers the leadership of shard 0, and waits until every node is in a new term. A leader abandons a transfer
+/// whose target stalls for an election timeout, as it may on a busy host, so the request is repeated every second.
 fn move_leader(cluster: &Cluster) {
-    let (next, term) = (leader(cluster) % 3 + 1, counted(cluster, 1, "/term"));
-    client::admin::leader_move(&servers(cluster), 1, next).expect("it is under way");
-    until("another node leads", || (1..=3).all(|node| counted(cluster, node, "/term") > term));
+    let terms = || [1, 2, 3].map(|node| counted(cluster, node, "/term"));
+    let before = terms().into_iter().max().expect("there are nodes");
+    let mut due = Instant::now();
+    until("an election begins", || {
+        let has_begun = terms().iter().any(|term| *term > before);
+        if !has_begun
+            && Instant::now() >= due
+            && let Some(leader) = cluster.leader_of(0)
+        {
+            client::admin::leader_move(&servers(cluster), 1, leader % 3 + 1).expect("it starts");
+            due = Instant::now() + Duration::from_secs(1);
+        }
+        has_begun
+    });
+    until("every node is in the new term", || terms().iter().all(|term| *term > before));
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {

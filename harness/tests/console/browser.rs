@@ -58,11 +58,19 @@ impl Browser {
     }
 
     pub fn until(&self, condition: &str) {
+        assert!(self.becomes_true(condition), "never {condition}:\n{}", self.text("body"));
+    }
+
+    /// Returns whether the JavaScript `condition` becomes true within [`LONG`].
+    pub fn becomes_true(&self, condition: &str) -> bool {
         let begun = Instant::now();
         while self.eval(&format!("Boolean({condition})")) != true {
-            assert!(begun.elapsed() < LONG, "never {condition}:\n{}", self.text("body"));
+            if begun.elapsed() >= LONG {
+                return false;
+            }
             std::thread::sleep(Duration::from_millis(40));
         }
+        true
     }
 
     /// Waits until a visible element that matches `selector` contains `text`.

@@ -286,11 +286,17 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     scene.open("cluster");
     // Wait until all shards have their preferred leaders, so that leadership no longer moves by itself.
     browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
+    // A leader abandons a transfer whose target stalls, as it may on a busy host, so allow a second attempt.
+    assert!((0..2).any(|_| a_follower_takes_over(&scene)), "{}", browser.text("body"));
+}
+
+fn a_follower_takes_over(scene: &Scene) -> bool {
     let command = scene.confirm("follower");
-    let (group, node) = command.split_once("transfer-leader ").unwrap().1.split_once(' ').unwrap();
-    browser.until(&format!(
+    let (_, arguments) = command.split_once("transfer-leader ").expect("it is a transfer");
+    let (group, node) = arguments.split_once(' ').expect("it names a group and a node");
+    scene.browser.becomes_true(&format!(
         "document.querySelector('.map').rows[{node}].cells[{group} + 1].matches('.is-leader')"
-    ));
+    ))
 }
 
 fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::topic::Topic) {
