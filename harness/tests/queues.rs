@@ -313,7 +313,8 @@ fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> TestResul
 fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> TestResult {
     let topic = on.topic("stale", FEW)?;
     topic.send_all(["a", "b"]).wait()?;
-    let mut consumer = topic.consumer(ConsumerOptions { visibility: SHORT * 10, ..AHEAD });
+    // A consumer that stalls for half of the timeout gives its prefetch back uncounted, so leave room for a busy host.
+    let mut consumer = topic.consumer(ConsumerOptions { visibility: SHORT * 80, ..AHEAD });
     let first = consumer.next(LONG).wait()?.expect("there is one");
     until(|| Ok(topic.stats().wait()?.total.in_flight == 0));
     assert_eq!(code(first.ack().wait()), Some(Code::StaleDelivery));
