@@ -54,6 +54,23 @@ def work(label: str, seconds: float = 0) -> str:
     return label
 
 
+@shared_task(name="gated", bind=True)
+def gated(task: Any, action: str) -> object:
+    """Waits until the worker's directory has the file `go`. Then it does what `action` names, or returns it."""
+    note(action)
+    while not os.path.exists("go"):
+        time.sleep(0.05)
+    if action == "delay":
+        work.delay("delayed")
+    elif action == "retry" and not task.request.retries:
+        raise task.retry(countdown=0)
+    elif action == "replace":
+        return task.replace(echo.s(action))
+    elif action == "fail":
+        raise KeyError(action)
+    return action
+
+
 @shared_task(name="flaky", bind=True)
 def flaky(task: Any, failures: int) -> int:
     if task.request.retries < failures:

@@ -199,23 +199,6 @@ def test_a_tenant_works_under_its_prefix_with_tls_and_through_a_rotation():
             wait_for("remote control", it.app.control.ping)
 
 
-def test_workers_and_a_waiting_caller_ride_out_an_outage():
-    with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}") as it:
-        workers = [it.worker(f"--pool {pool} --concurrency 1") for pool in ["prefork", "threads", "gevent"]]
-        running_chain = (work.s("before", 5) | echo.s())()
-        wait_for("the task", it.runs)
-        for node in cluster.nodes:
-            node.kill()
-        with pytest.raises(exceptions.TimeoutError):
-            running_chain.get(timeout=30, propagate=False)
-        for node in cluster.nodes:
-            node.start()
-        assert running_chain.get(TIMEOUT, propagate=False) == "before"
-        wait_for("remote control", lambda: len(it.app.control.ping(timeout=2)) == 3)
-        assert group(add.s(n, 1) for n in range(20))().get(TIMEOUT) == list(range(1, 21))
-        assert [worker.poll() for worker in workers] == [None] * 3
-
-
 def test_the_guide_runs(cluster, tmp_path):
     guide = (ROOT / "docs/guide/celery.md").read_text()
     program = re.search(r"```python\n(.*?)```", guide, re.DOTALL)[1]

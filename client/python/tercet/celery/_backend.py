@@ -68,7 +68,7 @@ class Backend(KeyValueStoreBackend):
         return self._cluster.call(lambda: self._cluster.cache.get(key))
 
     def mget(self, keys: list[str]) -> list[bytes | None]:
-        return self._cluster.call(lambda: self._cluster.cache.get_many(keys))
+        return self._cluster.call(lambda: self._cluster.get_many(keys))
 
     def set(self, key: str, value: str | bytes, ttl: float | None = None) -> None:
         data = check_size("the group", ensure_bytes(value))
@@ -213,6 +213,8 @@ class Backend(KeyValueStoreBackend):
 
     def _join(self, group_id: str, parts: list[bytes] | None) -> list[Any]:
         if (header := self.restore_group(group_id, cache=False)) is not None:
+            # This reads and keeps the results, so that an outage cannot use up the join's timeout.
+            header.ready()
             with allow_join_result():
                 return list(header.join_native(timeout=self.app.conf.result_chord_join_timeout))
         if parts is None:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from urllib.parse import quote
 
 from ..errors import LockLost, TercetError, VersionMismatch
-from ._cluster import Cluster
+from ._cluster import UNAVAILABLE, Cluster
 
 _COUNTERS = ["size", "added", "count", "slots"]
 _BATCH_MAX = 64
@@ -58,7 +58,8 @@ class Chord:
         patiently = self._cluster.through_outages
         if patiently(self._due) is None:
             return
-        with contextlib.suppress(LockLost), self._cluster.client.lock(self._prefix + "done", wait=math.inf):
+        guard = self._cluster.client.lock(self._prefix + "done", wait=math.inf).acquire()
+        try:
             if (due := patiently(self._due)) is None:
                 return
             names = [f"slot/{it + 1}" for it in range(due[1])]
@@ -67,9 +68,13 @@ class Chord:
             finish([part for _, part in found.values()] if len(found) == due[0] else None)
             patiently(lambda: self._cache.put(self._prefix + "done", "", ttl=self._ttl or _DONE_TTL))
             self._delete([*found, *(marker.decode() for marker, _ in found.values())])
+        finally:
+            # The client repeats an unanswered release until the session ends.
+            with contextlib.suppress(LockLost, *UNAVAILABLE):
+                guard.release()
 
     def _read(self, names: list[str]) -> list[bytes | None]:
-        return self._cluster.through_outages(lambda: self._cache.get_many([self._prefix + it for it in names]))
+        return self._cluster.through_outages(lambda: self._cluster.get_many([self._prefix + it for it in names]))
 
     def _delete(self, existing: list[str]) -> None:
         """What cannot be deleted now is left to expire."""

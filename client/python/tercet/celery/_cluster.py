@@ -14,7 +14,7 @@ from kombu.exceptions import EncodeError
 from .._blocking._client import Client
 from .._blocking._link import TRANSIENT
 from .._blocking._runtime import run
-from ..errors import AccessDenied, ConnectError
+from ..errors import AccessDenied, BulkError, ConnectError, TercetError
 from ._options import Options
 
 T = TypeVar("T")
@@ -92,6 +92,13 @@ class Cluster:
         elif not never_evicts:
             raise ImproperlyConfigured(advice)
         self._never_evicts = True
+
+    def get_many(self, keys: list[str]) -> list[bytes | None]:
+        """Raises the error of the first read that failed, because a `BulkError` would hide an outage."""
+        try:
+            return self.cache.get_many(keys)
+        except BulkError as error:
+            raise next(it for it in error.results if isinstance(it, TercetError)) from None
 
     def through_outages(self, attempt: Callable[[], T]) -> T:
         until = time.monotonic() + _OUTAGE_WAIT

@@ -59,8 +59,10 @@ class Transport(base.Transport):
             raise ImproperlyConfigured("broker_use_ssl does not turn on TLS here. Start the URL with tercets://")
         if self.client.userid or self.client.password:
             raise ImproperlyConfigured("Tercet takes no user or password. Put a token or a token-file in the URL")
-        self.router = _router(Cluster.of(self.client.hostname, options), options.priority_zero_first)
-        self.router.cluster.client.connect()
+        cluster = Cluster.of(self.client.hostname, options)
+        self.router = _router(cluster, options.priority_zero_first)
+        # A prefork child first connects within a task, which can be during an outage.
+        cluster.call(cluster.client.connect)
         return self
 
     @property

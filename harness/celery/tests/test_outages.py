@@ -1,0 +1,123 @@
+"""Celery while no node answers."""
+
+import itertools
+import json
+import signal
+import threading
+import time
+import traceback
+
+import pytest
+from celery import chord, exceptions, group
+from celery.app.task import Context
+
+import tercet
+from harness.celery.deployment import deployed
+from harness.celery.tasks import add, echo, gated, work
+from harness.compat.tools.nodes import TIMEOUT, wait_for
+from harness.redis.cluster import running
+from tercet._blocking._link import Link
+
+QUEUE = "celery/queue/celery"
+
+
+def test_workers_and_a_waiting_caller_ride_out_an_outage():
+    with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}") as it:
+        workers = [it.worker(f"--pool {pool} --concurrency 1") for pool in ["prefork", "threads", "gevent"]]
+        running_chain = (work.s("before", 5) | echo.s())()
+        wait_for("the task", it.runs)
+        for node in cluster.nodes:
+            node.kill()
+        with pytest.raises(exceptions.TimeoutError):
+            running_chain.get(timeout=30, propagate=False)
+        for node in cluster.nodes:
+            node.start()
+        assert running_chain.get(TIMEOUT, propagate=False) == "before"
+        wait_for("remote control", lambda: len(it.app.control.ping(timeout=2)) == 3)
+        assert group(add.s(n, 1) for n in range(20))().get(TIMEOUT) == list(range(1, 21))
+        assert [worker.poll() for worker in workers] == [None] * 3
+
+
+def test_a_task_waits_through_an_outage_in_a_process_that_has_never_connected():
+    # Celery's own retries would bridge this short outage.
+    with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}", task_publish_retry=False) as it:
+        cases = [
+            (gated.s("chain") | echo.s(), "chain"),
+            (gated.s("group") | group(echo.s(), echo.s()), ["group"] * 2),
+            (gated.s("chord") | chord([echo.s(), echo.s()], echo.s()), ["chord"] * 2),
+            (chord([gated.s("part")], echo.s()), ["part"]),
+            *[(gated.s(action), action) for action in ["delay", "retry", "replace"]],
+        ]
+        # Each task gets a child of its own.
+        it.worker(f"--pool prefork --concurrency {len(cases) + 1}")
+        results = [signature.delay() for signature, _ in cases]
+        gated.s("fail").on_error(work.si("errback")).delay()
+        wait_for("the tasks", lambda: len(it.runs()) == len(cases) + 1)
+        # A second delivery would hide a failure.
+        with tercet.Client(cluster.build.servers, deadline=30) as client:
+            wait_for("the acks", lambda: not any(client.queue(QUEUE).stats()))
+        for node in cluster.nodes:
+            node.kill()
+        (it.scratch / "go").touch()
+        time.sleep(15)
+        for node in cluster.nodes:
+            node.start()
+        assert [result.get(TIMEOUT, propagate=False) for result in results] == [expected for _, expected in cases]
+        wait_for("the other successors", lambda: it.runs()["delayed"] and it.runs()["errback"])
+
+
+class Stalls:
+    """Stops all nodes for a while, once for each place in `tercet.celery` that calls the cluster."""
+
+    def __init__(self, cluster, seconds):
+        self.nodes, self.seconds = cluster.nodes, seconds
+        self.places, self.timer = set(), None
+
+    def before_call(self):
+        place = tuple((it.filename, it.lineno) for it in traceback.extract_stack() if "/tercet/celery/" in it.filename)
+        if place not in self.places:
+            self.places.add(place)
+            self.wait()
+            self.send(signal.SIGSTOP)
+            self.timer = threading.Timer(self.seconds, self.send, [signal.SIGCONT])
+            self.timer.start()
+
+    def send(self, number):
+        for node in self.nodes:
+            node.process.send_signal(number)
+
+    def wait(self):
+        if self.timer is not None:
+            self.timer.join()
+
+
+def test_a_chords_last_part_rides_out_an_outage_at_each_of_its_calls(monkeypatch):
+    deadline = 0.5
+    options = {"deadline": deadline, "session_ttl": 60}
+    settings = {"broker_transport_options": options, "result_backend_transport_options": options}
+    settings["result_chord_join_timeout"] = deadline
+    with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}", **settings) as it:
+        app, stalls, open_link = it.app, Stalls(cluster, 3 * deadline), Link.open
+
+        def finish(task, group_id):
+            app.backend.mark_as_done(task, task, Context(id=task, group=group_id, group_index=0, chord=echo.s()))
+
+        with monkeypatch.context() as patch:
+            patch.setattr("tercet.celery._cluster.current_task", echo)
+            app.backend.set_chord_size("flat", 1)
+            app.backend.set_chord_size("nested", 2)
+            header = [app.AsyncResult("b"), app.GroupResult("inner", [app.AsyncResult("c")])]
+            app.backend.apply_chord(("nested", header), echo.s())
+            finish("c", "nested")
+            patch.setattr(Link, "open", lambda link: stalls.before_call() or open_link(link))
+            try:
+                finish("a", "flat")
+                finish("b", "nested")
+            finally:
+                stalls.wait()
+        assert len(stalls.places) > 10
+        with tercet.Client(cluster.build.servers, deadline=30) as client:
+            assert json.loads(client.cache.get("celery/result/{a}"))["result"] == "a"
+            sent = [json.loads(task.body.partition(b"\n")[2])[0] for task in iter(client.queue(QUEUE).pop, None)]
+        # A send whose outcome was unknown is repeated.
+        assert [arguments for arguments, _ in itertools.groupby(sent)] == [[["a"]], [["b", ["c"]]]]
