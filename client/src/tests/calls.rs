@@ -127,11 +127,11 @@ fn a_refused_write_was_certainly_not_applied() {
 
 #[test]
 fn a_connection_error_names_every_address() {
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let refusing = "127.0.0.1:1";
     let begun = Instant::now();
-    let connect = Config::new([gone.to_string(), "nowhere.invalid:1".into()]).deadline(ms(300));
+    let connect = Config::new([refusing, "nowhere.invalid:1"]).deadline(ms(300));
     let error = connect.connect().err().unwrap();
-    assert!(error.to_string().contains(&gone.to_string()), "{error}");
+    assert!(error.to_string().contains(refusing), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(5));
 }
 

@@ -1,6 +1,7 @@
 //! A headless Chromium, driven through WebDriver. The browser is stopped when the test ends.
 
 use base64::Engine;
+use harness::cluster::reserve;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -23,14 +24,16 @@ pub struct Browser {
 
 impl Browser {
     pub fn start() -> Browser {
-        let driver = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
+        // With `--port=0`, chromedriver picks a port on ::1, and exits if that port is in use on 127.0.0.1.
+        let mut reserved = Vec::new();
+        let port = reserve(0, &mut reserved).expect("a port is free").port();
+        let mut command = Command::new("chromedriver");
+        let driver = command.arg(format!("--port={port}")).stdout(Stdio::piped()).spawn();
         let mut driver = driver.expect("it is installed: apt-get install chromium-driver");
         let printed = BufReader::new(driver.stdout.as_mut().expect("it is piped")).lines();
-        let port = printed.map_while(Result::ok).find_map(|line| {
-            line.split_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
-        });
-        let mut browser =
-            Browser { driver, port: port.expect("it starts"), session: "/session".into() };
+        let started = printed.map_while(Result::ok).any(|line| line.contains("successfully"));
+        let mut browser = Browser { driver, port, session: "/session".into() };
+        assert!(started, "chromedriver did not start on port {port}");
         let flags = [
             "--headless",
             "--no-sandbox",

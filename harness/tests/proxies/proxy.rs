@@ -4,7 +4,7 @@ use super::{ROOT, TIMEOUT};
 use crate::common::program;
 use harness::cluster::http::Http;
 use harness::cluster::launch::Launch;
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+use harness::cluster::reserve;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -55,7 +55,7 @@ pub struct Proxy {
     pub address: SocketAddr,
     child: Child,
     dir: PathBuf,
-    _reserved: OwnedFd,
+    _reserved: Vec<OwnedFd>,
 }
 
 impl Proxy {
@@ -68,7 +68,8 @@ impl Proxy {
             fs::write(dir.join(name), text).expect("the file is written");
             dir.join(name).display().to_string()
         };
-        let (reserved, address) = reserve_port();
+        let mut reserved = Vec::new();
+        let address = reserve(0, &mut reserved).expect("a port is free");
         let addresses = [&[address], nodes].concat();
         let arguments = match kind {
             Kind::Nginx => {
@@ -116,16 +117,4 @@ fn configuration(file: &str, addresses: &[SocketAddr]) -> String {
         assert_eq!(text.matches(old).count(), 1, "{old} in {file}");
         text.replace(old, &new.to_string())
     })
-}
-
-/// Reserves a port by binding it without listening. The kernel then gives the port to no other test, but `SO_REUSEADDR`
-/// still lets the proxy listen on it.
-fn reserve_port() -> (OwnedFd, SocketAddr) {
-    let socket =
-        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None);
-    let socket = socket.expect("a socket is made");
-    net::sockopt::set_socket_reuseaddr(&socket, true).expect("the option exists");
-    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port is free");
-    let address = net::getsockname(&socket).expect("it is bound");
-    (socket, address.try_into().expect("it is an IP address"))
 }
