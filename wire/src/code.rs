@@ -63,8 +63,8 @@ codes! {
     13 OutcomeUnknown "outcome-unknown" "it is not known whether the call was applied. Check the current state before sending it again as a new call",
     /// The sequence number is below the client's acknowledged one, or belongs to a cancelled wait.
     14 SequenceStale "sequence-stale" "the call was already answered and its reply discarded, or its wait was cancelled. Use a new sequence number",
-    /// The node is not part of a cluster yet.
-    15 NotReady "not-ready" "the node does not belong to a cluster yet. Start the other initial members, or add the node to a cluster",
+    /// The node is starting, or is not part of a cluster yet.
+    15 NotReady "not-ready" "the node is starting. If it has no cluster yet, start the other initial members, or add the node to a cluster",
     /// The request needs a higher feature level than the shard has.
     16 LevelTooLow "level-too-low" "the request needs a higher feature level than the cluster has, and nothing was done. Upgrade every node and remove any lower --level-max; the level then rises automatically",
     /// A subscriber read its notifications too slowly.
