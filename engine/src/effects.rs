@@ -61,6 +61,8 @@ pub struct Effects {
     pub timings: Vec<Timing>,
     /// Clients have requested the node's status. Collect it, then pass it in `Input::Report`. At most one request is outstanding.
     pub report: Option<ReportWanted>,
+    /// The state may have grown much since the last measurement. Clear this, and pass the node's footprint in `Input::Footprint`.
+    pub wants_footprint: bool,
 }
 
 /// The error for a cluster feature level that this node does not support.

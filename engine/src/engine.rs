@@ -384,6 +384,7 @@ impl Engine {
                 })
             }
             Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
+            Input::Footprint { used } => self.on_footprint(now, *used, effects),
             Input::Calendar { unix_ms } => self.on_calendar(now, unix_ms, effects),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),

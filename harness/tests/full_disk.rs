@@ -293,14 +293,37 @@ fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
     assert_eq!(overwrite(&mut cluster), None);
 }
 
+/// Starts a cluster whose small disk has room for about 35 MiB of keys.
+fn on_crowded_disk(test: &str) -> (SmallDisk, Cluster, Client) {
+    // A larger WAL could end a shortage by giving a segment back.
+    let (disk, mut cluster) = on_small_disk(test, &["--cache-size", "1GiB", "--segments-max", "4"]);
+    disk.run(&["fallocate", "--length", "100MiB"], &disk.at.join("engine-00/ballast"));
+    cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
+    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    (disk, cluster, client)
+}
+
+#[test]
+fn a_burst_of_writes_does_not_use_up_the_reserve_of_a_disk() {
+    let (_disk, mut cluster, client) = on_crowded_disk("burst");
+    // Memory for a value of this size is hardly rounded up, so the reserve has no slack.
+    let value = vec![1; 262_000];
+    let burst = client.cache().put_many((0..300).map(|key| (key.to_string(), &value)), None);
+    let results = burst.wait().unwrap();
+    let stored = Vec::from_iter((0..300).filter(|key| results[*key].is_ok()));
+    // The disk has room for two snapshots of 175 keys.
+    assert!((80..=175).contains(&stored.len()), "{} keys were stored", stored.len());
+    // Overwrites go through the whole WAL, and so need snapshots.
+    for key in stored.iter().cycle().take(400) {
+        client.cache().put(key.to_string(), value.clone()).wait().unwrap();
+    }
+    cluster.check(SMALL).expect("it still runs");
+}
+
 #[test]
 fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
-    // A larger WAL could end the shortage by giving a segment back.
-    let flags = ["--cache-size", "1GiB", "--segments-max", "4"];
-    let (disk, mut cluster) = on_small_disk("reserve", &flags);
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let (disk, mut cluster, client) = on_crowded_disk("reserve");
     let put = |key: usize| client.cache().put(key.to_string(), vec![1; VALUE_BYTES]).wait();
-    disk.run(&["fallocate", "--length", "100MiB"], &disk.at.join("engine-00/ballast"));
     let refused = (0..1_000).find_map(|key| put(key).err()).expect("the disk is too small");
     assert!(refused.to_string().contains("node 2 has only its reserve of disk space"), "{refused}");
     disk.run(&["fallocate", "--length", "105MiB"], &disk.at.join("engine-00/ballast"));

@@ -6,7 +6,8 @@
 //! near the budget, writes of values get `Busy`, and large tables stop growing.
 //!
 //! **Disk.** The node reserves space for the WALs at their current size, for a snapshot of every shard, and for one more
-//! snapshot in each engine. With that it can start, vote and apply deletions indefinitely.
+//! snapshot in each engine. With that it can start, vote and apply deletions indefinitely. A write to an allocated WAL segment
+//! changes no free space, but can raise the reserve. So the node is also assessed between measurements, as its WALs are written.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,8 +19,10 @@ const BURST_BYTES: u64 = 48 << 20;
 const LARGE_BYTES: u64 = 16 << 20;
 /// The largest allowance of a table while the disk is short, in bytes.
 const DISK_ALLOWANCE_BYTES: u64 = 4 << 20;
-/// The largest margin of disk space for the writes between two measurements, in bytes.
+/// The largest margin of disk space for the writes that are under way when a shortage begins, in bytes.
 const DISK_MARGIN_BYTES_MAX: u64 = 256 << 20;
+/// A generous estimate of how much one byte of log can raise the disk's reserve.
+const RESERVE_PER_LOG_BYTE: u64 = 64;
 
 /// A set of the kinds of state that must not grow, with the cause. The numbers are stored in logs and snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -258,6 +261,11 @@ impl Room {
     /// True if `bytes` can be written, even from the reserve, without filling the disk.
     pub fn fits_on_disk(&self, bytes: u64) -> bool {
         bytes <= self.host.disk_free.saturating_sub(self.disk_margin() / 2)
+    }
+
+    /// The bytes that the node's WALs may write before the node must be assessed again.
+    pub fn log_allowance(&self) -> u64 {
+        (self.disk_spare() + self.disk_margin()) / RESERVE_PER_LOG_BYTE
     }
 
     fn disk_margin(&self) -> u64 {

@@ -170,6 +170,11 @@ pub enum Input<'a> {
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
         used: &'a Footprint,
     },
+    /// The answer to `Effects::wants_footprint`.
+    Footprint {
+        /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
+        used: &'a Footprint,
+    },
     /// A wall clock reading. It is used for schedules, for the expiry of credentials, and to measure an outage across a
     /// reboot.
     Calendar {

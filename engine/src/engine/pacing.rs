@@ -212,6 +212,10 @@ impl Engine {
         effects.write = self.shared.wal.seal();
         if let Some(write) = &effects.write {
             self.pacing.written = (now, write.length);
+            let rooms = &mut self.shared.rooms;
+            rooms.logged_bytes += write.length as u64;
+            effects.wants_footprint |=
+                rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance();
             if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
                 self.divide_log_budget();
             }

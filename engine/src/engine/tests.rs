@@ -11,6 +11,7 @@ mod levels;
 mod notices;
 mod envelopes;
 mod notifications;
+mod reserve;
 mod room;
 mod script;
 mod settings;
@@ -138,6 +139,10 @@ impl Node {
     fn half_turn(&mut self) -> bool {
         self.engine.end_turn(self.now, &mut self.effects);
         self.notes.append(&mut self.effects.notes);
+        if core::mem::take(&mut self.effects.wants_footprint) {
+            let used = &self.engine.footprint();
+            self.engine.on(self.now, Input::Footprint { used }, &mut self.effects);
+        }
         for slot in core::mem::take(&mut self.effects.segments) {
             self.engine.on(self.now, Input::SegmentReady { slot }, &mut self.effects);
         }

@@ -23,6 +23,8 @@ pub(crate) struct Rooms {
     pub reports: BTreeMap<NodeId, NodeRoom>,
     /// The bytes of snapshots and pages that this engine has written since the last measurement.
     pub written_bytes: u64,
+    /// The bytes that this engine has written to its WAL since `own` was assessed.
+    pub logged_bytes: u64,
     /// The size of a snapshot that waits for disk space, and when it was last offered.
     awaited: Option<(u64, Time)>,
     critical_since: Option<Time>,
@@ -31,8 +33,10 @@ pub(crate) struct Rooms {
 }
 
 impl Rooms {
-    pub fn set_own(&mut self, now: Time, room: Room) {
-        (self.own, self.written_bytes) = (room, 0);
+    /// Must be called when `own` has been assessed with a new measurement.
+    pub fn on_measured(&mut self, now: Time) {
+        let room = self.own;
+        self.written_bytes = 0;
         self.awaited.take_if(|(_, at)| now.since(*at) > AWAITED_FOR);
         self.critical_since = room.is_critical().then(|| self.critical_since.unwrap_or(now));
         self.shrunk.take_if(|(_, until)| now >= *until);
@@ -91,14 +95,14 @@ fn only_lasting_pressure_on_resident_memory_shrinks_the_cache() {
     let caches = [(0, 1_500), (2, 1_000), (3, 1_500), (6, 1_500), (7, 1_000), (606, 1_000)].map(
         |(seconds, resident)| {
             let host = Measurement { memory: 1_600, resident, ..Measurement::UNLIMITED };
-            let room = Room::assess(
+            rooms.own = Room::assess(
                 host,
                 Footprint { cache: 720, ..Footprint::default() },
                 0,
                 Shortage::NONE,
             );
-            rooms.set_own(Time::ZERO + Duration::from_secs(seconds), room);
-            evicts_at(room.state_max) - rooms.taken_bytes()
+            rooms.on_measured(Time::ZERO + Duration::from_secs(seconds));
+            evicts_at(rooms.own.state_max) - rooms.taken_bytes()
         },
     );
     assert_eq!(caches, [750, 750, 750, 630, 630, 750]);

@@ -57,7 +57,12 @@ impl Detector {
             Detector::Cache => (Program::EngineTests, &["--ignored", "near::tests::model::"]),
             Detector::Engine => (
                 Program::EngineTests,
-                &["engine::tests::splits::", "engine::tests::time::", "topics::subscriptions::"],
+                &[
+                    "engine::tests::reserve::",
+                    "engine::tests::splits::",
+                    "engine::tests::time::",
+                    "topics::subscriptions::",
+                ],
             ),
             Detector::Client => {
                 (Program::ClientTests, &["core::tests::splits::", "core::tests::proxied::"])

@@ -38,22 +38,8 @@ impl Engine {
         used: Footprint,
         effects: &mut Effects,
     ) {
-        let before = self.shared.rooms.own;
-        let cache = shards_by_node(&self.nodes)
-            .get(&self.config.node)
-            .map_or(0, |it| cache_share(&self.nodes, it));
-        let configured = cache.saturating_add(self.own_room().queue_memory_bytes);
-        let room = Room::assess(host, used, configured, before.shortage);
-        self.shared.rooms.set_own(now, room);
-        if room.shortage != before.shortage && self.config.engine == 0 {
-            effects.notes.push(Note::Shortage {
-                shortage: room.shortage,
-                disk_lacking: room.disk_lacking(),
-            });
-        }
-        if (room.shortage, room.is_critical()) != (before.shortage, before.is_critical()) {
-            self.broadcast_at = now;
-        }
+        self.assess(now, host, used, effects);
+        self.shared.rooms.on_measured(now);
         if host.resident > host.memory / 2 {
             self.shared.wal.shrink_buffers();
         }
@@ -63,6 +49,42 @@ impl Engine {
             }
         }
         self.fit_wal(effects);
+    }
+
+    /// Assesses the node with its current footprint and the last measurement.
+    pub(in crate::engine) fn on_footprint(
+        &mut self,
+        now: Time,
+        used: Footprint,
+        effects: &mut Effects,
+    ) {
+        let before = self.shared.rooms.own;
+        // Only a measurement lowers the reserve, because saved message bodies leave the footprint and take free space.
+        let disk = used.disk.max(before.used.disk);
+        self.assess(now, before.host, Footprint { disk, ..used }, effects);
+        // An engine that has not seen the shortage yet may have reported to the same peers since.
+        if before.shortage.has(Shortage::DISK) && disk > before.used.disk {
+            self.broadcast_at = now;
+        }
+    }
+
+    fn assess(&mut self, now: Time, host: Measurement, used: Footprint, effects: &mut Effects) {
+        let before = self.shared.rooms.own;
+        let cache = shards_by_node(&self.nodes)
+            .get(&self.config.node)
+            .map_or(0, |it| cache_share(&self.nodes, it));
+        let configured = cache.saturating_add(self.own_room().queue_memory_bytes);
+        let room = Room::assess(host, used, configured, before.shortage);
+        (self.shared.rooms.own, self.shared.rooms.logged_bytes) = (room, 0);
+        if room.shortage != before.shortage && self.config.engine == 0 {
+            effects.notes.push(Note::Shortage {
+                shortage: room.shortage,
+                disk_lacking: room.disk_lacking(),
+            });
+        }
+        if (room.shortage, room.is_critical()) != (before.shortage, before.is_critical()) {
+            self.broadcast_at = now;
+        }
     }
 
     pub(super) fn own_room(&self) -> NodeRoom {

@@ -164,7 +164,8 @@ impl Replica {
             bodies,
             logs: self.raft.log().bytes_after(Index::ZERO),
             snapshots: self.snapshots.kept_bytes(),
-            disk: state.state() + unsaved,
+            // Entries that are not applied yet may all add to the state.
+            disk: state.state() + unsaved + self.raft.log().bytes_after(self.applied),
             ..Footprint::default()
         };
         // Until its split has ended, the new shard is a copy of the old one, for which the split's check has found room.

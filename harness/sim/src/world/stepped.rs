@@ -21,7 +21,9 @@ use wire::{Header, Kind, Request};
 pub(super) const NODES: usize = 3;
 /// The length of a step, which is also the usual network delay.
 const STEP: Duration = Duration::from_millis(5);
-const MEASURE_EVERY: Duration = Duration::from_millis(20);
+/// As in the server, a poll leads to a measurement only if free memory or disk space has moved, or the last one is old.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// The memory and the disk size of each node, in bytes.
 #[derive(Clone, Copy)]
@@ -36,6 +38,8 @@ pub(super) struct Node {
     pub starts: u32,
     start_at: Time,
     cut_until: Time,
+    /// The last measurement since the node started, and its time.
+    measured: Option<(Measurement, Time)>,
 }
 
 /// A frame between the engines with one number on two nodes.
@@ -93,6 +97,10 @@ impl Node {
     fn turn(&mut self, now: Time) {
         for at in 0..self.engines.len() {
             self.engines[at].turn(now);
+            if take(&mut self.engines[at].effects.wants_footprint) {
+                let used = &self.footprint();
+                self.engines[at].on(now, Input::Footprint { used });
+            }
             let effects = &mut self.engines[at].effects;
             let (across, nodes) = (take(&mut effects.across), effects.nodes.take());
             let hints =
@@ -126,6 +134,7 @@ impl Cluster {
                 starts: 0,
                 start_at: Time::ZERO,
                 cut_until: Time::ZERO,
+                measured: None,
             }
         }));
         let (layout, now) = (Layout::even(base.shards), Time::ZERO);
@@ -257,8 +266,8 @@ impl Cluster {
             if starts {
                 self.start(at)?;
             }
-            if starts || now.0.is_multiple_of(MEASURE_EVERY.as_nanos() as u64) {
-                self.measure(at);
+            if starts || now.0.is_multiple_of(POLL_EVERY.as_nanos() as u64) {
+                self.poll(at);
             }
             self.nodes[at].turn(now);
             (0..self.nodes[at].engines.len()).for_each(|engine| self.gather(at, engine));
@@ -271,6 +280,7 @@ impl Cluster {
     fn start(&mut self, at: usize) -> Result<(), String> {
         self.nodes[at].start_at = Time::MAX;
         self.nodes[at].starts += 1;
+        self.nodes[at].measured = None;
         for engine in 0..self.nodes[at].engines.len() {
             let member = &mut self.nodes[at].engines[engine];
             member.config.seed = self.rng.u64(..);
@@ -288,13 +298,21 @@ impl Cluster {
         Ok(())
     }
 
-    fn measure(&mut self, at: usize) {
+    fn poll(&mut self, at: usize) {
         let (Host { memory, disk }, node) = (self.host, &mut self.nodes[at]);
         let ((disk_own, all), used) = (node.disk_use(), &node.footprint());
         let disk_free = if self.filled == Some(at) { 0 } else { disk.saturating_sub(all) };
         let (resident, memory_free) = (0, memory.saturating_sub(used.state()));
         let host = &Measurement { memory, resident, memory_free, disk, disk_free, disk_own };
-        node.engines.iter_mut().for_each(|it| it.on(self.now, Input::Measured { host, used }));
+        let has_moved = |before: u64, now: u64| before.abs_diff(now) > before / 32;
+        if node.measured.is_none_or(|(last, at)| {
+            has_moved(last.memory_free, memory_free)
+                || has_moved(last.disk_free, disk_free)
+                || self.now >= at + MEASURE_EVERY
+        }) {
+            node.measured = Some((*host, self.now));
+            node.engines.iter_mut().for_each(|it| it.on(self.now, Input::Measured { host, used }));
+        }
     }
 
     fn gather(&mut self, from: usize, engine: usize) {

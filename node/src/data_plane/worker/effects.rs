@@ -47,6 +47,10 @@ impl Worker {
             if !self.engines[at].effects.timings.is_empty() {
                 self.forward_timings(at);
             }
+            if std::mem::take(&mut self.engines[at].effects.wants_footprint) {
+                let used = &self.share_footprints();
+                self.engines[at].on(now, Input::Footprint { used });
+            }
             self.forward_effects(now, at).map_err(|error| self.ring_failed(error))?;
         }
         self.report_backpressure(now);

@@ -305,12 +305,17 @@ impl Worker {
     }
 
     fn on_measured(&mut self, now: Time, host: &Measurement) {
+        let used = &self.share_footprints();
+        self.engines.iter_mut().for_each(|it| it.on(now, Input::Measured { host, used }));
+    }
+
+    /// Publishes the footprints of this thread's engines, and returns that of the node.
+    fn share_footprints(&self) -> Footprint {
         let footprints = &self.common.footprints;
         self.engines
             .iter()
             .for_each(|it| footprints[it.index as usize].store(it.engine.footprint()));
-        let used = &footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load());
-        self.engines.iter_mut().for_each(|it| it.on(now, Input::Measured { host, used }));
+        footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load())
     }
 
     fn tick(&mut self, now: Time) -> Result<(), Broken> {
