@@ -11,7 +11,7 @@ mod usage;
 mod witnesses;
 
 use crate::chaos::disks::{Disks, Kind};
-use crate::cluster::ask::http_status;
+use crate::cluster::ask::{http_get, http_status};
 use crate::cluster::launch::sibling_program;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::crowds::Figure;
@@ -120,7 +120,7 @@ pub fn run(
     std::thread::scope(|scope| {
         witnesses.spawn(scope, is_over);
         floods::spawn(scope, &ports, plan.stock, &tally, is_over);
-        let done = run.operate(plan.length);
+        let done = run.operate(plan.length).inspect_err(|_| run.save_metrics());
         is_over.store(true, Relaxed);
         done
     })?;
@@ -236,6 +236,18 @@ impl Run<'_> {
                 && matches!(http_status(process.http, "/readyz", SAMPLE_EVERY), Ok(200))
             {
                 self.restarting.remove(&node);
+            }
+        }
+    }
+
+    /// Saves each node's metrics beside its log. They show what its memory is used for, which the log does not.
+    fn save_metrics(&self) {
+        for (node, process) in (1..).zip(self.cluster.nodes()) {
+            let path = self.cluster.data_dir().join(format!("node-{node}.metrics"));
+            let saved = http_get(process.http, "/metrics", Duration::from_secs(10))
+                .and_then(|(_, body)| std::fs::write(path, body));
+            if let Err(why) = saved {
+                eprintln!("cannot save the metrics of node {node}: {why}");
             }
         }
     }
