@@ -99,6 +99,10 @@ pub struct Footprint {
     pub snapshots: u64,
     /// The disk space to reserve for WALs, snapshots and unwritten message bodies, including the files that exist.
     pub disk: u64,
+    /// The cache entries that are being compacted, or will be when their split ends. They may be in memory twice for a while.
+    pub compacting: u64,
+    /// The free memory that a split lacks for its copy.
+    pub awaited: u64,
 }
 
 impl Footprint {
@@ -136,6 +140,8 @@ impl Add for Footprint {
             logs: self.logs + other.logs,
             snapshots: self.snapshots + other.snapshots,
             disk: self.disk + other.disk,
+            compacting: self.compacting + other.compacting,
+            awaited: self.awaited + other.awaited,
         }
     }
 }
@@ -233,7 +239,19 @@ impl Room {
 
     /// True if resident memory has grown well past the critical level.
     pub fn is_exhausted(&self) -> bool {
-        self.host.resident > self.host.memory - self.host.memory / 16
+        self.host.resident > self.exhausted_at()
+    }
+
+    fn exhausted_at(&self) -> u64 {
+        self.host.memory - self.host.memory / 16
+    }
+
+    /// The memory that the node lacks to copy a shard with `bytes` of state, while other work may take `growth` more.
+    pub fn lacking_for_copy(&self, bytes: u64, growth: u64) -> u64 {
+        let needed = bytes + growth;
+        // A copy that exhausts the memory would be given up.
+        let excess = (self.host.resident + needed + bytes / 8).saturating_sub(self.exhausted_at());
+        excess.max((needed + bytes / 4).saturating_sub(self.host.memory_free))
     }
 
     /// True if a shard with `bytes` of state should not be in memory twice while a follower catches up.
@@ -307,6 +325,18 @@ mod tests {
         assert_eq!(shortage(1_301, 5_000, 0, Shortage::NONE), Shortage::LOCKS | Shortage::DATA);
         assert_eq!(shortage(7_000, 100, 0, Shortage::NONE), Shortage::DATA);
         assert_eq!(shortage(7_000, 100, 7_000, Shortage::NONE), Shortage::NONE);
+    }
+
+    #[test]
+    fn a_copy_needs_slack_and_must_not_exhaust_the_memory() {
+        let lacking = |resident, bytes, growth| {
+            let host = Measurement { resident, memory_free: HOST.memory - resident, ..HOST };
+            Room::assess(host, Footprint::default(), 0, Shortage::NONE)
+                .lacking_for_copy(bytes, growth)
+        };
+        assert_eq!([2_800, 2_801].map(|it| lacking(it, 8_000, 0)), [0, 1]);
+        assert_eq!([11_100, 11_101].map(|it| lacking(it, 800, 0)), [0, 1]);
+        assert_eq!(lacking(11_100, 800, 300), 300);
     }
 
     #[test]

@@ -14,6 +14,11 @@ const SHRUNK_FOR: Duration = Duration::from_secs(600);
 /// The time for which a snapshot that did not fit counts towards the disk's reserve.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
+/// The time for which a split waits for memory, while nothing is being compacted, before the node frees some.
+const RECLAIM_AFTER: Duration = Duration::from_secs(3);
+/// The shortest interval between two compactions for a split that waits.
+const COMPACT_EVERY: Duration = Duration::from_secs(30);
+
 /// The last known room of each node.
 #[derive(Default)]
 pub(crate) struct Rooms {
@@ -30,6 +35,10 @@ pub(crate) struct Rooms {
     critical_since: Option<Time>,
     /// The size to which resident memory has limited the cache, and when that ends.
     shrunk: Option<(u64, Time)>,
+    /// The time from which the node frees memory for a split that waits.
+    reclaim_at: Option<Time>,
+    /// The earliest time of the next compaction for such a split.
+    compact_at: Time,
 }
 
 impl Rooms {
@@ -43,6 +52,22 @@ impl Rooms {
         if self.critical_since.take_if(|since| now.since(*since) >= SHRINK_AFTER).is_some() {
             self.shrunk = Some((room.used.cache - room.used.cache / 8, now + SHRUNK_FOR));
         }
+        let is_stalled = room.used.awaited > 0 && room.used.compacting == 0;
+        self.reclaim_at = is_stalled.then(|| self.reclaim_at.unwrap_or(now + RECLAIM_AFTER));
+    }
+
+    /// True if a split waits for memory that will not become free by itself.
+    pub fn must_reclaim(&self, now: Time) -> bool {
+        self.reclaim_at.is_some_and(|at| now >= at)
+    }
+
+    /// True if the caches may be compacted for that split now, in which case the next time is postponed.
+    pub fn admits_compaction(&mut self, now: Time) -> bool {
+        let is_due = now >= self.compact_at;
+        if is_due {
+            self.compact_at = now + COMPACT_EVERY;
+        }
+        is_due
     }
 
     /// True if `bytes` more can be written without filling the disk.

@@ -43,12 +43,25 @@ impl Engine {
         if host.resident > host.memory / 2 {
             self.shared.wal.shrink_buffers();
         }
+        if self.shared.rooms.must_reclaim(now) {
+            self.reclaim_memory(now);
+        }
         for at in 0..self.shards.len() {
             if self.shards[at].replica.needs_compaction() {
                 self.shards.touch(at).replica.is_compacting = true;
             }
         }
         self.fit_wal(effects);
+    }
+
+    /// Frees memory for a split that waits. While it waits, any copy that its child has is outdated. Deletions, and a copy
+    /// that was given up, leave gaps between cache entries, which stay resident until the cache is compacted.
+    fn reclaim_memory(&mut self, now: Time) {
+        self.shards.touch_all().for_each(|it| it.replica.unload_outdated_copy());
+        if self.shared.rooms.admits_compaction(now) {
+            // The shards of an engine share the allocator's pages, which become free only when all of them have moved out.
+            self.shards.touch_all().for_each(|it| it.replica.begin_compaction());
+        }
     }
 
     /// Assesses the node with its current footprint and the last measurement.

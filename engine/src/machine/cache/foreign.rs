@@ -43,8 +43,8 @@ impl Cache {
         self.entries.rows().is_compacting()
     }
 
-    pub(in crate::machine) fn compact(&mut self, bytes: u64) -> bool {
-        self.entries.rows_mut().compact(bytes)
+    pub(in crate::machine) fn compact(&mut self, bytes: u64, may_grow: bool) -> bool {
+        self.entries.rows_mut().compact(bytes, may_grow)
     }
 
     /// Drops an entry.

@@ -89,7 +89,7 @@ impl Machine {
     pub(super) fn end_split(&mut self) {
         let mut demands = self.demands([0; 3]);
         self.enter(Phase::Serving);
-        self.cache.begin_compaction();
+        self.begin_compaction();
         if self.level() >= Level::LENDING {
             demands[CACHE].need =
                 self.cache.demand(0).need.max(self.cache.limit_without_eviction());

@@ -178,14 +178,20 @@ impl Machine {
         self.registry.remove_unused_leases();
     }
 
-    /// True until the memory of the dropped cache entries has been freed by [`Machine::compact`].
+    /// Starts to free the memory between the cache's entries.
+    pub fn begin_compaction(&mut self) {
+        self.cache.begin_compaction();
+    }
+
+    /// True until that memory has been freed by [`Machine::compact`].
     pub fn is_compacting(&self) -> bool {
         self.cache.is_compacting()
     }
 
-    /// Moves about `bytes` of cache entries closer together. Returns true if more remain.
-    pub fn compact(&mut self, bytes: usize) -> bool {
-        self.cache.compact(bytes as u64)
+    /// Moves about `bytes` of cache entries closer together. Returns true if more remain. `may_grow` lets it take more memory
+    /// for a while, to free more in the end.
+    pub fn compact(&mut self, bytes: usize, may_grow: bool) -> bool {
+        self.cache.compact(bytes as u64, may_grow)
     }
 
     /// Drops all rows that belong to other shards in one step, for a restore.

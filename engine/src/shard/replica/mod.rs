@@ -73,7 +73,7 @@ pub struct Replica {
     unloaded: Footprint,
     reload: Option<Box<unload::Reload>>,
     stream: stream::Stream,
-    /// True while background work frees the memory of the entries that a split has dropped.
+    /// True while background work frees the memory between cache entries.
     pub(crate) is_compacting: bool,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
@@ -150,9 +150,16 @@ impl Replica {
         self.moves.wanted().iter().copied()
     }
 
-    /// True if a split has ended, and has left memory to free.
+    /// True if the cache has begun a compaction, which background work must finish.
     pub fn needs_compaction(&self) -> bool {
         matches!(&self.state, State::Data(machine) if machine.is_compacting())
+    }
+
+    /// Starts to return the memory between the cache's entries to the allocator.
+    pub fn begin_compaction(&mut self) {
+        if let State::Data(machine) = &mut self.state {
+            machine.begin_compaction();
+        }
     }
 
     /// The replica's use of memory and disk space.
@@ -166,15 +173,18 @@ impl Replica {
             snapshots: self.snapshots.kept_bytes(),
             // Entries that are not applied yet may all add to the state.
             disk: state.state() + unsaved + self.raft.log().bytes_after(self.applied),
+            awaited: self.awaited_memory(),
             ..Footprint::default()
         };
         // Until its split has ended, the new shard is a copy of the old one, for which the split's check has found room.
         let is_copy = machine.phase() != machine::Phase::Serving
             && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
         if is_copy || self.is_forming() {
-            return Footprint { snapshots: rest.snapshots + state.state(), ..rest };
+            let copy = if self.is_unloaded { 0 } else { state.state() };
+            return Footprint { snapshots: rest.snapshots + copy, ..rest };
         }
-        state + rest
+        let compacts = machine.is_compacting() || machine.phase() != machine::Phase::Serving;
+        state + Footprint { compacting: if compacts { state.cache } else { 0 }, ..rest }
     }
 
     /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted log.

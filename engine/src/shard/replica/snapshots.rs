@@ -343,7 +343,8 @@ impl Replica {
         } else if self.is_compacting
             && let State::Data(machine) = &mut self.state
         {
-            self.is_compacting = machine.compact(slice.bytes);
+            self.is_compacting =
+                machine.compact(slice.bytes, !step.shared.rooms.own.is_exhausted());
         } else {
             self.snapshots.free(slice);
         }

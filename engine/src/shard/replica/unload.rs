@@ -6,11 +6,13 @@
 //!
 //! If a new leader continues the follower's log instead, the follower reloads the snapshot of step 1 from its disk.
 //!
+//! A split's child is unloaded in the same way if its copy is outdated, and the node lacks the memory for a second one.
+//!
 //! # Invariants
 //!
 //! - While the state is unloaded, the durable snapshot is at the applied index, and no entry is appended or applied.
 //! - An unloaded replica still votes, but cannot win an election: its log lacks the committed entry at which the leader's
-//!   snapshot ends.
+//!   snapshot ends, or it is a child that is not a member yet.
 
 use super::Replica;
 use super::state::{Restoring, State};
@@ -43,9 +45,7 @@ impl Replica {
     #[cold]
     pub(super) fn defers(&mut self, step: &mut Step<'_>, message: &Message<'_>) -> bool {
         match message {
-            Message::Snapshot(_) if self.is_unloaded => {
-                self.reload.is_some() || self.snapshots.is_freeing_state()
-            }
+            Message::Snapshot(_) if self.is_unloaded => self.defers_pieces(),
             Message::Snapshot(piece) => self.unload_for(step, piece),
             Message::Append(it) if it.term >= self.raft.term().0 && !it.entries.is_empty() => {
                 let previous = Index(it.prev_index);
@@ -77,17 +77,38 @@ impl Replica {
         {
             return false;
         }
+        self.save_or_unload();
+        true
+    }
+
+    /// Takes the next step towards unloading a split's child whose copy the parent can no longer continue.
+    pub fn unload_outdated_copy(&mut self) {
+        let has_copy = self.is_forming() && self.applied > Index::ZERO && !self.is_unloaded;
+        if has_copy
+            && self.applied == self.raft.last_index()
+            && self.raft.receiving().is_none()
+            && self.state.machine().phase() != Phase::Frozen
+        {
+            self.save_or_unload();
+        }
+    }
+
+    fn save_or_unload(&mut self) {
         if self.snapshots.durable() == self.applied && !self.snapshots.is_busy() {
-            self.unloaded = machine.footprint();
+            self.unloaded = self.state.machine().footprint();
             self.replace(State::Data(Box::new(Machine::new(self.machine))));
             self.is_unloaded = true;
         } else {
             self.make_snapshot();
         }
-        true
     }
 
-    fn begin_reload(&mut self, step: &mut Step<'_>) {
+    /// True if the pieces of a snapshot must be ignored, because the old state is still being freed, or is being reloaded.
+    pub(super) fn defers_pieces(&self) -> bool {
+        self.is_unloaded && (self.reload.is_some() || self.snapshots.is_freeing_state())
+    }
+
+    pub(super) fn begin_reload(&mut self, step: &mut Step<'_>) {
         if self.reload.is_none() && self.raft.receiving().is_none() && !self.snapshots.is_busy() {
             assert_eq!(self.snapshots.durable(), self.applied, "the disk has the unloaded state");
             let restoring = self.state.restore_begin(&self.machine);

@@ -2,7 +2,8 @@
 //! operation takes one step of 1 ms.
 
 use super::*;
-use crate::effects::SnapshotPart;
+use crate::budget::node::{Footprint, Measurement};
+use crate::effects::{SnapshotPart, SnapshotRead};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::limits::PEER_FRAME_BYTES_MAX;
 use wire::message::LayoutFollow;
@@ -183,6 +184,20 @@ impl Cluster {
         }
     }
 
+    /// Tells a node's engines its footprint, and the measurement that `host` derives from it. `host` may change the footprint.
+    pub fn measure(&mut self, node: usize, host: impl FnOnce(&mut Footprint) -> Measurement) {
+        let mut used = self.footprint(node);
+        let (host, used) = (&host(&mut used), &used);
+        for engine in 0..self.engines {
+            self.tell((node, engine), Input::Measured { host, used });
+        }
+    }
+
+    pub fn footprint(&self, node: usize) -> Footprint {
+        let engines = self.running.iter().filter(|(place, _)| place.0 == node);
+        engines.fold(Footprint::default(), |sum, (_, it)| sum + it.engine.footprint())
+    }
+
     fn tell(&mut self, place: Place, input: Input<'_>) {
         if let Some(it) = self.running.get_mut(&place) {
             it.engine.on(self.now, input, &mut it.effects);
@@ -335,6 +350,20 @@ impl Running {
             if last {
                 files.snapshots.insert((group, index), core::mem::take(file));
                 engine.on(now, Input::SnapshotSaved { group, index }, effects);
+            }
+        }
+        for read in core::mem::take(&mut effects.reads) {
+            match read {
+                SnapshotRead::Whole(group, index) => {
+                    for piece in [&files.snapshots[&(group, index)][..], &[]] {
+                        engine.on(now, Input::SnapshotRead { group, piece }, effects);
+                    }
+                }
+                SnapshotRead::Piece(read) => {
+                    let file = files.snapshots.get(&(read.group, read.piece.index));
+                    let bytes = file.map(|it| &it[read.piece.range()]);
+                    engine.on(now, Input::PieceRead { read: &read, bytes }, effects);
+                }
             }
         }
         for job in core::mem::take(&mut effects.pages) {

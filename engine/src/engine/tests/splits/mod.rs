@@ -2,6 +2,7 @@
 
 mod cluster;
 mod load;
+mod memory;
 mod pages;
 
 use super::*;

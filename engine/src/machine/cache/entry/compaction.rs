@@ -19,7 +19,8 @@
 //! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has grown by another
 //!   eighth of the budget.
 //!
-//! A split removes every second entry, so it ends with a sweep in the background.
+//! A split removes every second entry, so it ends with a sweep in the background. A split that waits for memory starts
+//! such sweeps too.
 //!
 //! None of this is replicated. A steady mix of sizes causes no sweep.
 
@@ -50,6 +51,8 @@ struct Sweep {
     slot: usize,
     /// The bytes that the sweep may still copy or inspect. The last step may make this negative.
     credit: i64,
+    /// False while no more chunks may be packed. A packed chunk has a new size, so it cannot reuse the memory of other chunks.
+    packs: bool,
 }
 
 /// An allocation size class, and the size in bytes of one allocation of that class.
@@ -103,7 +106,7 @@ impl Idle {
             }
         }
         assert!(classes != 0, "some class has its share of what is idle");
-        Sweep { classes, slot: 0, credit: 0 }
+        Sweep { classes, slot: 0, credit: 0, packs: true }
     }
 }
 
@@ -128,13 +131,15 @@ impl Blocks {
 
     /// Starts a sweep of all size classes, which [`Blocks::compact`] advances.
     pub(in crate::machine::cache) fn begin_compaction(&mut self) {
-        let sweep = Some(Sweep { classes: u128::MAX, slot: 0, credit: 0 });
+        let sweep = Some(Sweep { classes: u128::MAX, slot: 0, credit: 0, packs: true });
         self.idle = Idle { by_class: [0; CLASSES], bytes: 0, sweep, ..self.idle };
     }
 
-    /// Advances the sweep in progress by about `bytes`. Returns true if it is unfinished.
-    pub(in crate::machine::cache) fn compact(&mut self, bytes: u64) -> bool {
-        if self.idle.sweep.is_some() {
+    /// Advances the sweep in progress by about `bytes`. Returns true if it is unfinished. Unless `may_grow`, it frees less,
+    /// but needs no more memory meanwhile.
+    pub(in crate::machine::cache) fn compact(&mut self, bytes: u64, may_grow: bool) -> bool {
+        if let Some(sweep) = &mut self.idle.sweep {
+            sweep.packs = may_grow;
             self.sweep(bytes.min(u32::MAX.into()).div_ceil(IDLE_PART));
         }
         self.idle.sweep.is_some()
@@ -173,7 +178,8 @@ impl Blocks {
         let (size, mut work) = (self[slot].size(), BLOCK_ALIGN as u64);
         if from == 0 && sweep.moves(Class::of_block(size)) {
             let taken = self.chunks[number].taken;
-            self.move_chunk(number, size, taken.count_zeros() >= PACKED_FROM);
+            let may_pack = sweep.packs || self.packed[size].contains(&number);
+            self.move_chunk(number, size, may_pack && taken.count_zeros() >= PACKED_FROM);
             work += u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64;
         }
         if let Some(spilled) = &mut self[slot].spilled
@@ -240,9 +246,12 @@ mod tests {
         let mut blocks = Blocks::new(BUDGET);
         let (slots, whole) = (fill(&mut blocks, 140), block_bytes(&blocks));
         slots.iter().step_by(2).for_each(|slot| blocks.remove(*slot));
-        blocks.begin_compaction();
-        while blocks.compact(4_096) {}
-        assert!(block_bytes(&blocks) < whole * 55 / 100);
+        let percents = [false, true, false].map(|may_grow| {
+            blocks.begin_compaction();
+            while blocks.compact(4_096, may_grow) {}
+            block_bytes(&blocks) * 100 / whole
+        });
+        assert!(matches!(percents, [100, ..55, ..55]), "{percents:?}");
         assert!(
             slots.iter().skip(1).step_by(2).all(|slot| blocks[*slot].value() == [*slot as u8; 140])
         );

@@ -46,9 +46,9 @@ impl Replica {
     pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
-        if piece.offset == 0
-            && self.raft.receiving().is_none()
-            && !step.shared.rooms.admits_snapshot(step.now, piece.total)
+        let begins = piece.offset == 0 && self.raft.receiving().is_none();
+        if self.defers_pieces()
+            || (begins && !step.shared.rooms.admits_snapshot(step.now, piece.total))
         {
             return;
         }
@@ -63,6 +63,9 @@ impl Replica {
     pub fn on_feed_entries(&mut self, step: &mut Step<'_>, feed: &FeedEntries<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = feed.leads == 1;
+        if self.is_unloaded {
+            return self.begin_reload(step);
+        }
         let before = self.raft.last_index();
         self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
         assert!(self.raft.last_index() >= before, "the feed never shortens the log");

@@ -40,8 +40,6 @@ pub(in crate::shard) struct Feeder {
     /// answer. The three numbers are the fields of `FeedAsk` with those names.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
-    /// True while the seed waits for free memory.
-    lacks_memory: bool,
     /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
     /// The last report of split readiness that was sent to the leader.
@@ -53,6 +51,8 @@ pub(in crate::shard) struct Feeder {
 /// The state of the *seed*: the snapshot that is sent to a child which needs entries that are no longer in memory.
 enum Seed {
     None,
+    /// The child needs a snapshot, and the node lacks this many bytes of free memory for it.
+    Waiting(u64),
     /// The child needs a snapshot, and creating it has not started.
     Due,
     Making(Index),
@@ -69,7 +69,7 @@ impl Feeder {
         match (&self.seed, self.ask) {
             (Seed::Making(index), _) => Some(*index),
             (Seed::Made(seed), _) => Some(seed.point().0),
-            (Seed::Due, _) => None,
+            (Seed::Waiting(_) | Seed::Due, _) => None,
             (Seed::None, Some(ask)) if ask.accepts == ACCEPTS_NOTHING => Some(Index(ask.seed)),
             (Seed::None, Some(ask)) => self.follows_since.map(|_| Index(ask.last)),
             // Keep the whole log while the child's position is unknown, as it is after a restart.
@@ -122,7 +122,6 @@ impl Replica {
                 wanted_at: now,
                 answered: None,
                 seed: Seed::None,
-                lacks_memory: false,
                 follows_since: None,
                 report: None,
                 report_at: now,
@@ -237,16 +236,21 @@ impl Replica {
     fn request_seed(&mut self, step: &mut Step<'_>, ask: &FeedAsk) {
         let (room, bytes) = (&step.shared.rooms.own, self.footprint().state());
         // A snapshot in transit, or the copy of the previous shard, may still double.
-        let needed = bytes + bytes / 4 + if ask.last == 0 { room.used.snapshots } else { 0 };
-        let lacking = needed.saturating_sub(room.host.memory_free);
+        let growth = room.used.compacting + if ask.last == 0 { room.used.snapshots } else { 0 };
+        let lacking = room.lacking_for_copy(bytes, growth);
         let waits =
             lacking > 0 && self.feeder.as_ref().is_some_and(|it| self.cut_of(it.range).is_none());
-        self.set_seed(if waits { Seed::None } else { Seed::Due });
-        if let Some(feeder) = &mut self.feeder
-            && !core::mem::replace(&mut feeder.lacks_memory, waits)
-            && waits
-        {
+        if waits && self.awaited_memory() == 0 {
             step.effects.notes.push(Note::SplitWaits { group: self.group, lacking });
+        }
+        self.set_seed(if waits { Seed::Waiting(lacking) } else { Seed::Due });
+    }
+
+    /// The free memory that the node lacks for a copy of this shard, or 0 if no copy waits.
+    pub(in crate::shard) fn awaited_memory(&self) -> u64 {
+        match self.feeder.as_ref().map(|it| &it.seed) {
+            Some(Seed::Waiting(lacking)) => *lacking,
+            _ => 0,
         }
     }
 
