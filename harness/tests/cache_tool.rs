@@ -98,13 +98,20 @@ fn the_holders_of_a_key_are_explained_and_counted(tool: &Tool, client: &Client) 
         }
     });
     near.flush().expect("nothing is lost");
-    let stats = tool.json("stats");
-    for column in ["hits", "bytes", "granted", "write_backs"] {
-        assert!(
-            (0..3).any(|shard| stats[0]["shards"][shard][column].as_u64() > Some(0)),
-            "{column}"
-        );
-    }
+    // A new leader counts from zero, and leaders are rebalanced soon after the start.
+    let is_counted = (0..5).any(|round| {
+        let key = format!("counted{round}");
+        client.cache().put(&key, "x").wait().expect("it is written");
+        await_cached(&near, &key);
+        near.put("back/a", "x").expect("it is owned");
+        near.put("back/a", "y").expect("it is written");
+        near.flush().expect("nothing is lost");
+        let stats = tool.json("stats");
+        ["hits", "bytes", "granted", "write_backs"]
+            .iter()
+            .all(|column| (0..3).any(|shard| stats[0]["shards"][shard][column].as_u64() > Some(0)))
+    });
+    assert!(is_counted, "a counter stays at zero");
     assert_eq!(tool.text("stats", 0).lines().count(), 14);
 }
 

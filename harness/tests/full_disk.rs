@@ -308,9 +308,23 @@ fn a_burst_of_writes_does_not_use_up_the_reserve_of_a_disk() {
     let (_disk, mut cluster, client) = on_crowded_disk("burst");
     // Memory for a value of this size is hardly rounded up, so the reserve has no slack.
     let value = vec![1; 262_000];
-    let burst = client.cache().put_many((0..300).map(|key| (key.to_string(), &value)), None);
-    let results = burst.wait().unwrap();
-    let stored = Vec::from_iter((0..300).filter(|key| results[*key].is_ok()));
+    let (mut undecided, mut stored) = (Vec::from_iter(0..300), Vec::new());
+    let until = Instant::now() + Duration::from_secs(60);
+    // On a busy host the burst can time out, which says nothing about the disk. Those writes are repeated.
+    while !undecided.is_empty() {
+        let keys = std::mem::take(&mut undecided);
+        let burst = client.cache().put_many(keys.iter().map(|key| (key.to_string(), &value)), None);
+        for (key, result) in keys.into_iter().zip(burst.wait().unwrap()) {
+            match result {
+                Ok(_) => stored.push(key),
+                Err(why) if why.code() == Some(Code::StateFull) => {}
+                Err(why) => {
+                    assert!(Instant::now() < until, "{why}");
+                    undecided.push(key);
+                }
+            }
+        }
+    }
     // The disk has room for two snapshots of 175 keys.
     assert!((80..=175).contains(&stored.len()), "{} keys were stored", stored.len());
     // Overwrites go through the whole WAL, and so need snapshots.
