@@ -10,6 +10,8 @@ include!("../releases/78570f8/api.rs");
 include!("../releases/3e211d3/api.rs");
 #[cfg(feature = "since-98ed27b6")]
 include!("../releases/98ed27b6/api.rs");
+#[cfg(feature = "since-05ac4e72")]
+include!("../releases/05ac4e72/api.rs");
 
 // Uses of the first release's API that no longer compile since the second release.
 // `harness/compat/tests/test_programs.py` expects a compile error for each.

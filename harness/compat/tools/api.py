@@ -96,7 +96,8 @@ class Crate:
     def path(self, path: Json, constraints: tuple[str, ...] = ()) -> str:
         defined = self.defined.get(path["id"], ["?", path["path"]])
         if defined[0] in ("core", "alloc", "std"):
-            module = "::".join(defined[1:3]) if defined[1] == "os" else defined[1]
+            is_nested = defined[1] == "os" or defined[1:3] == ["sync", "atomic"]
+            module = "::".join(defined[1:3]) if is_nested else defined[1]
             name = defined[-1] if defined[-1] in PRELUDE else f"std::{module}::{defined[-1]}"
             name = "Result" if name == "std::result::Result" else name
         elif defined[0] in ("bytes", "serde_json"):

@@ -5,6 +5,7 @@
 The facts are names, base classes, attributes and signatures. A compatible change, such as a new optional parameter or
 a wider parameter type, only adds facts. `surface.missing` compares two lists, and client/python/tests/test_releases.py
 runs that check. Types are named without their modules, so a class may move between private modules.
+Celery's transport options are listed with their defaults and the values that they accept.
 """
 
 import ast
@@ -14,9 +15,12 @@ import pkgutil
 import textwrap
 import typing
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from inspect import Parameter
 from types import ModuleType, UnionType
 from typing import Any
+
+from tercet.celery._options import parse_options
 
 PROTOCOL_METHODS = {f"__{prefix}{name}__" for prefix in ("", "a") for name in ("enter", "exit", "iter", "next")}
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -80,6 +84,9 @@ def class_facts(path: str, cls: Any, exported: list[object]) -> Iterator[str]:
     if issubclass(cls, tuple):
         # A new field breaks a program that unpacks the tuple.
         yield f"class {path} unpacks to {' '.join(cls._fields)}"
+    if any(it.__module__.startswith(("celery.", "kombu.")) for it in cls.__mro__):
+        # Celery defines the members of these classes, and they change with its version.
+        return
 
     types = typing.get_type_hints(cls)
     methods = []
@@ -119,10 +126,18 @@ def module_facts(module: ModuleType) -> Iterator[str]:
             yield f"constant {path} is {type(value).__name__}"
 
 
+def option_facts() -> Iterator[str]:
+    for name, default in parse_options({})._asdict().items():
+        yield f"celery option {name} defaults to {default!r}"
+        for given in [True, "true", "no"] if isinstance(default, bool) else [7, 0.5, timedelta(minutes=1)]:
+            yield f"celery option {name} takes {given!r} as {getattr(parse_options({name: given}), name)!r}"
+
+
 def observe() -> set[str]:
     package = importlib.import_module("tercet")
     names = [it.name for it in pkgutil.walk_packages(package.__path__, "tercet.") if is_public(it.name)]
-    return {fact for module in [package, *map(importlib.import_module, names)] for fact in module_facts(module)}
+    modules = [package, *map(importlib.import_module, names)]
+    return {fact for module in modules for fact in module_facts(module)} | set(option_facts())
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 """Records the Redis port's replies to redis_steps.txt, and replays such a record.
 
-    python3 -m harness.compat.tools.redis_port PROGRAMS > redis.txt
+    python3 -m harness.compat.tools.redis_port PROGRAMS DIRECTORY
 
+Each layout has a record, which is named in `RECORDS`. A step that starts with `LAYOUT: ` belongs only to that one.
 A record lists each step, followed by its indented facts. A later build is compatible if it yields every fact again.
 A step is a Redis command, or a command of the tool, which shows how keys are stored. A reply is written with its RESP
 type markers, and an error with its code alone. A step may end with ` | VIEW` to record only a part of its reply:
@@ -19,12 +20,13 @@ import shlex
 import socket
 import sys
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import BinaryIO, NamedTuple, TextIO
 
 from harness.compat.tools import nodes
 from harness.compat.tools.nodes import Build
 
 STEPS = Path(__file__).with_name("redis_steps.txt")
+RECORDS = {"spread": "redis.txt", "single": "redis-single.txt"}
 INDENT = "    "
 
 Transcript = list[tuple[str, list[str]]]
@@ -75,9 +77,12 @@ def facts_of(reply: Reply, view: str) -> list[str]:
 class Connection:
     """A connection to the Redis port of a new node."""
 
-    def __init__(self, build: Build) -> None:
+    def __init__(self, build: Build, layout: str) -> None:
         address = build.address()
-        build.cluster(1, f"--resp {address}")
+        # Release 0.3.0 has only the layout `spread`, which must therefore remain the default.
+        flags = "" if layout == "spread" else f"--resp-layout {layout}"
+        (node,) = build.cluster(1, f"--resp {address} {flags}")
+        nodes.wait_for("the layout", lambda: node.status()["resp_layout"]["serving"] == layout)
         host, port = address.split(":")
         self.build = build
         self.socket = build.cleanup.enter_context(socket.create_connection((host, int(port)), nodes.TIMEOUT))
@@ -111,26 +116,37 @@ def parse(text: str) -> Transcript:
     return transcript
 
 
-def differences(build: Build, recorded: Transcript) -> list[str]:
+def differences(build: Build, layout: str, recorded: Transcript) -> list[str]:
     """Replays a record, and describes each fact that the build no longer yields."""
-    connection, found = Connection(build), []
+    connection, found = Connection(build, layout), []
     for step, facts in recorded:
         observed = connection.step(step)
         found += [f"{step}: expected {fact}, got {' '.join(observed)}" for fact in facts if fact not in observed]
     return found
 
 
-def main(programs: Path) -> None:
-    steps = [step for step, _ in parse(STEPS.read_text())]
-    with nodes.build(programs) as build:
-        connection = Connection(build)
-        commands = {it.text.strip("'").upper() for it in connection.call("COMMAND LIST").items}
-        if unused := commands - {step.split()[0] for step in steps}:
-            sys.exit(f"add steps for these commands to {STEPS}: {' '.join(sorted(unused))}")
-        print("# Written by `make record-release`. harness/compat/tools/redis_port.py has the format. Do not edit.")
-        for step in steps:
-            print(step, *connection.step(step), sep=f"\n{INDENT}")
+def steps_of(layout: str) -> list[str]:
+    steps = [step.removeprefix(f"{layout}: ") for step, _ in parse(STEPS.read_text())]
+    return [step for step in steps if step.partition(": ")[0] not in RECORDS]
+
+
+def record(build: Build, layout: str, out: TextIO) -> None:
+    steps = steps_of(layout)
+    connection = Connection(build, layout)
+    commands = {it.text.strip("'").upper() for it in connection.call("COMMAND LIST").items}
+    if unused := commands - {step.split()[0] for step in steps}:
+        sys.exit(f"add steps for these commands to {STEPS}: {' '.join(sorted(unused))}")
+
+    out.write("# Written by `make record-release`. harness/compat/tools/redis_port.py has the format. Do not edit.\n")
+    for step in steps:
+        print(step, *connection.step(step), sep=f"\n{INDENT}", file=out)
+
+
+def main(programs: Path, directory: Path) -> None:
+    for layout, name in RECORDS.items():
+        with nodes.build(programs) as build, (directory / name).open("w") as out:
+            record(build, layout, out)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), Path(sys.argv[2]))

@@ -128,6 +128,22 @@ def topics(s: Script) -> None:
     s.steps("queue delete gone", "queue pause absent", "queue push jobs left")
 
 
+def subscriptions(s: Script) -> None:
+    s.steps("queue create events --partitions 1 --retain 1h", "queue push events early --header type=order.early")
+    s.steps("queue subscribe events orders --filter type^=order. --from-retained --deliveries-max 1")
+    s.steps("queue subscribe events newest --drop-oldest --messages-max 1", "queue subscribe events 'no name'")
+    s.steps("queue push events new --header type=order.new", "queue push events other", "queue subscriptions events")
+    s.steps("queue peek events --subscription orders", "queue stats events --subscription newest")
+
+    message = s.step("queue pop events --subscription orders --wait 30s --visibility 5m")
+    s.step("queue nack events %s --subscription orders --delivery 1", message.get("id"))
+    s.steps("queue dlq events --subscription orders", "queue redrive events --subscription orders")
+    s.step("queue work events --subscription orders --concurrency 2 --time-limit 1m --grace 1m --count 2 -- true")
+
+    s.steps("queue subscribe events orders --no-filter", "queue unsubscribe events default")
+    s.steps("queue pop events --subscription absent", "queue unsubscribe events absent")
+
+
 def cache(s: Script) -> None:
     s.steps("cache namespace set pages --ttl 1h --budget 1MiB --eviction lru", "cache namespace ls")
     s.steps("cache incr 'pages/{a}'", "cache append 'pages/{a}' x", "cache incr 'pages/{a}' --by 2")
@@ -160,6 +176,11 @@ def growth(s: Script) -> None:
     s.steps("cluster config set replicas 2", "cluster split --shards 3", "cluster split --shards 4")
 
 
+def plans_and_layouts(s: Script) -> None:
+    s.steps("cluster config set locks-max 6000 --dry-run", "cluster split --dry-run")
+    s.steps("cluster resp-layout", "cluster resp-layout single", "cluster resp-layout spread")
+
+
 def access_control(s: Script) -> None:
     s.steps("auth role set reader --allow cache:read=a/", "auth principal add app --role reader --allow lock:use")
     s.steps("auth principal set app --role app,reader", "auth quota app --requests 5000")
@@ -176,6 +197,7 @@ def play_secured(build: Build, scrape: Callable[[Node], Iterator[str]]) -> set[s
     script.step("init --servers %s", address)
     (node,) = build.cluster(1, f"--security optional --node-secret node-secret.pem --resp {build.address()}", address)
     growth(script)
+    plans_and_layouts(script)
     build.servers = ["@admin.tercet"]
     access_control(script)
     facts = set(scrape(node))
@@ -188,7 +210,8 @@ def play(build: Build, cluster: list[Node], known: set[str], scrape: Callable[[N
     """The facts of the steps that the build has commands for, and those that `scrape` finds on a node in use."""
     script = Script(build)
     basics(script)
-    for needs, part in [("lock ls", locks), ("queue create", topics), ("cache namespace", cache)]:
+    parts = {"lock ls": locks, "queue create": topics, "queue subscribe": subscriptions, "cache namespace": cache}
+    for needs, part in parts.items():
         if f"command tercet {needs}" in known:
             part(script)
     operations(script, cluster)
