@@ -1,8 +1,9 @@
 import ctypes
+import inspect
 import time
 
 import pytest
-from support import script
+from support import script, unwrap
 
 import tercet
 from harness.compat.tools.nodes import TIMEOUT, wait_for
@@ -89,6 +90,23 @@ def test_an_ended_worker_stops_extending_and_gives_back_its_prefetch(client, oth
     messages.close()
     theirs = other.queue(name)
     assert [theirs.pop().body, theirs.pop().body, theirs.pop(wait=TIMEOUT).body] == [b"b", b"c", b"a"]
+
+
+def test_inspect_takes_a_consumer_for_a_native_generator(client, name):
+    client.queue(name).push("only")
+    messages = client.queue(name).consume()
+    consumer = unwrap(messages)
+    is_blocking = isinstance(client, tercet.Client)
+
+    assert isinstance(consumer, tercet.Consumer if is_blocking else tercet.asyncio.Consumer)
+    assert (inspect.isgenerator(consumer), inspect.isasyncgen(consumer)) == (is_blocking, not is_blocking)
+    assert not inspect.isawaitable(consumer)
+
+    frame = "gi_frame" if is_blocking else "ag_frame"
+    next(messages).ack()
+    assert inspect.isframe(getattr(consumer, frame))
+    messages.close()
+    assert getattr(consumer, frame) is None
 
 
 def test_closing_the_client_ends_its_workers_and_watches(client, name, threads):

@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .. import _native
 from .._values import Duration
@@ -74,6 +74,20 @@ class Consumer(AsyncGenerator[Message, None]):
     def __init__(self, link: Link, open_consumer: Opener, idle: Duration) -> None:
         self._stop, self._is_waiting = _native.Stop(), False
         self._messages = _receive(link, open_consumer, idle, self._stop)
+
+    # Programs and frameworks recognize a generator with `inspect`, which tests its class and reads its frame. A native
+    # generator cannot have `stop`, so this object answers for the one that it wraps. Type checkers see neither member,
+    # because they would then accept any attribute.
+    if not TYPE_CHECKING:
+
+        @property
+        def __class__(self) -> type:
+            return type(self._messages)
+
+        def __getattr__(self, name: str) -> object:
+            if not name.startswith(("gi_", "ag_", "__name__", "__qualname__")):
+                raise AttributeError(f"'Consumer' object has no attribute {name!r}")
+            return getattr(self._messages, name)
 
     def stop(self) -> None:
         """Ends the loop at its next step, or at once if it waits. A signal handler or another thread may call this."""
