@@ -13,7 +13,7 @@ pub struct Http {
 }
 
 /// An HTTP response.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Answer {
     /// The HTTP status code.
     pub status: u16,
@@ -131,5 +131,11 @@ impl Answer {
     /// Returns the string at a JSON pointer in the response body, or an empty string if there is none.
     pub fn text(&self, pointer: &str) -> String {
         self.json().pointer(pointer).and_then(Value::as_str).unwrap_or_default().into()
+    }
+}
+
+impl std::fmt::Debug for Answer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {:?} {}", self.status, self.headers, self.body.escape_ascii())
     }
 }

@@ -265,6 +265,7 @@ impl Core {
         let slot = &mut self.slots[index as usize];
         assert!(slot.state == State::Idle, "a slot does one thing at a time");
         slot.begun_ns = begun_ns;
+        slot.started_ns = self.now_ns;
         slot.sent_ns = 0;
         slot.attempts = 0;
         slot.sequence = 0;

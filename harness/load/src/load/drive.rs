@@ -245,8 +245,13 @@ impl Drive<'_> {
         }
         if self.core.now_ns >= self.progress_at_ns {
             self.progress_at_ns = self.core.now_ns + PROGRESS_EVERY_NS;
-            if progress(self.progress()) == Go::Stop {
-                return Err(LoadError::Interrupted);
+            match progress(self.progress()) {
+                Go::Stop => return Err(LoadError::Interrupted),
+                Go::Finish if self.core.phase == Phase::Measure => {
+                    self.core.measure_ns.end = self.core.now_ns;
+                    self.phase_end_ns = self.core.now_ns;
+                }
+                Go::On | Go::Finish => {}
             }
         }
         self.flush()?;

@@ -241,6 +241,8 @@ pub struct Progress {
 pub enum Go {
     /// Continue the load.
     On,
+    /// End the measurement now, wind down, and report the results. It has no effect in other phases.
+    Finish,
     /// Stop at once.
     Stop,
 }

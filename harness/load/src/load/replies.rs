@@ -196,7 +196,7 @@ impl Core {
     /// Handles an error reply by retrying, rerouting or giving up.
     fn on_refusal(&mut self, index: u32, code: u16, retry_ms: u32) {
         let slot = &mut self.slots[index as usize];
-        let late = self.now_ns.saturating_sub(slot.begun_ns) > GIVE_UP_NS;
+        let late = self.now_ns.saturating_sub(slot.started_ns) > GIVE_UP_NS;
         let known = Code::from_number(code);
         match known {
             Some(Code::KeyUnknown) if slot.step == Step::Get => {
@@ -410,7 +410,7 @@ impl Core {
             if slot.state != State::Asked {
                 continue;
             }
-            let late = self.now_ns.saturating_sub(slot.begun_ns) > GIVE_UP_NS;
+            let late = self.now_ns.saturating_sub(slot.started_ns) > GIVE_UP_NS;
             match late {
                 true => {
                     self.session_ended(index as u32, "given-up");

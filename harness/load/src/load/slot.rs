@@ -56,6 +56,8 @@ pub struct Slot {
     pub attempts: u32,
     /// The step's scheduled start, in nanoseconds. Latency counts from here.
     pub begun_ns: u64,
+    /// The time at which the slot took up the step. It is later than `begun_ns` if an open loop is behind its schedule.
+    pub started_ns: u64,
     /// The time of the step's first send, in nanoseconds.
     pub sent_ns: u64,
     /// The index of the slot's own lock, or of the current step's lock if locks are contended.
@@ -88,6 +90,7 @@ impl Slot {
             sequence: 0,
             attempts: 0,
             begun_ns: 0,
+            started_ns: 0,
             sent_ns: 0,
             lock,
             fence: 0,

@@ -130,8 +130,10 @@ impl SharedPhase {
         while begun.elapsed() < length && !self.is_over() {
             let measured = if phase == "measuring" { begun.elapsed() } else { Duration::ZERO };
             let done = measured.as_secs_f64() / length.as_secs_f64();
-            if progress(Progress { phase, done, ops: 0 }) == Go::Stop {
-                return Err(LoadError::Interrupted);
+            match progress(Progress { phase, done, ops: 0 }) {
+                Go::Stop => return Err(LoadError::Interrupted),
+                Go::Finish if self.is_measuring() => break,
+                Go::On | Go::Finish => {}
             }
             std::thread::sleep(PROGRESS_EVERY.min(length.saturating_sub(begun.elapsed())));
         }

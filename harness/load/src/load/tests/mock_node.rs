@@ -85,6 +85,11 @@ impl Node {
         state.firsts.iter().map(|(kind, body)| (Kind(*kind), body.clone())).collect()
     }
 
+    /// Returns the number of calls that the node has received.
+    pub fn calls(&self) -> u64 {
+        self.state.lock().unwrap().calls
+    }
+
     pub fn left(&self) -> Left {
         let state = self.state.lock().unwrap();
         let ready: usize = state.ready.values().map(VecDeque::len).sum();

@@ -8,9 +8,12 @@ use crate::scenario::{Span, Step};
 use mock_node::{Fault, Node};
 use wire::message::{LockAcquireFor, LockRelease};
 
+/// The number of calls after which a load ends. Every fault occurs several times within it.
+const CALLS: u64 = 2_000;
+
 fn config(scenario: Scenario) -> LoadConfig {
     LoadConfig {
-        measure: Duration::from_millis(150),
+        measure: wait::TIMEOUT,
         warmup: Duration::from_millis(30),
         payload_bytes: 32,
         keys: 40,
@@ -20,8 +23,23 @@ fn config(scenario: Scenario) -> LoadConfig {
 }
 
 fn load(config: &LoadConfig, fault: Fault) -> (LoadReport, Node) {
+    load_via(Via::Wire, config, fault)
+}
+
+/// Runs a load until the node has received [`CALLS`] calls during the measurement.
+fn load_via(via: Via, config: &LoadConfig, fault: Fault) -> (LoadReport, Node) {
     let node = Node::start(fault);
-    let report = run(config, &[node.address], &mut |_| Go::On).unwrap();
+    let mut goal = None;
+    let mut on_progress = |progress: Progress| {
+        let is_done = progress.phase == "measuring"
+            && node.calls() >= *goal.get_or_insert(node.calls() + CALLS);
+        if is_done { Go::Finish } else { Go::On }
+    };
+
+    let addresses = [node.address];
+    let report =
+        run_with(config, &Access { via, ..Access::new(&addresses) }, &mut on_progress).unwrap();
+    assert!(Some(node.calls()) >= goal, "the load stopped after {} calls", node.calls());
     (report, node)
 }
 
@@ -47,7 +65,7 @@ fn every_scenario_runs_and_ends_with_nothing_held() {
         let (report, node) = load(&config(scenario), Fault::None);
         assert_eq!(rules(&report), Vec::<&str>::new(), "{scenario}");
         assert_eq!(report.record.errors_total(), 0, "{scenario}: {:?}", report.record.errors);
-        assert!(report.record.ops_per_s() > 100.0, "{scenario}");
+        assert!(report.record.all().len() > CALLS / 2, "{scenario}");
         let left = node.left();
         assert_eq!((left.sessions, left.held, left.messages), (0, 0, 0), "{scenario}");
     }
@@ -92,7 +110,7 @@ fn a_session_that_ends_fails_what_it_held_and_begins_again() {
     let (report, _) = load(&config(Scenario::Locks), Fault::EndSessionEvery(500));
     assert_eq!(rules(&report), Vec::<&str>::new());
     assert!(report.record.errors["session-unknown"] > 0);
-    assert!(report.record.ops_per_s() > 100.0, "the load goes on");
+    assert!(report.record.all().len() > CALLS / 2, "the load goes on");
 }
 
 #[test]
@@ -110,13 +128,6 @@ fn locks_granted_to_two_are_caught() {
 /// Returns a configuration with one request in flight at a time, so that there is no contention.
 fn one_slot(scenario: Scenario) -> LoadConfig {
     LoadConfig { connections: 1, depth: 1, ..config(scenario) }
-}
-
-fn load_via(via: Via, config: &LoadConfig, fault: Fault) -> (LoadReport, Node) {
-    let node = Node::start(fault);
-    let addresses = [node.address];
-    let report = run_with(config, &Access { via, ..Access::new(&addresses) }, &mut |_| Go::On);
-    (report.unwrap(), node)
 }
 
 #[test]
@@ -190,18 +201,50 @@ fn stale_reads_are_caught() {
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate_and_counts_a_stall() {
-    let mut config = config(Scenario::CachePut);
-    config.rate = Some(2_000.0);
-    config.measure = Duration::from_millis(500);
-    let (report, _) = load(&config, Fault::None);
-    let rate = report.record.ops_per_s();
-    assert!((1_700.0..2_300.0).contains(&rate), "{rate}");
-    // Now stall the node for 60 ms at intervals. Latency must count from each request's scheduled time, so the stalls
-    // show in the p90 even though few requests were in flight during them.
+fn an_open_loop_keeps_up_with_its_schedule_and_never_gets_ahead() {
+    const RATE: f64 = 2_000.0;
+    let config =
+        LoadConfig { rate: Some(RATE), warmup: Duration::ZERO, ..config(Scenario::CachePut) };
+    let mut has_kept_up = false;
+    let mut on_progress = |progress: Progress| {
+        let due = RATE * progress.done * config.measure.as_secs_f64();
+        has_kept_up |=
+            progress.phase == "measuring" && due > 1_000.0 && progress.ops as f64 > 0.9 * due;
+        if has_kept_up { Go::Finish } else { Go::On }
+    };
+
+    let node = Node::start(Fault::None);
+    let rate = run(&config, &[node.address], &mut on_progress).unwrap().record.ops_per_s();
+    assert!(has_kept_up && rate < 1.01 * RATE, "{rate}");
+}
+
+/// The node stalls for 60 ms at intervals. Latency must count from each request's scheduled time, so the stalls show in
+/// the p90 even though few requests were in flight during them.
+#[test]
+fn an_open_loop_counts_a_stall_for_every_request_that_was_due() {
+    let config = LoadConfig { rate: Some(2_000.0), ..config(Scenario::CachePut) };
     let (report, _) = load(&config, Fault::StallEvery(400));
     let late = report.record.all().value_at_quantile(0.9);
     assert!(late > 20_000_000, "{late} ns");
+}
+
+/// Giving a step up closes its connection. If every overdue step were given up when its connection comes back, the
+/// load would never catch up.
+#[test]
+fn an_open_loop_that_is_far_behind_gives_up_only_steps_that_have_waited_themselves() {
+    const MINUTE_NS: u64 = 60_000_000_000;
+    let config = LoadConfig { rate: Some(100.0), ..one_slot(Scenario::Locks) };
+    let mut core = core::Core::new(&config, &Access::new(&[]), 1, 7);
+    core.phase = core::Phase::Measure;
+    core.now_ns = MINUTE_NS;
+    core.begin(0, 1);
+
+    core.on_up(0);
+    assert_eq!(core.record.errors_total(), 0, "{:?}", core.record.errors);
+
+    core.now_ns = 2 * MINUTE_NS;
+    core.on_up(0);
+    assert_eq!(core.record.errors["given-up"], 1);
 }
 
 #[test]
