@@ -1,33 +1,30 @@
 //! Backs up a cluster under load and restores it, with real processes.
 
-use crate::common::{program, servers, three_nodes};
+use crate::nodes::await_voters;
 use client::{Client, Code, Error};
-use harness::cluster::ask::{Ask, AskError, http_get};
-use harness::cluster::{Cluster, ClusterConfig};
-use std::collections::{BTreeMap, BTreeSet};
+use fixture::{Nodes, Setup, program};
+use harness::cluster::ask::{Ask, AskError};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 use wire::Call;
 use wire::message::{Done, QueuePush, SessionOpen};
 use wire::name::shard;
 
 pub const SHARDS: u32 = 4;
-/// The time limit for a change of the cluster to take effect, on a busy host.
-const CHANGED_WITHIN: Duration = Duration::from_secs(120);
 /// The number of messages in the queue. One of them is delivered but not acked.
 const JOBS: u64 = 50;
-const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
 fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twice() {
-    let config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("backup") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let cluster = Setup::replicated(3).shards(SHARDS).start();
+    let client = cluster.client();
     let before = Before::make(&cluster, &client);
     let load = Load::start(&cluster);
     load.wait_for_keys(200);
@@ -43,24 +40,21 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     load.wait_for_keys(acknowledged.len() + 100);
     let issued = load.end();
     assert!(issued > before.newest(), "fences and versions went on");
-    damaged_copies_are_refused(&cluster, &file);
 
-    let mut restored = restored("restored", &file);
-    let client = Client::connect(servers(&restored)).expect("the new cluster answers");
+    let mut restored = restored(&file);
+    let client = restored.client();
     before.check(&restored, &client, issued);
     check_keys(&client, &acknowledged, issued);
 
     let second = restored.spawn_another().expect("a node starts");
     let address = restored.nodes()[second as usize - 1].address.to_string();
     done(&restored, &["add-node", &address, "--timeout", "2m"]);
-    wait_members(&restored, &BTreeSet::from([1, second]));
+    await_voters(&restored, SHARDS, &[1, second]);
     done(&restored, &["remove-node", "1", "--timeout", "2m"]);
-    wait_members(&restored, &BTreeSet::from([second]));
+    await_voters(&restored, SHARDS, &[second]);
     restored.kill(1).expect("a node dies");
-    let client = Client::connect(servers(&restored)).expect("the second node answers");
+    let client = restored.client();
     check_keys(&client, &acknowledged, issued);
-    cluster.stop().expect("the nodes stop");
-    restored.stop().expect("the node stops");
 }
 
 /// The state that the test creates in the cluster before it starts the write load.
@@ -74,7 +68,7 @@ struct Before {
 }
 
 impl Before {
-    fn make(cluster: &Cluster, client: &Client) -> Before {
+    fn make(cluster: &Nodes, client: &Client) -> Before {
         let guard = client.lock("held").acquire().wait().expect("the lock is free");
         let held = guard.fence();
         guard.detach();
@@ -85,7 +79,7 @@ impl Before {
             (payload, id)
         };
         let mut jobs: BTreeMap<_, _> = (1..JOBS).map(job).collect();
-        let popped = queue.pop(HOUR, SECOND).wait().expect("a pop is answered");
+        let popped = queue.pop(HOUR, TIMEOUT).wait().expect("a pop is answered");
         assert_eq!(popped.expect("there are jobs").delivery, 1);
         let session = [77; 16];
         let id = push(cluster, session, Opens::Session).expect("it is pushed");
@@ -99,7 +93,7 @@ impl Before {
 
     /// Checks that the restored cluster has the queued jobs, but neither the old sessions nor their lock. Its new
     /// fencing tokens and message ids must exceed `issued`, the highest that the old cluster issued.
-    fn check(&self, restored: &Cluster, client: &Client, issued: u64) {
+    fn check(&self, restored: &Nodes, client: &Client, issued: u64) {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
 
@@ -131,15 +125,15 @@ enum Opens {
 }
 
 /// Pushes one job as the first call of a session. Returns the message id, or the error code of the refusal.
-fn push(cluster: &Cluster, session: [u8; 16], opens: Opens) -> Result<u64, Option<Code>> {
+fn push(cluster: &Nodes, session: [u8; 16], opens: Opens) -> Result<u64, Option<Code>> {
     let refused = |error| match error {
         AskError::Refused { code, .. } => code,
         other => panic!("{other}"),
     };
     let shard = shard(b"jobs", SHARDS);
-    let leader = cluster.leader_of(shard).expect("the shard is led");
+    let leader = cluster.leader(shard);
     let address = cluster.nodes()[leader as usize - 1].address;
-    let (mut ask, _) = Ask::connect(address, 0, session, 5 * SECOND).expect("the node answers");
+    let (mut ask, _) = Ask::connect(address, 0, session, TIMEOUT).expect("the node answers");
     if opens == Opens::Session {
         let open = SessionOpen { session, ttl_ms: 600_000 };
         ask.call(SessionOpen::KIND, shard, |out| open.encode(out)).map_err(refused)?;
@@ -168,11 +162,13 @@ struct Noted {
 }
 
 impl Load {
-    fn start(cluster: &Cluster) -> Load {
+    fn start(cluster: &Nodes) -> Load {
         let (over, noted) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::default()));
         let threads = (0..3).map(|writer| {
-            let (servers, over, noted) = (servers(cluster), Arc::clone(&over), Arc::clone(&noted));
-            std::thread::spawn(move || write_on(writer, servers, &over, &noted))
+            let client = cluster.client();
+            let over = Arc::clone(&over);
+            let noted = Arc::clone(&noted);
+            std::thread::spawn(move || write_on(writer, &client, &over, &noted))
         });
         let threads = threads.collect();
         Load { over, noted, threads }
@@ -183,11 +179,11 @@ impl Load {
     }
 
     fn wait_for_keys(&self, count: usize) {
-        let since = Instant::now();
-        while self.versions().len() < count {
-            assert!(since.elapsed() < CHANGED_WITHIN, "the load goes on");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait::until_seen(
+            "the load has written enough keys",
+            || self.versions().len(),
+            |&it| it >= count,
+        );
     }
 
     /// Ends the load, and returns the highest fencing token, version or message id that the cluster issued.
@@ -198,8 +194,7 @@ impl Load {
     }
 }
 
-fn write_on(writer: u32, servers: Vec<String>, over: &AtomicBool, noted: &Mutex<Noted>) {
-    let client = Client::connect(servers).expect("the cluster answers");
+fn write_on(writer: u32, client: &Client, over: &AtomicBool, noted: &Mutex<Noted>) {
     let (cache, queue) = (client.cache(), client.queue(format!("load/{writer}")));
     for n in 0.. {
         if over.load(Ordering::Acquire) {
@@ -207,7 +202,7 @@ fn write_on(writer: u32, servers: Vec<String>, over: &AtomicBool, noted: &Mutex<
         }
         let key = format!("line/{writer}/{n}");
         let version = cache.put(&key, key.clone()).wait().expect("a put is acknowledged");
-        let guard = client.lock("busy").wait(10 * SECOND).acquire().wait().expect("a grant");
+        let guard = client.lock("busy").wait(TIMEOUT).acquire().wait().expect("a grant");
         let id = queue.push(key.clone()).wait().expect("a push is acknowledged");
         let highest = version.max(guard.fence()).max(id);
         guard.release().wait().expect("a release is acknowledged");
@@ -222,8 +217,7 @@ fn write_on(writer: u32, servers: Vec<String>, over: &AtomicBool, noted: &Mutex<
 
 #[test]
 fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
-    let config = ClusterConfig { nodes: 1, ..three_nodes("capped") };
-    let mut cluster = Cluster::start(config).expect("a node with one shard starts");
+    let cluster = Setup::one_node().start();
     let (file, dir) = (cluster.data_dir().join("backup"), cluster.data_dir().join("restored"));
     done(&cluster, &["backup", &text(&file)]);
     let refused = restore(&file, &dir, &["--engines", "2"]);
@@ -234,7 +228,6 @@ fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
         assert!(dir.join("engine-00").exists() && !dir.join("engine-01").exists());
         std::fs::remove_dir_all(&dir).expect("the directory is removed");
     }
-    cluster.stop().expect("the node stops");
 }
 
 /// Checks that every key has its recorded version, and that a new write gets a version above `issued`.
@@ -251,7 +244,13 @@ fn check_keys(client: &Client, versions: &BTreeMap<String, u64>, issued: u64) {
     assert!(version > issued, "{version} after {issued}");
 }
 
-fn damaged_copies_are_refused(cluster: &Cluster, file: &Path) {
+#[test]
+fn a_damaged_backup_and_the_directory_of_a_running_node_are_refused() {
+    let cluster = &Setup::one_node().shards(SHARDS).start();
+    Before::make(cluster, &cluster.client());
+    let file = &cluster.data_dir().join("tercet.backup");
+    done(cluster, &["backup", &text(file)]);
+
     let whole = std::fs::read(file).expect("the backup is there");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
@@ -275,9 +274,9 @@ fn damaged_copies_are_refused(cluster: &Cluster, file: &Path) {
 }
 
 /// Restores a backup into a cluster of one node.
-pub fn restored(test: &str, file: &Path) -> Cluster {
-    let alone = ClusterConfig { nodes: 1, shards: Some(SHARDS), ..three_nodes(test) };
-    let mut cluster = Cluster::start(alone).expect("a node starts, which finds its ports");
+pub fn restored(file: &Path) -> Nodes {
+    // Start a node only to find its ports.
+    let mut cluster = Setup::failover(1).shards(SHARDS).start();
     cluster.stop_node(1).expect("it stops");
     let (dir, address) = (cluster.nodes()[0].data_dir.clone(), cluster.nodes()[0].address);
     let refused = restore(file, &dir, &[]);
@@ -301,46 +300,17 @@ fn printed(output: &Output) -> String {
 }
 
 /// Runs `tercet cluster`.
-fn tercet(cluster: &Cluster, arguments: &[&str]) -> Output {
-    let mut command = Command::new(program("tercet"));
-    command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(arguments);
+fn tercet(cluster: &Nodes, arguments: &[&str]) -> Output {
+    let mut command = cluster.tool();
+    command.args(["cluster"]).args(arguments);
     command.output().expect("the tool starts")
 }
 
-pub fn done(cluster: &Cluster, arguments: &[&str]) {
+pub fn done(cluster: &Nodes, arguments: &[&str]) {
     let done = tercet(cluster, arguments);
     assert!(done.status.success(), "tercet cluster {arguments:?}: {done:?}");
 }
 
 fn text(path: &Path) -> String {
     PathBuf::from(path).into_os_string().into_string().expect("a path of this test is text")
-}
-
-/// Waits until every Raft group has exactly these voters.
-fn wait_members(cluster: &Cluster, right: &BTreeSet<u32>) {
-    let since = Instant::now();
-    loop {
-        let members = members(cluster);
-        if members.len() == SHARDS as usize + 1 && members.iter().all(|it| it == right) {
-            return;
-        }
-        assert!(since.elapsed() < CHANGED_WITHIN, "{members:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// Returns the members of each Raft group, as reported by its leader.
-fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
-    let mut all = Vec::new();
-    for node in cluster.nodes().iter().filter(|node| cluster.pid(node.node).is_some()) {
-        let Ok((_, body)) = http_get(node.http, "/status", SECOND) else { continue };
-        let Ok(status) = serde_json::from_slice::<serde_json::Value>(&body) else { continue };
-        let groups = status["groups"].as_array().into_iter().flatten();
-        for group in groups.filter(|group| group["role"] == "leader") {
-            let members = group["members"].as_array().into_iter().flatten();
-            let ids = members.filter_map(|member| member["node"].as_u64());
-            all.push(ids.map(|id| id as u32).collect());
-        }
-    }
-    all
 }

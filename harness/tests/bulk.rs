@@ -1,31 +1,27 @@
 //! The library's bulk calls on real nodes.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
-use crate::common::three_nodes;
 use client::topic::Outgoing;
 use client::{Client, Error, Operation};
-use harness::cluster::{Cluster, ClusterConfig};
-use std::time::Duration;
+use fixture::{Nodes, Setup};
 use wire::limits::VALUE_BYTES_MAX;
 
 const ITEMS: usize = 100_000;
 const GROUPS: usize = 50;
 
-fn start(test: &str) -> (Cluster, Client) {
-    let cluster = Cluster::start(ClusterConfig { shards: Some(3), ..three_nodes(test) }).unwrap();
-    cluster.wait_level(18).unwrap();
-    let minute = Duration::from_secs(60);
-    let config = cluster.servers().config().deadline(minute).session_ttl(minute);
-    (cluster, config.io_threads(2).connect().unwrap())
+fn start(setup: Setup) -> (Nodes, Client) {
+    let cluster = setup.shards(3).start();
+    let client = cluster.config().io_threads(2).connect().unwrap();
+    (cluster, client)
 }
 
 /// Kills a leader after `bulk` has sent its first requests, and returns the results, all of which must be successes.
 fn through_failover<T>(
-    cluster: &mut Cluster,
+    cluster: &mut Nodes,
     bulk: impl FnOnce() -> Operation<Vec<Result<T, Error>>>,
 ) -> Vec<T> {
     cluster.wait_leaders().unwrap();
-    let (leader, begun) = (cluster.leader_of(0).unwrap(), bulk());
+    let (leader, begun) = (cluster.leader(0), bulk());
     cluster.kill(leader).unwrap();
     let results = begun.wait().unwrap();
     cluster.restart(leader, &[]).unwrap();
@@ -35,7 +31,7 @@ fn through_failover<T>(
 
 #[test]
 fn many_keys_are_written_and_read_through_leader_changes() {
-    let (mut cluster, client) = start("bulk-keys");
+    let (mut cluster, client) = start(Setup::failover(3));
     let (cache, keys) = (client.cache(), Vec::from_iter((0..ITEMS).map(|n| format!("key/{n}"))));
     let versions = through_failover(&mut cluster, || cache.put_many(keys.iter().zip(&keys), None));
     let entries = through_failover(&mut cluster, || cache.get_many(&keys));
@@ -46,7 +42,7 @@ fn many_keys_are_written_and_read_through_leader_changes() {
 
 #[test]
 fn many_messages_are_queued_once_and_in_group_order_through_a_leader_change() {
-    let (mut cluster, client) = start("bulk-messages");
+    let (mut cluster, client) = start(Setup::failover(3));
     let topic = client.topic("orders");
     let large = topic.send_many((0..5).map(|_| vec![0; VALUE_BYTES_MAX / 3])).wait().unwrap();
     let messages = (0..ITEMS).map(|n| Outgoing::new("m").group((n % GROUPS).to_string()));
@@ -59,7 +55,7 @@ fn many_messages_are_queued_once_and_in_group_order_through_a_leader_change() {
 
 #[test]
 fn get_many_agrees_with_get_for_large_empty_missing_and_invalid_keys() {
-    let (_cluster, client) = start("bulk-sizes");
+    let (_cluster, client) = start(Setup::one_node());
     let (cache, sizes) = (client.cache(), [0, 9, VALUE_BYTES_MAX, 400_000, 400_001, 400_002, 1]);
     let keys = sizes.map(|size| format!("{{one shard}}/{size}"));
     let written = cache.put_many(keys.iter().zip(sizes.map(|size| vec![7; size])), None).wait();

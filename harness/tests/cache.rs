@@ -1,50 +1,25 @@
 //! Cache counters, listings, watches, batches and fills, on real nodes.
 
-use crate::common::{servers, three_nodes};
 use client::cache::{Change, ChangeKind, Watch};
-use client::{Client, Code, Detail, Filled};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::{Code, Detail, Filled};
+use fixture::{Nodes, Setup};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use wait::TIMEOUT;
 
-#[test]
-fn keys_are_counted_listed_and_watched_on_real_nodes() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("lines") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    threads_that_count_together_lose_nothing(&client);
-    a_watch_tells_all_that_changed_after_it_began(&client);
-    a_list_has_what_is_there(&client);
-    a_batch_is_atomic(&client);
-    concurrent_misses_fill_a_key_once(&client);
-    a_filler_leaves_a_stale_value_or_says_that_there_is_none(&client);
-    a_stale_value_does_not_outlive_the_next_fill(&client);
-    client.close();
-    cluster.stop().expect("the nodes stop");
-}
-
-fn threads_that_count_together_lose_nothing(client: &Client) {
-    std::thread::scope(|scope| {
-        for _ in 0..4 {
-            scope.spawn(|| {
-                for _ in 0..50 {
-                    client.cache().increment("visits", 1, None).wait().expect("it is counted");
-                }
-            });
-        }
-    });
-    assert_eq!(client.cache().increment("visits", 0, None).wait().expect("it is there"), 200);
-    client.cache().put("word", "one").wait().expect("it is written");
-    let refused = client.cache().increment("word", 1, None).wait();
-    assert_eq!(refused.expect_err("it is no number").code(), Some(Code::NotANumber));
+fn start() -> Nodes {
+    Setup::one_node().shards(3).start()
 }
 
 fn next(watch: &mut Watch) -> Change {
     watch.next().expect("it goes on").expect("nothing is forgotten")
 }
 
-fn a_watch_tells_all_that_changed_after_it_began(client: &Client) {
+#[test]
+fn a_watch_tells_all_that_changed_after_it_began() {
+    let cluster = start();
+    let client = &cluster.client();
     let cache = client.cache();
     cache.put("{w}/before", "x").wait().expect("it is written");
     let mut watch = cache.watch("{w}/").wait().expect("the cluster answers");
@@ -72,22 +47,31 @@ fn a_watch_tells_all_that_changed_after_it_began(client: &Client) {
     assert_eq!(keys, [&b"four"[..], b"one", b"three", b"two"]);
 }
 
-fn a_list_has_what_is_there(client: &Client) {
+#[test]
+fn a_list_has_what_is_there() {
+    let cluster = start();
+    let client = &cluster.client();
     let cache = client.cache();
-    cache.touch("one", Duration::from_secs(60)).wait().expect("it answers").expect("it is there");
+    for key in ["one", "two", "three", "four"] {
+        cache.put(key, "v").wait().expect("it is written");
+    }
+    cache.touch("one", 2 * TIMEOUT).wait().expect("it answers").expect("it is there");
     assert_eq!(cache.touch("nothing", None).wait().expect("it answers"), None);
     let entries: Vec<_> = cache.list().each().collect::<Result<_, _>>().expect("it is listed");
     let one = entries.iter().find(|entry| entry.key == b"one").expect("it is there");
-    assert!(one.left.is_some_and(|left| left > Duration::from_secs(50)), "{one:?}");
-    assert_eq!((one.value_bytes, entries.len()), (1, 7), "{entries:?}");
+    assert!(one.left.is_some_and(|left| left > TIMEOUT), "{one:?}");
+    assert_eq!((one.value_bytes, entries.len()), (1, 4), "{entries:?}");
     assert_eq!(cache.list().prefix("t").each().count(), 2);
 }
 
-fn a_batch_is_atomic(client: &Client) {
-    let (cache, long) = (client.cache(), Duration::from_secs(60));
+#[test]
+fn a_batch_is_atomic() {
+    let cluster = start();
+    let client = &cluster.client();
+    let cache = client.cache();
     let (orders, paid) = (client.queue("orders/{7}"), client.queue("paid/{7}"));
     orders.push("25").wait().expect("it is pushed");
-    let order = orders.pop(long, long).wait().expect("it answers").expect("there is one");
+    let order = orders.pop(TIMEOUT, TIMEOUT).wait().expect("it answers").expect("there is one");
     let pay = |order: &client::Message| {
         let state = cache.put("state/{7}", "paid").if_absent();
         let total = client.batch().ack(order).increment("total/{7}", 25, None);
@@ -99,9 +83,9 @@ fn a_batch_is_atomic(client: &Client) {
     assert_eq!(again.code(), Some(Code::MessageUnknown));
     assert_eq!(again.detail(), Some(&Detail::InBatch { place: 0, version: 0 }));
     assert_eq!(cache.increment("total/{7}", 0, None).wait().expect("it is a number"), 25);
-    let next = paid.pop(long, long).wait().expect("it answers").expect("there is one");
+    let next = paid.pop(TIMEOUT, TIMEOUT).wait().expect("it answers").expect("there is one");
     assert_eq!(next.payload, "25");
-    assert!(paid.pop(long, Duration::ZERO).wait().expect("it answers").is_none());
+    assert!(paid.pop(TIMEOUT, Duration::ZERO).wait().expect("it answers").is_none());
     // A batch can be conditional on a key that it does not write.
     let state = cache.get("state/{7}").wait().expect("it answers").expect("it is there");
     let ship = |version| client.batch().check("state/{7}", version).push(&paid, "ship").wait();
@@ -113,23 +97,26 @@ fn a_batch_is_atomic(client: &Client) {
     assert_eq!(apart.expect_err("they live apart").code(), Some(Code::BatchApart));
 }
 
-fn concurrent_misses_fill_a_key_once(client: &Client) {
-    let (cache, long) = (client.cache(), Duration::from_secs(60));
+#[test]
+fn concurrent_misses_fill_a_key_once() {
+    let cluster = start();
+    let client = &cluster.client();
+    let cache = client.cache();
     let (made, begun) = (AtomicU32::new(0), Barrier::new(8));
     let want = || {
         begun.wait();
         loop {
-            let filler = match cache.get_or_fill("report", long).wait().expect("it is made in time")
-            {
-                Filled::Line(entry) => return entry,
-                Filled::Missing(filler) => filler,
-                Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
-            };
+            let filler =
+                match cache.get_or_fill("report", TIMEOUT).wait().expect("it is made in time") {
+                    Filled::Line(entry) => return entry,
+                    Filled::Missing(filler) => filler,
+                    Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
+                };
             let number = made.fetch_add(1, Ordering::SeqCst);
             // The first thread that gets a `filler` (`number` 0) drops it without writing a value. This tests that the
             // cache then hands out a new filler for the key.
             if number > 0 {
-                return filler.put(number.to_string(), long).wait().expect("it is written");
+                return filler.put(number.to_string(), TIMEOUT).wait().expect("it is written");
             }
         }
     };
@@ -141,31 +128,37 @@ fn concurrent_misses_fill_a_key_once(client: &Client) {
     assert_eq!(made.load(Ordering::SeqCst), 2);
 }
 
-fn a_filler_leaves_a_stale_value_or_says_that_there_is_none(client: &Client) {
-    let (cache, long) = (client.cache(), Duration::from_secs(60));
-    let want = || cache.get_stale_or_fill("menu", long).wait().expect("it answers");
+#[test]
+fn a_filler_leaves_a_stale_value_or_says_that_there_is_none() {
+    let cluster = start();
+    let client = &cluster.client();
+    let cache = client.cache();
+    let want = || cache.get_stale_or_fill("menu", TIMEOUT).wait().expect("it answers");
     let Filled::Missing(first) = want() else { panic!("nobody made it") };
-    let made = first.keep_stale(long).put("soup", long).wait().expect("it is written");
+    let made = first.keep_stale(TIMEOUT).put("soup", TIMEOUT).wait().expect("it is written");
     cache.delete("menu").wait().expect("it was there");
     let Filled::Missing(second) = want() else { panic!("nobody else makes it") };
     assert!(matches!(want(), Filled::Stale(entry) if entry == made));
     let strict = cache.get_or_fill("menu", Duration::ZERO).wait();
     assert_eq!(strict.err().and_then(|error| error.code()), Some(Code::LockHeld));
-    second.put_absent(long).wait().expect("it is written");
+    second.put_absent(TIMEOUT).wait().expect("it is written");
     assert!(matches!(want(), Filled::Absent));
     cache.put("menu", "pie").wait().expect("it is written");
     assert!(matches!(want(), Filled::Line(entry) if entry.value == "pie"));
 }
 
-fn a_stale_value_does_not_outlive_the_next_fill(client: &Client) {
-    let (cache, long) = (client.cache(), Duration::from_secs(60));
-    let filler = || match cache.get_or_fill("dish", long).wait() {
+#[test]
+fn a_stale_value_does_not_outlive_the_next_fill() {
+    let cluster = start();
+    let client = &cluster.client();
+    let cache = client.cache();
+    let filler = || match cache.get_or_fill("dish", TIMEOUT).wait() {
         Ok(Filled::Missing(filler)) => filler,
         _ => panic!("nobody else makes it"),
     };
-    filler().keep_stale(long).put("soup", long).wait().expect("it is written");
+    filler().keep_stale(TIMEOUT).put("soup", TIMEOUT).wait().expect("it is written");
     cache.delete("dish").wait().expect("it was there");
-    filler().put("pie", long).wait().expect("it is written");
+    filler().put("pie", TIMEOUT).wait().expect("it is written");
     cache.delete("dish").wait().expect("it was there");
     let _makes = filler();
     let beside = cache.get_stale_or_fill("dish", Duration::ZERO).wait();

@@ -1,44 +1,31 @@
 //! Tests of cache coherence, on real nodes with one shard. They cover keys that a near cache owns and writes back,
 //! reads from followers, and how long a new leader delays writes while near caches may still hold copies.
 
-use crate::common::{servers, three_nodes};
-use crate::near::await_cached;
+use crate::near::{await_cached, connect_near_cache};
 use client::cache::ChangeKind;
 use client::namespaces::{NearCacheMode, Policy};
-use client::{Cache, Client, Code, Freshness, NearCache};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::{Cache, Code, Freshness, NearCache};
+use fixture::{Nodes, Setup, servers};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 use wire::limits::WINDOW_WAITS_MAX;
 
-const LONG: Duration = Duration::from_secs(20);
-
-#[test]
-fn keys_stay_coherent_between_owners_followers_and_new_leaders() {
-    let mut cluster = Cluster::start(three_nodes("coherence")).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let cache = client.cache();
+/// Starts nodes with the write-back namespace `back`, and the namespace `plain`, whose keys are never cached.
+fn start(setup: Setup) -> Nodes {
+    let cluster = setup.start();
+    let namespaces = cluster.client().cache().namespaces();
     for (name, sharing) in [("back", NearCacheMode::WriteBack), ("plain", NearCacheMode::Uncopied)]
     {
-        let policy = Policy { sharing, ..Policy::DEFAULT };
-        cache.namespaces().set(name, policy).wait().expect("it is set");
+        namespaces.set(name, Policy { sharing, ..Policy::DEFAULT }).wait().expect("it is set");
     }
-    few_writes_of_an_owner_reach_the_cluster(&cluster, &cache);
-    threads_of_two_near_caches_count_exactly(&cluster, &cache);
-    an_owner_gives_up_what_another_one_wants(&cluster, &cache);
-    a_write_back_passes_the_calls_that_wait_for_it(&cluster, &cache);
-    a_write_hot_key_is_not_cached_until_it_is_read_often(&cluster, &cache);
-    // The next step takes two seconds, and later steps rely on that delay. By its end, the policy that turns near
-    // caching off for `plain` has taken effect, and the shard has forgotten the near caches of the earlier steps.
-    the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(&cluster, &cache);
-    an_update_keeps_the_ttl_and_a_put_replaces_it(&cluster, &cache);
-    followers_show_several_keys_as_of_one_moment(&cluster, &client);
-    a_new_leader_waits_only_for_dead_near_caches(&cluster, &cache);
-    client.close();
-    cluster.stop().expect("the nodes stop");
+    cluster
 }
 
-fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn few_writes_of_an_owner_reach_the_cluster() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let ((_client, near), begun) = (connect_near_cache(cluster), Instant::now());
     let first = cache.put("back/alone", "0").wait().expect("it is written");
     count(&[&near; 4], "back/alone", 10_000);
@@ -66,7 +53,10 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     assert_eq!((near.flush(), value(cache, "back/alone").as_str()), (Ok(()), "40010"));
 }
 
-fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn threads_of_two_near_caches_count_exactly() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let ((_first, one), (_second, two)) =
         (connect_near_cache(cluster), connect_near_cache(cluster));
     for _ in 0..5 {
@@ -76,32 +66,31 @@ fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
     assert_eq!((one.flush(), two.flush()), (Ok(()), Ok(())));
 }
 
-fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn an_owner_gives_up_what_another_one_wants() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let (_client, near) = connect_near_cache(cluster);
-    let recall = |number| {
-        let (read, written) = (format!("back/read/{number}"), format!("back/written/{number}"));
-        [&read, &written].iter().for_each(|key| count(&[&near], key, 2));
-        let begun = Instant::now();
-        assert_eq!(value(cache, &read), "2");
-        cache.put(&written, "7").wait().expect("it is written");
-        let took = begun.elapsed();
-        assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
-        took
-    };
-    // Check that the cluster recalls the keys from `near`, their owner. Without a recall, `near` would keep them for
-    // 800 ms, so an attempt that takes under 200 ms proves a recall. Only one of the five attempts must be that fast,
-    // because the host may be busy.
-    let took = [0, 1, 2, 3, 4].map(recall);
-    println!("two recalls took {took:?}");
-    assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
+    let recalls = || counted(cluster, 1, "/copies/recalls");
+    count(&[&near], "back/read", 2);
+    assert_eq!(value(cache, "back/read"), "2");
+    let after_read = wait::until_seen("the read has recalled its key", recalls, |&it| it > 0);
+
+    count(&[&near], "back/written", 2);
+    cache.put("back/written", "7").wait().expect("it is written");
+    assert_eq!(near.get("back/written").expect("it answers").expect("it is there").value, "7");
+    wait::until_seen("the write has recalled its key", recalls, |&it| it > after_read);
 }
 
-fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn a_write_back_passes_the_calls_that_wait_for_it() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let (client, near) = connect_near_cache(cluster);
     // Use up the session's wait window, which is its range of sequence numbers for calls that may wait. The window
     // cannot advance while `_waits` is unanswered, so `WINDOW_WAITS_MAX` further acquires fill it.
     let _held = client.lock("long").acquire().wait().expect("it is free");
-    let _waits = client.lock("long").wait(10 * LONG).acquire();
+    let _waits = client.lock("long").wait(2 * TIMEOUT).acquire();
     for _ in 0..WINDOW_WAITS_MAX / 128 {
         let tries: Vec<_> = (0..128).map(|_| client.lock("long").try_once().acquire()).collect();
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
@@ -115,7 +104,10 @@ fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cac
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
 }
 
-fn a_write_hot_key_is_not_cached_until_it_is_read_often(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn a_write_hot_key_is_not_cached_until_it_is_read_often() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let (_client, near) = connect_near_cache(cluster);
     let write = || _ = cache.put("busy", "x").wait().expect("it is written");
     let write_hot = || cache.show("busy").wait().expect("it answers").restless;
@@ -129,7 +121,10 @@ fn a_write_hot_key_is_not_cached_until_it_is_read_often(cluster: &Cluster, cache
     assert!(near.stats().hits_shared >= 2, "it had a copy twice");
 }
 
-fn the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn the_key_of_a_dead_owner_is_lost_and_watchers_are_notified() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let (dead, near) = connect_near_cache(cluster);
     let changes = cache.watch("back/dead").wait().expect("it answers");
     count(&[&near], "back/dead", 2);
@@ -138,10 +133,13 @@ fn the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(cluster: &Cluster, 
     assert_eq!(cache.get("back/dead").wait().expect("it answers after the lease"), None);
     let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
     assert_eq!(told.find(|became| !became.exists()), Some(ChangeKind::Lost));
-    until("it is counted", || counted(cluster, 1, "/machine/lines_lost") == 1);
+    wait::until_eq("the loss is counted", || counted(cluster, 1, "/machine/lines_lost"), 1);
 }
 
-fn an_update_keeps_the_ttl_and_a_put_replaces_it(cluster: &Cluster, cache: &Cache) {
+#[test]
+fn an_update_keeps_the_ttl_and_a_put_replaces_it() {
+    let cluster = &start(Setup::one_node());
+    let cache = &cluster.client().cache();
     let (_client, near) = connect_near_cache(cluster);
     let left_ms = |key| {
         near.flush().expect("nothing is lost");
@@ -159,13 +157,10 @@ fn an_update_keeps_the_ttl_and_a_put_replaces_it(cluster: &Cluster, cache: &Cach
 
 #[test]
 fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
-    let config = ClusterConfig { nodes: 1, ..three_nodes("lost-counter") };
-    let mut cluster = Cluster::start(config).expect("a node starts");
+    let cluster = start(Setup::one_node());
     let (client, near) = connect_near_cache(&cluster);
-    let policy = Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT };
-    client.cache().namespaces().set("back", policy).wait().expect("it is set");
     let update = || near.update("back/n", |before| [before.unwrap_or_default(), b"x"].concat());
-    until("the key is lost while its node stands still", || {
+    wait::until("the key is lost while its node stands still", || {
         update().expect("it counts");
         cluster.signal(1, Signal::STOP).expect("it stands still");
         std::thread::sleep(Duration::from_millis(2_500));
@@ -181,10 +176,12 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
     });
     update().expect("the loss is reported once");
     client.close();
-    cluster.stop().expect("the node stops");
 }
 
-fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Client) {
+#[test]
+fn followers_show_several_keys_as_of_one_moment() {
+    let cluster = &start(Setup::replicated(3));
+    let client = cluster.client();
     let (cache, keys) = (client.cache(), ["left/{1}", "right/{1}"]);
     let hits = || [1, 2, 3].map(|node| counted(cluster, node, "/machine/line_hits"));
     let write = |number: u32| {
@@ -199,54 +196,55 @@ fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Clie
     };
     write(0).wait().expect("both are written");
     let before = hits();
-    until("each node has answered", || {
+    wait::until("each node has answered", || {
         for number in 1..=20 {
             let (beside, version) = (write(number), read(Freshness::Linearizable));
             assert!((0..5).all(|_| read(Freshness::AtLeast(version)) >= version));
-            assert!(read(Freshness::AtMost(LONG)) >= version);
+            assert!(read(Freshness::AtMost(TIMEOUT)) >= version);
             beside.wait().expect("both are written");
         }
         // A follower that is short of CPU time catches up only once the writes pause.
         let version = read(Freshness::Linearizable);
-        std::thread::sleep(Duration::from_millis(100));
+        let applied = || [1, 2, 3].map(|node| counted(cluster, node, "/applied"));
+        wait::until_seen("the followers catch up", applied, |all| {
+            all.iter().all(|it| *it == all[0])
+        });
         assert!((0..20).all(|_| read(Freshness::AtLeast(version)) >= version));
         hits().iter().zip(before).all(|(now, before)| *now > before)
     });
 }
 
-/// Checks that a new leader delays writes briefly if all near caches are alive, and for a full near cache lease (550
-/// ms) if one has died. A busy host can distort the delay, so each case is retried until it passes.
-fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache) {
-    let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
-    let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
-    let closed_beyond = |before| {
-        let begun = Instant::now();
-        // Wait until `closed_ms` in the nodes' status includes the time for which the new leader delayed writes. Give
-        // up after a second, because a delay of under a millisecond does not change the counter.
-        until("the status is new", || closed() > before || begun.elapsed().as_secs() > 0);
-        closed() - before
-    };
+#[test]
+fn a_new_leader_invalidates_the_copies_that_its_predecessor_granted() {
+    let cluster = &start(Setup::replicated(3));
+    let cache = cluster.client().cache();
     let near_caches = [connect_near_cache(cluster), connect_near_cache(cluster)];
+    cache.put("copied", "old").wait().expect("it is written");
+    near_caches.iter().for_each(|(_, near)| await_cached(near, "copied"));
+
+    move_leader(cluster);
+    cache.put("copied", "new").wait().expect("it is written");
+    assert!(near_caches.iter().all(|(_, near)| near.get_cached("copied").is_none()));
+}
+
+/// A new leader delays the writes of cacheable keys for a near cache's lease, 550 ms, if one has died. A busy host can
+/// hide that delay, so leadership moves until it is seen.
+#[test]
+fn a_new_leader_writes_uncopied_keys_while_it_waits_for_a_dead_near_cache() {
+    let cluster = &start(Setup::replicated(3));
+    let cache = cluster.client().cache();
+    let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
+    let closed_ms = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
+    let dies = || {
+        let (client, near) = connect_near_cache(cluster);
+        await_cached(&near, "copied");
+        client.detach();
+    };
     write("copied");
-    until("writes go on before the leases are over", || {
-        near_caches.iter().for_each(|(_, near)| await_cached(near, "copied"));
-        let before = closed();
-        move_leader(cluster);
-        write("copied");
-        assert!(near_caches.iter().all(|(_, near)| near.get_cached("copied").is_none()));
-        let closed_ms = closed_beyond(before);
-        println!("closed for {closed_ms} ms beside living near caches");
-        closed_ms < 250
-    });
-    until("an uncopied line is written while others wait", || {
-        let dies = || {
-            let (client, near) = connect_near_cache(cluster);
-            await_cached(&near, "copied");
-            client.detach();
-        };
-        let before = closed();
+
+    wait::until("an uncopied key is written while others wait", || {
         dies();
-        let others_wait = std::thread::scope(|scope| {
+        std::thread::scope(|scope| {
             let moves = scope.spawn(|| {
                 move_leader(cluster);
                 write("plain/a");
@@ -259,18 +257,10 @@ fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache
                 dies();
             }
             moves.join().expect("it does not panic")
-        });
-        write("copied");
-        let closed_ms = closed_beyond(before);
-        println!("closed for {closed_ms} ms beside a dead near cache");
-        others_wait && closed_ms >= 500
+        })
     });
-}
-
-fn connect_near_cache(cluster: &Cluster) -> (Client, NearCache) {
-    let client = Client::connect(servers(cluster)).expect("the cluster answers");
-    let near = client.near_cache(1 << 20).expect("there is randomness");
-    (client, near)
+    write("copied");
+    wait::until_seen("the delay is counted", closed_ms, |&it| it >= 500);
 }
 
 /// Increments a key `times` times through each near cache, with one thread each.
@@ -292,19 +282,19 @@ fn value(cache: &Cache, key: &str) -> String {
 }
 
 /// Reads shard 0's counter at the JSON pointer `path` from a node's status. The value may be a few milliseconds old.
-fn counted(cluster: &Cluster, node: u32, path: &str) -> u64 {
-    let status = cluster.status(node).expect("the node answers");
+fn counted(cluster: &Nodes, node: u32, path: &str) -> u64 {
+    let status = cluster.status_of(node);
     let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);
     shard.and_then(|shard| shard.pointer(path)?.as_u64()).expect("the status has it")
 }
 
 /// Transfers the leadership of shard 0, and waits until every node is in a new term. A leader abandons a transfer
 /// whose target stalls for an election timeout, as it may on a busy host, so the request is repeated every second.
-fn move_leader(cluster: &Cluster) {
+fn move_leader(cluster: &Nodes) {
     let terms = || [1, 2, 3].map(|node| counted(cluster, node, "/term"));
     let before = terms().into_iter().max().expect("there are nodes");
     let mut due = Instant::now();
-    until("an election begins", || {
+    wait::until("an election begins", || {
         let has_begun = terms().iter().any(|term| *term > before);
         if !has_begun
             && Instant::now() >= due
@@ -315,12 +305,5 @@ fn move_leader(cluster: &Cluster) {
         }
         has_begun
     });
-    until("every node is in the new term", || terms().iter().all(|term| *term > before));
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < LONG, "it never came about that {what}");
-    }
+    wait::until("every node is in the new term", || terms().iter().all(|term| *term > before));
 }

@@ -2,39 +2,26 @@
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
-use crate::common::{program, servers, three_nodes};
 use client::{Client, Code};
 use engine::level::Level;
-use harness::cluster::{Cluster, ClusterConfig};
-use std::process::Command;
-use std::time::{Duration, Instant};
+use fixture::{Nodes, Setup};
+use wait::TIMEOUT;
 
 const SHARDS: u32 = 6;
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of queued messages, which is enough to spill pages to disk.
 const MESSAGES: u32 = 150;
 
-fn start(test: &str, nodes: u32, more: &[&str]) -> (Cluster, Client) {
+fn start(setup: Setup) -> (Nodes, Client) {
     let flags = ["--queue-memory", "4MiB", "--segment-size", "17MiB", "--segments-max", "4"];
-    let flags = flags.iter().chain(more).map(ToString::to_string).collect();
-    let config = ClusterConfig { nodes, shards: Some(SHARDS), flags, ..three_nodes(test) };
-    let cluster = Cluster::start(config).expect("the nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let cluster = setup.shards(SHARDS).flags(&flags).start();
+    let client = cluster.client();
     (cluster, client)
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !is_so() {
-        assert!(since.elapsed() < TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 /// Waits until every node has saved the feature level that allows changing the engine count.
-fn wait_level(cluster: &Cluster) {
+fn wait_level(cluster: &Nodes) {
     for node in cluster.nodes() {
-        wait("the manifest has the feature level", || {
+        wait::until("the manifest has the feature level", || {
             let text = std::fs::read_to_string(node.data_dir.join("MANIFEST")).expect("it exists");
             let table = text.lines().find_map(|line| line.strip_prefix("nodes = "));
             let bytes =
@@ -46,19 +33,15 @@ fn wait_level(cluster: &Cluster) {
 }
 
 /// Restarts a node with `flags`, and returns the number of engines that it then runs.
-fn restart(cluster: &mut Cluster, node: u32, flags: &[&str]) -> u64 {
+fn restart(cluster: &mut Nodes, node: u32, flags: &[&str]) -> u64 {
     cluster.stop_node(node).expect("the node stops");
     cluster.restart(node, flags).expect("the node starts");
     cluster.wait_leaders().expect("every shard has a leader");
     engines(cluster, node)
 }
 
-fn engines(cluster: &Cluster, node: u32) -> u64 {
-    cluster.status(node).expect("the node answers")["engines"].as_u64().expect("it is a number")
-}
-
-fn log(cluster: &Cluster, node: u32) -> String {
-    std::fs::read_to_string(&cluster.nodes()[node as usize - 1].log).expect("the node has a log")
+fn engines(cluster: &Nodes, node: u32) -> u64 {
+    cluster.status_of(node)["engines"].as_u64().expect("it is a number")
 }
 
 fn payload(number: u32) -> Vec<u8> {
@@ -67,7 +50,7 @@ fn payload(number: u32) -> Vec<u8> {
 
 #[test]
 fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
-    let (mut cluster, client) = start("engines-one", 1, &[]);
+    let (mut cluster, client) = start(Setup::one_node());
     wait_level(&cluster);
     let queues = ["a", "b", "c", "d"];
     for (queue, number) in queues.iter().flat_map(|it| (0..MESSAGES).map(move |n| (*it, n))) {
@@ -76,7 +59,7 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
     // Fill the WAL, so that the shards take snapshots that refer to the queue's page files.
     for key in 0..40 {
         let put = || client.cache().put(format!("filler-{}", key % 8), vec![0; 1_000_000]).wait();
-        wait("the log moves on", || put().is_ok());
+        wait::until_ok("the WAL has room", put);
     }
     let written_keys = WrittenKeys::put_many(&client, 100);
     let names = Vec::from_iter((0..8).map(|lock| format!("lock-{lock}")));
@@ -85,13 +68,13 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
 
     cluster.kill(1).expect("the node dies");
     assert_eq!(restart(&mut cluster, 1, &["--cores", "2"]), 2);
-    assert_eq!(cluster.status(1).expect("the node answers")["threads"], 2);
+    assert_eq!(cluster.status_of(1)["threads"], 2);
     let second = cluster.nodes()[0].data_dir.join("engine-01");
     for moved in ["snapshots", "pages"] {
         assert!(second.join(moved).read_dir().expect("it exists").next().is_some(), "{moved}");
     }
     written_keys.assert_present(&client);
-    let other = Client::connect(servers(&cluster)).expect("the node answers");
+    let other = cluster.client();
     for (name, guard) in names.iter().zip(guards) {
         let take = || other.lock(name.clone()).try_once().acquire().wait();
         assert_eq!(take().err().and_then(|it| it.code()), Some(Code::LockHeld), "{name}");
@@ -107,12 +90,11 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
         let message = other.queue(queue).pop(TIMEOUT, TIMEOUT).wait().expect("it is answered");
         assert!(message.expect("no message is lost").payload == payload(number));
     }
-    cluster.stop().expect("the node stops");
 }
 
 #[test]
 fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
-    let (mut cluster, client) = start("engines-three", 3, &[]);
+    let (mut cluster, client) = start(Setup::failover(3));
     wait_level(&cluster);
     let mut written_keys = WrittenKeys::put_many(&client, 100);
     let load = BackgroundLoad::begin(&cluster);
@@ -133,23 +115,24 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
 
     let joiner = cluster.spawn_another().expect("a node starts");
     let address = cluster.nodes()[joiner as usize - 1].address.to_string();
-    let mut add = Command::new(program("tercet"));
-    add.args(["--servers", &servers(&cluster)[0], "cluster", "add-node", &address]);
+    let mut add = cluster.tool();
+    add.args(["cluster", "add-node", &address]);
     let added = add.args(["--timeout", "2m"]).output().expect("the tool starts");
     assert!(added.status.success(), "{added:?}");
     assert_eq!(engines(&cluster, joiner), 1);
-    assert!(!log(&cluster, joiner).contains("this node gets"), "it adopts no other count");
-    wait("clients learn every count", || {
-        let topology = cluster.topology_of(joiner).expect("the node answers");
-        topology.nodes.iter().map(|node| node.engines).eq([3, 2, 4, 1])
-    });
+    assert!(!cluster.log(joiner).contains("this node gets"), "it adopts no other count");
+    let counts = || {
+        cluster
+            .topology_of(joiner)
+            .map(|it| Vec::from_iter(it.nodes.iter().map(|node| node.engines)))
+    };
+    wait::until_eq("clients learn every count", || counts().unwrap_or_default(), [3, 2, 4, 1]);
     written_keys.assert_present(&client);
-    cluster.stop().expect("the nodes stop");
 }
 
 #[test]
 fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
-    let (mut cluster, client) = start("engines-kill", 1, &[]);
+    let (mut cluster, client) = start(Setup::one_node());
     wait_level(&cluster);
     let mut written_keys = WrittenKeys::put_many(&client, 100);
     (100..200).for_each(|key| written_keys.put(&client, key, vec![key as u8; 100_000]));
@@ -164,13 +147,13 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
     let steps = ["", "engine-00.witness", "engine-02/stamp", "../engine-03"];
     for (count, step) in [2, 2, 3, 5].into_iter().zip(steps) {
         cluster.kill(1).expect("the node dies");
-        let (before, staging) = (log(&cluster, 1).len(), dir.join(format!("regroup-{count}")));
+        let (before, staging) = (cluster.log(1).len(), dir.join(format!("regroup-{count}")));
         cluster.spawn(1, &["--engines", &count.to_string()]).expect("the node starts");
-        let since = Instant::now();
-        while !staging.join(step).exists() && !log(&cluster, 1)[before..].contains("regrouped") {
-            assert!(since.elapsed() < TIMEOUT, "{}", cluster.log_tail(1));
-            std::thread::yield_now();
-        }
+        // Spin within each observation, because a stage may last less than the pause between two.
+        wait::until("the stage is reached", || {
+            (0..10_000).any(|_| staging.join(step).exists())
+                || cluster.log(1)[before..].contains("regrouped")
+        });
         cluster.kill(1).expect("the node dies");
         interrupted += u32::from(staging.exists());
         let kept = restart(&mut cluster, 1, &[]);
@@ -182,16 +165,15 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
         }
     }
     assert!(interrupted > 0, "no kill came in time");
-    cluster.stop().expect("the node stops");
 }
 
 #[test]
 fn a_node_says_why_it_keeps_its_engines() {
-    let (mut cluster, client) = start("engines-kept", 1, &["--level-max", "16"]);
+    let (mut cluster, client) = start(Setup::one_node().level_max(16));
     let written_keys = WrittenKeys::put_many(&client, 20);
-    let assert_no_violation = |cluster: &mut Cluster, level: &str, why: &str| {
+    let assert_no_violation = |cluster: &mut Nodes, level: &str, why: &str| {
         assert_eq!(restart(cluster, 1, &["--cores", "2", "--level-max", level]), 1);
-        let log = log(cluster, 1);
+        let log = cluster.log(1);
         let warning = log.lines().rfind(|line| line.contains("keeping 1 engines instead of 2"));
         assert!(warning.is_some_and(|it| it.contains("WARN") && it.contains(why)), "{log}");
     };
@@ -204,5 +186,4 @@ fn a_node_says_why_it_keeps_its_engines() {
     std::os::unix::fs::symlink("wal.moved", &wal).expect("a link leads there");
     assert_no_violation(&mut cluster, "17", "is a symbolic link");
     written_keys.assert_present(&client);
-    cluster.stop().expect("the node stops");
 }

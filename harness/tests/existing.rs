@@ -1,15 +1,14 @@
 //! Tests `tercet-bench run --servers` against real nodes that already store unrelated data.
 
-use crate::common::{program, servers, three_nodes};
 use client::Client;
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup, program, servers};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 /// The names of the keys, queues and locks that the benchmark must leave alone. Two resemble the benchmark's own names.
 const OTHER_NAMES: [&str; 3] = ["bench/line-0000001", "bench-00000000/line-0000001", "orders"];
-const LOADED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Everything in the cluster: keys with their versions, and the names of queues and of held locks.
 #[derive(PartialEq, Debug)]
@@ -30,7 +29,7 @@ fn contents(client: &Client) -> Contents {
     Contents { keys, queues: queues.into_iter().map(|it| it.name).collect(), locks }
 }
 
-fn bench(cluster: &Cluster, flags: &str) -> Command {
+fn bench(cluster: &Nodes, flags: &str) -> Command {
     let mut command = Command::new(program("tercet-bench"));
     command.args(["run", "--servers", &servers(cluster).join(",")]);
     command.args("--connections 4 --keys 200 --warmup 0".split(' ')).args(flags.split(' '));
@@ -38,11 +37,10 @@ fn bench(cluster: &Cluster, flags: &str) -> Command {
     command
 }
 
-#[test]
-fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("existing") };
-    let cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("a client connects");
+/// Stores a key, a message and a lock under each of [`OTHER_NAMES`], calls `run`, and checks that they are intact.
+fn beside_other_data(run: impl FnOnce(&Nodes, &Client, &Contents)) {
+    let cluster = Setup::replicated(3).shards(3).start();
+    let client = cluster.client();
     let guards = OTHER_NAMES.map(|name| {
         client.cache().put(name, "mine").wait().expect("a key is written");
         client.queue(name).push("mine").wait().expect("a message is pushed");
@@ -51,40 +49,60 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
     let before = contents(&client);
     assert_eq!((before.keys.len(), before.queues.len(), before.locks.len()), (3, 3, 3));
 
-    for flags in [
-        "--scenario locks,multilock,queue,queue-push,queue-groups,cache-get",
-        "--scenario mixed,cache-get --via library --depth 2",
-        "--scenario mixed,cache-get --via http",
-    ] {
-        let ran = bench(&cluster, &format!("{flags} --seconds 0.2")).output().expect("it runs");
-        let printed = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.success() && printed.contains("deleted 200 keys"), "{flags}: {printed}");
-        assert!(!printed.contains("errors"), "{flags}: {printed}");
-        assert_eq!(contents(&client), before, "{flags}");
-    }
-
-    for scenario in ["mixed", "locks", "queue-push", "queue-groups", "mixed --via library", "http"]
-    {
-        let flags = format!("--seconds 60 --scenario {scenario}");
-        let running = bench(&cluster, &flags).spawn().expect("it starts");
-        let since = Instant::now();
-        while contents(&client) == before {
-            assert!(since.elapsed() < LOADED_WITHIN, "{scenario} writes nothing");
-        }
-        kill_process(Pid::from_child(&running), Signal::INT).expect("it is running");
-        let ran = running.wait_with_output().expect("it ends");
-        assert_eq!(ran.status.code(), Some(130), "{}", String::from_utf8_lossy(&ran.stderr));
-        assert_eq!(contents(&client), before, "{scenario}, interrupted");
-    }
-
-    let refused = bench(&cluster, "--scenario locks,near-cache").output().expect("it runs");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("without --servers"));
-    assert_eq!((refused.status.code(), contents(&client)), (Some(1), before));
+    run(&cluster, &client, &before);
 
     for (name, guard) in OTHER_NAMES.into_iter().zip(guards) {
-        let popped = client.queue(name).pop(LOADED_WITHIN, Duration::ZERO).wait();
+        let popped = client.queue(name).pop(TIMEOUT, Duration::ZERO).wait();
         let message = popped.expect("a pop is answered").expect("the message is still there");
         assert_eq!((&message.payload[..], message.delivery), (&b"mine"[..], 1));
         guard.release().wait().expect("the lock was held throughout");
     }
+}
+
+#[test]
+fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
+    beside_other_data(|cluster, client, before| {
+        for flags in [
+            "--scenario locks,multilock,queue,queue-push,queue-groups,cache-get",
+            "--scenario mixed,cache-get --via library --depth 2",
+            "--scenario mixed,cache-get --via http",
+        ] {
+            let ran = bench(cluster, &format!("{flags} --seconds 0.2")).output().expect("it runs");
+            let printed = String::from_utf8_lossy(&ran.stderr);
+            assert!(
+                ran.status.success() && printed.contains("deleted 200 keys"),
+                "{flags}: {printed}"
+            );
+            assert!(!printed.contains("errors"), "{flags}: {printed}");
+            assert_eq!(&contents(client), before, "{flags}");
+        }
+    });
+}
+
+#[test]
+fn an_interrupted_run_leaves_the_cluster_as_it_was() {
+    beside_other_data(|cluster, client, before| {
+        for scenario in
+            ["mixed", "locks", "queue-push", "queue-groups", "mixed --via library", "http"]
+        {
+            let flags = format!("--seconds 600 --scenario {scenario}");
+            let running = bench(cluster, &flags).spawn().expect("it starts");
+            wait::until(&format!("{scenario} has written something"), || {
+                contents(client) != *before
+            });
+            kill_process(Pid::from_child(&running), Signal::INT).expect("it is running");
+            let ran = running.wait_with_output().expect("it ends");
+            assert_eq!(ran.status.code(), Some(130), "{}", String::from_utf8_lossy(&ran.stderr));
+            assert_eq!(&contents(client), before, "{scenario}, interrupted");
+        }
+    });
+}
+
+#[test]
+fn a_scenario_that_cannot_clean_up_is_refused_before_any_other_runs() {
+    beside_other_data(|cluster, client, before| {
+        let refused = bench(cluster, "--scenario locks,near-cache").output().expect("it runs");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("without --servers"));
+        assert_eq!((refused.status.code(), &contents(client)), (Some(1), before));
+    });
 }

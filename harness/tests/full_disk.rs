@@ -3,15 +3,15 @@
 //! This needs a mount namespace, and so root or user namespaces. Without one, the tests fail with an explanation,
 //! because skipping them would hide that full disks went untested.
 
-use crate::common::{program, servers, three_nodes};
 use client::Client;
-use harness::cluster::{Cluster, ClusterError};
+use fixture::{Nodes, Setup, program};
+use harness::cluster::ClusterError;
 use node::storage::wal::segments;
+use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 use wire::Code;
 
 /// The node whose disk is small.
@@ -109,18 +109,14 @@ impl Drop for SmallDisk {
 /// Writes until the node with the small disk exits, and checks that its log names the file. Then checks that the other
 /// nodes keep serving, and that the node rejoins once it has space.
 fn fill(file: NoRoomFor) {
-    let (test, mebibytes, segments_max, says) = match file {
-        NoRoomFor::Segment => ("full-segment", 20 + 8, "12", ".seg: "),
-        NoRoomFor::Snapshot => ("full-snapshot", 4 * 20 + 8, "4", "the snapshot of shard 0 in "),
+    let (mebibytes, segments_max, says) = match file {
+        NoRoomFor::Segment => (20 + 8, "12", ".seg: "),
+        NoRoomFor::Snapshot => (4 * 20 + 8, "4", "the snapshot of shard 0 in "),
     };
-    let mut config = three_nodes(test);
-    let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), mebibytes);
     let flags = ["--segment-size", SEGMENT_SIZE, "--segments-max", segments_max, "--wal", "mapped"];
     // Below feature level 20 no write is refused, so the disk fills as if something else had taken its reserve.
-    config.flags = flags.into_iter().chain(["--level-max", "19"]).map(String::from).collect();
-    config.tercetd = Some(disk.tercetd(&config.data_dir.join("tercetd")));
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let (disk, mut cluster) = start(Setup::failover(3).flags(&flags).level_max(19), mebibytes);
+    let client = cluster.client();
     let put = |key: usize| {
         let value = vec![key as u8; VALUE_BYTES];
         client
@@ -154,7 +150,7 @@ fn fill(file: NoRoomFor) {
 
     // Without free space, the node exits again with the same code.
     cluster.spawn(SMALL, &[]).expect("a process starts");
-    let (status, tail) = wait_end(&mut cluster);
+    let (status, tail) = wait::until_ok("the node exits", || ended(&mut cluster).ok_or("it runs"));
     assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
 
     // The other two nodes keep serving writes.
@@ -173,26 +169,14 @@ fn fill(file: NoRoomFor) {
     }
     put(last);
     cluster.check(SMALL).expect("it still runs");
-    cluster.stop().expect("the nodes stop");
 }
 
 /// Returns the exit status and the log tail of the node with the small disk, if it has exited.
-fn ended(cluster: &mut Cluster) -> Option<(ExitStatus, String)> {
+fn ended(cluster: &mut Nodes) -> Option<(ExitStatus, String)> {
     match cluster.check(SMALL) {
         Ok(()) => None,
         Err(ClusterError::Ended { status, tail, .. }) => Some((status, tail)),
         Err(other) => panic!("{other}"),
-    }
-}
-
-fn wait_end(cluster: &mut Cluster) -> (ExitStatus, String) {
-    let until = Instant::now() + Duration::from_secs(20);
-    loop {
-        if let Some(end) = ended(cluster) {
-            return end;
-        }
-        assert!(Instant::now() < until, "it runs although its disk is full");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -206,18 +190,21 @@ fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room()
     fill(NoRoomFor::Snapshot);
 }
 
+/// Starts nodes, of which node [`SMALL`] has a disk of this size.
+fn start(mut setup: Setup, mebibytes: u32) -> (SmallDisk, Nodes) {
+    let disk = SmallDisk::mount(&setup.dir().join(format!("node-{SMALL}")), mebibytes);
+    setup.config.tercetd = Some(disk.tercetd(&setup.dir().join("tercetd")));
+    (disk, setup.start())
+}
+
 /// Starts three nodes with `flags`, of which one has a disk of 256 MiB.
-fn on_small_disk(test: &str, flags: &[&str]) -> (SmallDisk, Cluster) {
-    let mut config = three_nodes(test);
-    let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), 256);
-    config.flags = flags.iter().map(ToString::to_string).collect();
-    config.tercetd = Some(disk.tercetd(&config.data_dir.join("tercetd")));
-    (disk, Cluster::start(config).expect("three nodes start"))
+fn on_small_disk(flags: &[&str]) -> (SmallDisk, Nodes) {
+    start(Setup::failover(3).default_wal().flags(flags), 256)
 }
 
 /// Overwrites eight keys with 400 MiB in all, unless the node with the small disk exits first.
-fn overwrite(cluster: &mut Cluster) -> Option<(ExitStatus, String)> {
-    let client = Client::connect(servers(cluster)).expect("the cluster answers");
+fn overwrite(cluster: &mut Nodes) -> Option<(ExitStatus, String)> {
+    let client = cluster.client();
     (0..(400 << 20) / VALUE_BYTES).find_map(|key| {
         let put = client.cache().put(format!("key/{}", key % 8), vec![1; VALUE_BYTES]).wait();
         put.expect("a put is acknowledged");
@@ -227,7 +214,7 @@ fn overwrite(cluster: &mut Cluster) -> Option<(ExitStatus, String)> {
 
 #[test]
 fn the_default_wal_fits_a_small_disk() {
-    let (_disk, mut cluster) = on_small_disk("small-disk", &[]);
+    let (_disk, mut cluster) = on_small_disk(&[]);
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
     assert_eq!(overwrite(&mut cluster), None);
     cluster.kill(SMALL).expect("it is killed");
@@ -236,45 +223,30 @@ fn the_default_wal_fits_a_small_disk() {
 
 #[test]
 fn a_wal_stops_growing_before_it_fills_its_disk() {
-    let (_disk, mut cluster) =
-        on_small_disk("filled-disk", &["--segment-size", "40MiB", "--segments-max", "12"]);
-    let log = std::fs::read_to_string(&cluster.nodes()[1].log).expect("it has a log");
+    let (_disk, mut cluster) = on_small_disk(&["--segment-size", "40MiB", "--segments-max", "12"]);
+    let log = cluster.log(SMALL);
     assert!(log.contains("the WALs can grow to 480 MiB"), "{log}");
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
     assert_eq!(overwrite(&mut cluster), None);
 }
 
-/// Waits until the node with the small disk reports a shortage, or none. Returns its text.
-fn await_shortage(cluster: &Cluster, is_short: bool) -> String {
-    let until = Instant::now() + Duration::from_secs(30);
-    loop {
-        let status = cluster.status(SMALL).expect("the node runs");
-        let text = status["resources"]["shortage"].as_str();
-        if text.is_some() == is_short {
-            return text.unwrap_or_default().into();
-        }
-        assert!(Instant::now() < until, "{}", status["resources"]);
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// Waits until the shards accept the keys that [`overwrite`] uses. They learn of the end of a shortage through their logs, later
 /// than the node reports it.
-fn await_room(cluster: &Cluster) {
-    await_shortage(cluster, false);
-    let client = Client::connect(servers(cluster)).expect("the cluster answers");
-    let until = Instant::now() + Duration::from_secs(30);
+fn await_room(cluster: &Nodes) {
+    cluster.await_status(SMALL, "the shortage is over", |it| it["resources"]["shortage"].is_null());
+    let cache = cluster.client().cache();
     for key in 0..8 {
-        while let Err(why) = client.cache().put(format!("key/{key}"), vec![1; VALUE_BYTES]).wait() {
-            assert!(why.code() == Some(Code::StateFull) && Instant::now() < until, "{why}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let put = || cache.put(format!("key/{key}"), vec![1; VALUE_BYTES]).wait();
+        let is_decided = |put: &Result<_, client::Error>| {
+            !put.as_ref().is_err_and(|why| why.code() == Some(Code::StateFull))
+        };
+        wait::until_seen("the shard has room", put, is_decided).expect("the key is written");
     }
 }
 
 #[test]
 fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
-    let (disk, mut cluster) = on_small_disk("shrunk-wal", &["--segment-size", SEGMENT_SIZE]);
+    let (disk, mut cluster) = on_small_disk(&["--segment-size", SEGMENT_SIZE]);
     cluster.stop_node(SMALL).expect("it stops");
     for slot in 0..12 {
         disk.run(
@@ -283,46 +255,35 @@ fn a_wal_that_has_filled_its_disk_gives_the_space_back() {
         );
     }
     cluster.restart(SMALL, &[]).expect("it starts on the full disk");
-    let until = Instant::now() + Duration::from_secs(30);
-    while cluster.status(SMALL).expect("it runs")["disk_free_bytes"].as_u64() < Some(64 << 20) {
-        assert!(Instant::now() < until, "it removes no segment");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    cluster.await_status(SMALL, "segments are removed", |it| {
+        it["disk_free_bytes"].as_u64() >= Some(64 << 20)
+    });
     await_room(&cluster);
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
     assert_eq!(overwrite(&mut cluster), None);
 }
 
 /// Starts a cluster whose small disk has room for about 35 MiB of keys.
-fn on_crowded_disk(test: &str) -> (SmallDisk, Cluster, Client) {
+fn on_crowded_disk() -> (SmallDisk, Nodes, Client) {
     // A larger WAL could end a shortage by giving a segment back.
-    let (disk, mut cluster) = on_small_disk(test, &["--cache-size", "1GiB", "--segments-max", "4"]);
+    let (disk, mut cluster) = on_small_disk(&["--cache-size", "1GiB", "--segments-max", "4"]);
     disk.run(&["fallocate", "--length", "100MiB"], &disk.at.join("engine-00/ballast"));
     cluster.stop_node(1).expect("a node stops, so that every write needs the small disk");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let client = cluster.client();
     (disk, cluster, client)
 }
 
 #[test]
 fn a_burst_of_writes_does_not_use_up_the_reserve_of_a_disk() {
-    let (_disk, mut cluster, client) = on_crowded_disk("burst");
+    let (_disk, mut cluster, client) = on_crowded_disk();
     // Memory for a value of this size is hardly rounded up, so the reserve has no slack.
     let value = vec![1; 262_000];
-    let (mut undecided, mut stored) = (Vec::from_iter(0..300), Vec::new());
-    let until = Instant::now() + Duration::from_secs(60);
-    // On a busy host the burst can time out, which says nothing about the disk. Those writes are repeated.
-    while !undecided.is_empty() {
-        let keys = std::mem::take(&mut undecided);
-        let burst = client.cache().put_many(keys.iter().map(|key| (key.to_string(), &value)), None);
-        for (key, result) in keys.into_iter().zip(burst.wait().unwrap()) {
-            match result {
-                Ok(_) => stored.push(key),
-                Err(why) if why.code() == Some(Code::StateFull) => {}
-                Err(why) => {
-                    assert!(Instant::now() < until, "{why}");
-                    undecided.push(key);
-                }
-            }
+    let burst = client.cache().put_many((0..300).map(|key| (key.to_string(), &value)), None);
+    let mut stored = Vec::new();
+    for (key, result) in burst.wait().unwrap().into_iter().enumerate() {
+        match result {
+            Ok(_) => stored.push(key),
+            Err(why) => assert_eq!(why.code(), Some(Code::StateFull), "{why}"),
         }
     }
     // The disk has room for two snapshots of 175 keys.
@@ -336,7 +297,7 @@ fn a_burst_of_writes_does_not_use_up_the_reserve_of_a_disk() {
 
 #[test]
 fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
-    let (disk, mut cluster, client) = on_crowded_disk("reserve");
+    let (disk, mut cluster, client) = on_crowded_disk();
     let put = |key: usize| client.cache().put(key.to_string(), vec![1; VALUE_BYTES]).wait();
     let refused = (0..1_000).find_map(|key| put(key).err()).expect("the disk is too small");
     assert!(refused.to_string().contains("node 2 has only its reserve of disk space"), "{refused}");
@@ -346,7 +307,10 @@ fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
     (0..500).for_each(|key| _ = put(key % 8).expect("an overwrite adds nothing"));
     cluster.kill(SMALL).expect("it was still running");
     cluster.restart(SMALL, &[]).expect("it starts within its reserve");
-    assert!(await_shortage(&cluster, true).contains("free space on its volume: at least"));
+    let is_short = |status: &Value| status["resources"]["shortage"].is_string();
+    let status = cluster.await_status(SMALL, "there is a shortage", is_short);
+    let shortage = status["resources"]["shortage"].to_string();
+    assert!(shortage.contains("free space on its volume: at least"), "{shortage}");
     (0..1_000).for_each(|key| _ = client.cache().delete(key.to_string()).wait().unwrap());
     await_room(&cluster);
 }

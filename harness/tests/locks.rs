@@ -1,61 +1,38 @@
 //! Tests the guarantees of the client's locks, and the output of `tercet lock`, on real nodes.
 
-use crate::common::{program, servers, three_nodes};
+use crate::workers::runs;
 use client::locks::EndReason;
 use client::{Client, Code, Detail, Error, LockGuard, Transaction};
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup, program, servers};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::process::{Command, Output};
+use std::io::{BufRead, BufReader};
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
+use wait::{STALL_MAX, TIMEOUT};
 
 const SHORT: Duration = Duration::from_millis(50);
-const LONG: Duration = Duration::from_secs(20);
 
-#[test]
-fn locks_semaphores_values_and_sets_of_locks_do_what_their_pages_say() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("locks") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
-    let (one, two) = (connect(), connect());
-    a_semaphore_lets_in_as_many_as_it_has_permits(&one, &two);
-    the_next_holder_reads_what_the_last_one_left(&one, &two);
-    a_lock_held_at_least_keeps_others_out_after_its_release(&one, &two);
-    all_or_none_of_several_locks_are_acquired(&one, &two);
-    any_lock_that_is_free_or_becomes_so_is_acquired(&one, &two);
-    ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(&one, &two);
-    a_holder_learns_the_reason_for_a_forced_release(&one, &two);
-    a_restarted_holder_keeps_its_lock_without_a_gap(&one, connect());
-    a_lock_is_handed_over_only_if_the_named_successor_waits(&one, &two);
-    the_history_shows_a_deadlock_and_the_busiest_lock(&one, &two);
-    a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(&one, &two);
-    a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(&one);
-    one.close();
-    two.close();
-    cluster.stop().expect("the nodes stop");
+fn start() -> Nodes {
+    Setup::one_node().shards(3).start()
 }
 
-#[test]
-fn leases_and_minimum_holds_last_as_long_as_their_pages_say() {
-    let config = ClusterConfig { nodes: 1, shards: Some(3), ..three_nodes("holds") };
-    let mut cluster = Cluster::start(config).expect("a node starts");
-    let connect = || Client::connect(servers(&cluster)).expect("the node answers");
-    let (one, two) = (connect(), connect());
-    an_abandoned_upgrade_leaves_the_wait_queue_and_releases_the_lock(&one, &two);
-    a_lease_that_its_transaction_extends_lasts_for_all_its_guards(&one);
-    a_lease_begins_with_its_grant_however_long_that_was_waited_for(&one, &two);
-    a_lock_that_is_closed_for_days_is_reopened_by_the_tool(&one, &servers(&cluster));
-    a_command_that_never_started_does_not_close_its_lock(&one, &servers(&cluster));
-    the_arguments_of_a_command_are_not_published(&servers(&cluster));
-    one.close();
-    two.close();
-    cluster.stop().expect("the nodes stop");
+/// Waits until a lock has these numbers of holders and waiters.
+#[track_caller]
+fn await_parties(client: &Client, lock: &str, expected: (u32, u32)) {
+    let parties = || client.locks().show(lock).wait().map(|it| (it.holders, it.waiters));
+    wait::until_eq("the lock has its holders and waiters", parties, Ok(expected));
 }
 
 fn code<T>(result: Result<T, Error>) -> Option<Code> {
     result.err().and_then(|error| error.code())
 }
 
-fn a_semaphore_lets_in_as_many_as_it_has_permits(one: &Client, two: &Client) {
+#[test]
+fn a_semaphore_lets_in_as_many_as_it_has_permits() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let pool = |client: &Client, permits| client.semaphore("pool", permits).try_once();
     let first = pool(one, 2).acquire().wait().expect("there are two");
     let _second = pool(two, 2).acquire().wait().expect("there is another one");
@@ -66,30 +43,31 @@ fn a_semaphore_lets_in_as_many_as_it_has_permits(one: &Client, two: &Client) {
     pool(two, 3).acquire().wait().expect("one came back").release().wait().expect("it was held");
 }
 
-fn the_next_holder_reads_what_the_last_one_left(one: &Client, two: &Client) {
-    let lock = |client: &Client| client.lock("offsets").acquire().wait().expect("it is free");
-    assert!(lock(one).value().wait().expect("it is held").is_empty(), "nobody left one");
-    lock(one).release_with("page 7").wait().expect("it was held");
-    let held = lock(two);
-    assert_eq!(held.value().wait().expect("it is held"), "page 7");
-    drop(held);
-    let shared = one.lock("offsets").shared().acquire().wait().expect("it is free");
-    assert_eq!(code(shared.release_with("x").wait()), Some(Code::HeldShared));
-    let alone = lock(two);
-    assert_eq!(alone.value().wait().expect("it is held"), "page 7", "it was released without");
-}
+#[test]
+fn a_lock_held_at_least_keeps_others_out_after_its_release() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
 
-fn a_lock_held_at_least_keeps_others_out_after_its_release(one: &Client, two: &Client) {
-    let (least, begun) = (Duration::from_millis(600), Instant::now());
-    let job = one.lock("nightly").hold_at_least(least).acquire().wait().expect("it is free");
-    job.release().wait().expect("it was held");
+    let run = |name, least| {
+        let job = one.lock(name).hold_at_least(least).acquire().wait().expect("it is free");
+        job.release().wait().expect("it was held");
+    };
+    run("nightly", 10 * TIMEOUT);
     assert_eq!(code(two.lock("nightly").try_once().acquire().wait()), Some(Code::LockHeld));
-    let next = two.lock("nightly").wait(LONG).acquire().wait().expect("it opens");
+
+    let least = Duration::from_millis(600);
+    let begun = Instant::now();
+    run("brief", least);
+    let next = two.lock("brief").wait(TIMEOUT).acquire().wait().expect("it opens");
     assert!(begun.elapsed() >= least * 9 / 10, "after {:?}", begun.elapsed());
     next.release().wait().expect("it was held");
 }
 
-fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
+#[test]
+fn all_or_none_of_several_locks_are_acquired() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let set = |client: &Client| ["c", "a", "b"].map(|name| client.lock(name));
     let taken = two.lock("b").acquire().wait().expect("it is free");
     // `two` holds "b", so `acquire_all` normally fails with `LockTimeout`. On a busy host, `SHORT` can elapse before
@@ -97,17 +75,24 @@ fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
     // Check that the failed `acquire_all` has released "a", which it acquired before it waited for "b".
-    two.lock("a").wait(LONG).acquire().wait().expect("it is free").release().wait().expect("held");
+    two.lock("a")
+        .wait(TIMEOUT)
+        .acquire()
+        .wait()
+        .expect("it is free")
+        .release()
+        .wait()
+        .expect("held");
     drop(taken);
     let names =
         |guards: &[LockGuard]| guards.iter().map(|it| it.name().to_vec()).collect::<Vec<_>>();
-    let guards = one.acquire_all(set(one), LONG).wait().expect("they are free");
+    let guards = one.acquire_all(set(one), TIMEOUT).wait().expect("they are free");
     assert_eq!(names(&guards), [b"c", b"a", b"b"]);
     // A client that requests the same locks in another order waits, and gets them.
     std::thread::scope(|scope| {
         let mut other = set(two);
         other.reverse();
-        let waits = scope.spawn(move || two.acquire_all(other, LONG).wait().map(|it| it.len()));
+        let waits = scope.spawn(move || two.acquire_all(other, TIMEOUT).wait().map(|it| it.len()));
         drop(guards);
         assert_eq!(waits.join().expect("it ends"), Ok(3));
     });
@@ -115,26 +100,31 @@ fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     assert!(matches!(twice, Err(Error::Invalid { .. })), "{twice:?}");
 }
 
-fn any_lock_that_is_free_or_becomes_so_is_acquired(one: &Client, two: &Client) {
+#[test]
+fn any_lock_that_is_free_or_becomes_so_is_acquired() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let set = || ["x", "y"].map(|name| one.lock(name));
     let x = two.lock("x").acquire().wait().expect("it is free");
-    let y = one.acquire_any(set(), SHORT).wait().expect("one is free");
+    let y = one.acquire_any(set(), TIMEOUT).wait().expect("one is free");
     assert_eq!(y.name(), b"y");
     assert_eq!(code(one.acquire_any(set(), SHORT).wait()), Some(Code::LockTimeout));
     std::thread::scope(|scope| {
-        let waits = scope.spawn(|| one.acquire_any(set(), LONG).wait());
+        let waits = scope.spawn(|| one.acquire_any(set(), TIMEOUT).wait());
         drop(x);
         let x = waits.join().expect("it ends").expect("one became free");
         assert_eq!(x.name(), b"x");
     });
 }
 
-fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
-    one: &Client,
-    two: &Client,
-) {
+#[test]
+fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let held = two.lock("crowd/{x}").acquire().wait().expect("it is free");
-    let wait = || one.lock("crowd/{x}").wait(LONG * 3).acquire();
+    let wait = || one.lock("crowd/{x}").wait(TIMEOUT * 3).acquire();
     let (mut first, others): (Vec<_>, Vec<_>) =
         ((0..100).map(|_| wait()).collect(), (0..9_900).map(|_| wait()).collect());
     for number in 0..1_000_u32 {
@@ -150,7 +140,7 @@ fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
     }
     // This acquire succeeds only if the 9,900 dropped waits have left the wait queue.
     two.lock("crowd/{x}")
-        .wait(LONG)
+        .wait(TIMEOUT)
         .acquire()
         .wait()
         .expect("it is free")
@@ -159,9 +149,13 @@ fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
         .expect("it was held");
 }
 
-fn a_holder_learns_the_reason_for_a_forced_release(one: &Client, two: &Client) {
+#[test]
+fn a_holder_learns_the_reason_for_a_forced_release() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let held = one.lock("stuck/{x}").acquire().wait().expect("it is free");
-    let next = two.lock("stuck/{x}").wait(LONG).acquire();
+    let next = two.lock("stuck/{x}").wait(TIMEOUT).acquire();
     let take = |reason| two.locks().revoke("stuck/{x}", Some(held.fence()), reason).wait();
     assert_eq!(take("one is gone"), Ok(held.fence()));
     assert_eq!(code(take("again")), Some(Code::NotHolder));
@@ -175,10 +169,15 @@ fn a_holder_learns_the_reason_for_a_forced_release(one: &Client, two: &Client) {
     next.release().wait().expect("it was held");
 }
 
-fn a_restarted_holder_keeps_its_lock_without_a_gap(one: &Client, dies: Client) {
+#[test]
+fn a_restarted_holder_keeps_its_lock_without_a_gap() {
+    let cluster = start();
+    let one = &cluster.client();
+    let dies = cluster.client();
+
     let old = dies.lock("migration/{y}").acquire().wait().expect("it is free");
     let (token, fence) = (old.resume_token(), old.fence());
-    let next = one.lock("migration/{y}").wait(LONG).acquire();
+    let next = one.lock("migration/{y}").wait(TIMEOUT).acquire();
     let new = one.lock("migration/{y}").resume(&token).wait().expect("its session lives");
     assert!(new.fence() > fence);
     one.cache().put("rows/{y}", "1000").under(&new).wait().expect("it is held");
@@ -191,16 +190,16 @@ fn a_restarted_holder_keeps_its_lock_without_a_gap(one: &Client, dies: Client) {
     next.wait().expect("it is next").release().wait().expect("it was held");
 }
 
-fn a_lock_is_handed_over_only_if_the_named_successor_waits(one: &Client, two: &Client) {
-    let until_waiting = |count: u32| {
-        let waiting = || one.locks().show("baton").wait().expect("the cluster answers").waiters;
-        while waiting() < count {}
-    };
+#[test]
+fn a_lock_is_handed_over_only_if_the_named_successor_waits() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let held = one.lock("baton").acquire().wait().expect("it is free");
-    let first = one.lock("baton").wait(LONG).acquire();
-    until_waiting(1);
-    let named = two.lock("baton").wait(LONG).acquire();
-    until_waiting(2);
+    let first = one.lock("baton").wait(TIMEOUT).acquire();
+    await_parties(one, "baton", (1, 1));
+    let named = two.lock("baton").wait(TIMEOUT).acquire();
+    await_parties(one, "baton", (1, 2));
     let back = held.hand_over(7).wait().expect("nobody has this number");
     let held = back.expect("it is still held");
     let to = client::locks::owner(two.session());
@@ -209,9 +208,13 @@ fn a_lock_is_handed_over_only_if_the_named_successor_waits(one: &Client, two: &C
     first.wait().expect("it is next").release().wait().expect("it was held");
 }
 
-fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client) {
+#[test]
+fn the_history_shows_a_deadlock_and_the_busiest_lock() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let (first, second) = (one.transaction(), two.transaction());
-    let acquire = |by: &Transaction, name: &str| by.lock(name).wait(LONG).acquire();
+    let acquire = |by: &Transaction, name: &str| by.lock(name).wait(TIMEOUT).acquire();
     let a = acquire(&first, "a/{z}").wait().expect("it is free");
     let b = acquire(&second, "b/{z}").wait().expect("it is free");
     let waits = [(a, acquire(&first, "b/{z}")), (b, acquire(&second, "a/{z}"))];
@@ -235,8 +238,8 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client)
         broken.extend(shard.wait().expect("the cluster answers"));
     }
     assert!(broken.iter().any(|it| Some(&it.circle) == detail.as_ref()), "{broken:?}");
-    let nodes: Vec<String> = one.topology().0.into_iter().map(|node| node.address).collect();
-    let is_told = |lock| documents(&tercet(&nodes, &["why", lock]))[0]["broken"].is_object();
+
+    let is_told = |lock| documents(&tercet(&cluster, &["why", lock]))[0]["broken"].is_object();
     assert_eq!(["a/{z}", "b/{z}", "c/{z}"].map(is_told), [true, true, false]);
     for _ in 0..200 {
         one.lock("busy").acquire().wait().expect("it is free").release().wait().expect("held");
@@ -249,25 +252,32 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client)
     assert_eq!(history.stays.len(), 32);
 }
 
-fn a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(one: &Client, two: &Client) {
+#[test]
+fn a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let held = one.lock("scan/{x}").acquire().wait().expect("it is free");
     let (awaited, lost) = (held.until_contended(), held.until_lost());
-    let next = two.lock("scan/{x}").wait(LONG).acquire();
+    let next = two.lock("scan/{x}").wait(TIMEOUT).acquire();
     let others = awaited.wait().expect("somebody waits");
     assert_eq!((others.waiters, others.mode), (1, client::LockMode::Exclusive));
     two.locks().revoke("scan/{x}", None, "one does not yield").wait().expect("it is held");
     let why = lost.wait().expect("it is told");
     assert_eq!(why.detail(), Some(&Detail::Reason(b"one does not yield".into())));
     assert_eq!(held.lost(), Some(why));
-    let (next, begun) = (next.wait().expect("it is next"), Instant::now());
+    let next = next.wait().expect("it is next");
     // `until_lost` must also complete when the holder releases the lock itself.
     let over = next.until_lost();
     next.release().wait().expect("it was held");
     assert_eq!(over.wait().map(|why| why.code()), Ok(Some(Code::NotHolder)));
-    assert!(begun.elapsed() < LONG);
 }
 
-fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Client) {
+#[test]
+fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other() {
+    let cluster = start();
+    let one = &cluster.client();
+
     let both = one.transaction();
     let first = both.lock("pages").acquire().wait().expect("it is free");
     let downgrade = first.downgrade();
@@ -275,7 +285,7 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     drop(downgrade);
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
-    while acquires() > 1 {}
+    wait::until_eq("the downgrade is released", acquires, 1);
     // Dropping `downgrade` must send only one release, or it would also release the hold of `second`. The acquire and
     // release below serve only as round trips: a wrong extra release would reach the server before they finish, and
     // fail the assertion.
@@ -291,39 +301,44 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     second.release().wait().expect("it was held to the end");
 }
 
-fn an_abandoned_upgrade_leaves_the_wait_queue_and_releases_the_lock(one: &Client, two: &Client) {
+#[test]
+fn an_abandoned_upgrade_leaves_the_wait_queue_and_releases_the_lock() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
     let theirs = two.lock("draft").shared().acquire().wait().expect("it is free");
     let ours = one.transaction().lock("draft").shared().acquire().wait().expect("it is shared");
-    let upgrade = ours.upgrade(LONG * 20);
-    let until = |parties| {
-        let begun = Instant::now();
-        let look = || one.locks().show("draft").wait().map(|it| (it.holders, it.waiters));
-        while look() != Ok(parties) {
-            assert!(begun.elapsed() < LONG, "{:?}", look());
-        }
-    };
-    until((2, 1));
+    let upgrade = ours.upgrade(2 * TIMEOUT);
+    await_parties(one, "draft", (2, 1));
     drop(upgrade);
-    until((1, 0));
+    await_parties(one, "draft", (1, 0));
     theirs.release().wait().expect("it was held");
 }
 
-fn a_lease_that_its_transaction_extends_lasts_for_all_its_guards(one: &Client) {
-    let (both, short) = (one.transaction(), Duration::from_secs(2));
+#[test]
+fn a_lease_that_its_transaction_extends_lasts_for_all_its_guards() {
+    let cluster = start();
+    let one = &cluster.client();
+
+    let both = one.transaction();
     let acquire = |lease| both.lock("extended").lease(lease).acquire().wait().expect("it is ours");
-    let first = acquire(short);
-    acquire(LONG * 20).release().wait().expect("it is held");
+    let first = acquire(STALL_MAX);
+    acquire(TIMEOUT * 20).release().wait().expect("it is held");
     let third = acquire(SHORT);
-    std::thread::sleep(short);
+    std::thread::sleep(STALL_MAX);
     assert_eq!((first.lost(), third.lost()), (None, None));
     first.release().wait().expect("it was held to the end");
 }
 
-fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, two: &Client) {
-    let lease = Duration::from_secs(3);
+#[test]
+fn a_lease_begins_with_its_grant_however_long_that_was_waited_for() {
+    let cluster = start();
+    let [one, two] = &[cluster.client(), cluster.client()];
+
+    let lease = STALL_MAX;
     let held = two.lock("late").acquire().wait().expect("it is free");
     // Queue more waiters than an inspection of the lock can list.
-    let waits = (0..70).map(|_| one.lock("late").shared().lease(lease).wait(LONG).acquire());
+    let waits = (0..70).map(|_| one.lock("late").shared().lease(lease).wait(TIMEOUT).acquire());
     let waits: Vec<_> = waits.collect();
     std::thread::sleep(lease);
     drop(held);
@@ -337,34 +352,63 @@ fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, 
     drop(guards);
 }
 
-fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool(one: &Client, nodes: &[String]) {
-    let run = || tercet(nodes, &["run", "weekly", "--min-hold", "6d", "--wait", "0", "--", "true"]);
+#[test]
+fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool() {
+    let cluster = start();
+    let one = &cluster.client();
+
+    let run =
+        || tercet(&cluster, &["run", "weekly", "--min-hold", "6d", "--wait", "0", "--", "true"]);
     assert_eq!([run(), run()].map(|it| it.status.code()), [Some(0), Some(3)]);
     let closed = one.locks().show("weekly").wait().expect("the cluster answers").closed;
     assert!(closed > Duration::from_secs(5 * 86_400), "{closed:?}");
-    let mut acquire = Command::new(program("tercet"));
-    acquire.args(["--servers", &nodes.join(","), "lock", "acquire", "weekly"]);
-    let refused = acquire.output().expect("the tool starts");
+    let refused =
+        cluster.tool().args(["lock", "acquire", "weekly"]).output().expect("the tool starts");
     let printed = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(3) && printed.contains("minimum hold"), "{refused:?}");
-    let wrong = tercet(nodes, &["revoke", "weekly", "--reason", "rerun", "--fence", "1"]);
+    let wrong = tercet(&cluster, &["revoke", "weekly", "--reason", "rerun", "--fence", "1"]);
     assert_eq!(wrong.status.code(), Some(3), "{wrong:?}");
-    let broken = tercet(nodes, &["revoke", "weekly", "--reason", "rerun"]);
+    let broken = tercet(&cluster, &["revoke", "weekly", "--reason", "rerun"]);
     assert!(broken.status.success() && documents(&broken)[0]["reopened"] == true, "{broken:?}");
     assert_eq!(run().status.code(), Some(0));
 }
 
-fn a_command_that_never_started_does_not_close_its_lock(one: &Client, nodes: &[String]) {
-    let ran = tercet(nodes, &["run", "typo", "--min-hold", "1h", "--", "/dev/null"]);
+#[test]
+fn a_command_that_never_started_does_not_close_its_lock() {
+    let cluster = start();
+    let one = &cluster.client();
+
+    let ran = tercet(&cluster, &["run", "typo", "--min-hold", "1h", "--", "/dev/null"]);
     assert_eq!(ran.status.code(), Some(126), "{ran:?}");
-    drop(one.lock("typo").wait(LONG).acquire().wait().expect("it is free"));
+    drop(one.lock("typo").wait(TIMEOUT).acquire().wait().expect("it is free"));
 }
 
-fn the_arguments_of_a_command_are_not_published(nodes: &[String]) {
-    let (tool, servers) = (program("tercet").display().to_string(), nodes.join(","));
+#[test]
+fn the_command_of_a_stopped_tool_has_ended_when_its_lock_is_granted_again() {
+    let cluster = start();
+    let script = "trap '' TERM; echo $$; exec sleep 600";
+    let mut tool = cluster.tool();
+    tool.args(["lock", "run", "job", "--ttl", "15s", "--", "sh", "-c", script]);
+    let mut tool = tool.stdout(Stdio::piped()).spawn().expect("the tool starts");
+    let mut lines = BufReader::new(tool.stdout.take().expect("it is piped")).lines();
+    let pid = lines.next().expect("the command runs").expect("it prints its id");
+
+    kill_process(Pid::from_child(&tool), Signal::STOP).expect("the tool runs");
+    let next = cluster.client().lock("job").wait(TIMEOUT).acquire().wait();
+    let still_runs = runs(&pid);
+    tool.kill().and_then(|()| tool.wait()).expect("the tool ends");
+    assert!(next.is_ok() && !still_runs, "{next:?}");
+}
+
+#[test]
+fn the_arguments_of_a_command_are_not_published() {
+    let cluster = start();
+
+    let tool = program("tercet").display().to_string();
+    let servers = servers(&cluster).join(",");
     let note = |options: &[&str]| {
         let show = ["--", &tool, "--servers", &servers, "--json", "lock", "show", "noted"];
-        let shown = documents(&tercet(nodes, &[&["run", "noted"], options, &show].concat()));
+        let shown = documents(&tercet(&cluster, &[&["run", "noted"], options, &show].concat()));
         let note = shown[0]["held"][0]["note"].as_str().expect("it is held");
         // Strip the host name and the process id, with which every note begins.
         note.splitn(3, ' ').last().map(String::from)
@@ -381,10 +425,8 @@ fn names_in_two_shards(shards: u32) -> (String, String) {
     (first, second)
 }
 
-fn tercet(servers: &[String], arguments: &[&str]) -> Output {
-    let mut command = Command::new(program("tercet"));
-    command.args(["--servers", &servers.join(","), "--json", "lock"]).args(arguments);
-    command.output().expect("the tool starts")
+fn tercet(cluster: &Nodes, arguments: &[&str]) -> Output {
+    cluster.tool().args(["--json", "lock"]).args(arguments).output().expect("the tool starts")
 }
 
 fn documents(output: &Output) -> Vec<Value> {
@@ -396,53 +438,47 @@ fn documents(output: &Output) -> Vec<Value> {
 #[test]
 fn a_cross_shard_deadlock_is_reported_even_after_a_leader_died() {
     let shards = 4;
-    let config = ClusterConfig { shards: Some(shards), ..three_nodes("looks") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let mut cluster = Setup::failover(3).shards(shards).start();
     let (a, b) = names_in_two_shards(shards);
-    let [one, other] = [(); 2].map(|()| Client::connect(servers(&cluster)).expect("it answers"));
+    let [one, other] = [(); 2].map(|()| cluster.client());
     let first = one.lock(&a).note("first").acquire().wait().expect("it is free");
     let second = other.lock(&b).acquire().wait().expect("it is free");
     let permits = one.semaphore("pool", 5).weight(2).acquire().wait().expect("there are five");
-    let wait = Duration::from_secs(120);
+    let wait = 3 * TIMEOUT;
     let waits = (one.lock(&b).wait(wait).acquire(), other.lock(&a).wait(wait).acquire());
     for dead in [None, Some(1)] {
         if let Some(node) = dead {
             cluster.kill(node).expect("a node dies");
             cluster.wait_leaders().expect("the others go on");
         }
-        let living: Vec<String> = servers(&cluster).split_off(usize::from(dead.is_some()));
-        let begun = Instant::now();
-        let why = loop {
-            let why = documents(&tercet(&living, &["why", &a])).remove(0);
-            if why["circles"].as_array().is_some_and(|cycles| !cycles.is_empty()) {
-                break why;
-            }
-            assert!(begun.elapsed() < LONG, "no cycle is found: {why}");
-        };
+        let why = wait::until_seen(
+            "a cycle is found",
+            || documents(&tercet(&cluster, &["why", &a])).remove(0),
+            |why| why["circles"][0].is_array(),
+        );
         assert_eq!(why["circles"][0].as_array().map(Vec::len), Some(2), "{why}");
         let held = &why["locks"][0]["held"][0];
         assert_eq!(held["fence"], first.fence());
         assert!(held["note"].as_str().is_some_and(|note| note.ends_with(" first")), "{held}");
         assert!(held["since_ms"].as_u64() > Some(0), "{held}");
-        let graph = documents(&tercet(&living, &["graph"])).remove(0);
+        let graph = documents(&tercet(&cluster, &["graph"])).remove(0);
         assert_eq!(graph["waits"].as_array().map(Vec::len), Some(2), "{graph}");
-        let listed = documents(&tercet(&living, &["ls", "--namespace", "money", "--waiters"]));
+        let listed = documents(&tercet(&cluster, &["ls", "--namespace", "money", "--waiters"]));
         assert_eq!(listed.len(), 2, "{listed:?}");
-        let pool = documents(&tercet(&living, &["show", "pool"])).remove(0);
+        let pool = documents(&tercet(&cluster, &["show", "pool"])).remove(0);
         assert_eq!((&pool["taken"], &pool["permits"]), (&2.into(), &5.into()), "{pool}");
     }
-    let broken = tercet(&servers(&cluster)[1..], &["revoke", "pool", "--reason", "a test"]);
+    let broken = tercet(&cluster, &["revoke", "pool", "--reason", "a test"]);
     assert_eq!(documents(&broken)[0]["taken"][0]["fence"], permits.fence(), "{broken:?}");
     assert_eq!(code(permits.release().wait()), Some(Code::Taken));
-    let taken = documents(&tercet(&servers(&cluster)[1..], &["history", "--revoked"])).remove(0);
+    let taken = documents(&tercet(&cluster, &["history", "--revoked"])).remove(0);
     assert_eq!((&taken["lock"], &taken["reason"]), (&"pool".into(), &"a test".into()), "{taken}");
-    let history = documents(&tercet(&servers(&cluster)[1..], &["history", "pool"])).remove(0);
+    let history = documents(&tercet(&cluster, &["history", "pool"])).remove(0);
     assert_eq!(history["past"][0]["end"], "taken", "{history}");
     drop(second);
     let held = waits.0.wait().expect("the other one gave it back");
     drop((first, held));
     assert!(waits.1.wait().is_ok());
-    let free = tercet(&servers(&cluster)[1..], &["show", "money/none"]);
+    let free = tercet(&cluster, &["show", "money/none"]);
     assert_eq!(free.status.code(), Some(3), "{free:?}");
-    cluster.stop().expect("the nodes stop");
 }

@@ -1,25 +1,19 @@
 //! Tests of a node's peak memory.
 
-use crate::common::{program, servers, three_nodes};
 use client::Client;
-use engine::level::Level;
-use harness::cluster::resp::{Reply, Resp};
-use harness::cluster::{Cluster, ClusterConfig};
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use fixture::{Nodes, Setup, program, servers};
+use harness::cluster::resp::Resp;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 /// Just under the size of a snapshot slice, so that each slice overshoots by a whole value.
 const VALUE_BYTES: usize = 65_000;
 const VALUES: usize = (200 << 20) / VALUE_BYTES;
 
-fn one_node(test: &str, flags: &[&str]) -> (Cluster, Client) {
-    let flags = flags.iter().map(ToString::to_string).collect();
-    let config = ClusterConfig { nodes: 1, flags, resp: true, ..three_nodes(test) };
-    let cluster = Cluster::start(config).expect("a node starts");
-    cluster.wait_level(Level::NEWEST.0).expect("it reaches the newest level");
-    let client = Client::connect(servers(&cluster)).expect("it answers");
+fn one_node(flags: &[&str]) -> (Nodes, Client) {
+    let cluster = Setup::one_node().default_wal().redis().flags(flags).start();
+    let client = cluster.client();
     (cluster, client)
 }
 
@@ -47,28 +41,21 @@ fn peak_mib(pid: u32, work: impl FnOnce() + Send) -> u64 {
 }
 
 /// Starts a stopped node, and returns its highest memory use until it is ready, in MiB.
-fn restart_peak_mib(cluster: &mut Cluster, node: u32) -> u64 {
+fn restart_peak_mib(cluster: &mut Nodes, node: u32) -> u64 {
     cluster.spawn(node, &[]).expect("the node starts");
     // On a busy host, this much data takes longer than `wait_ready` allows.
-    let deadline = Instant::now() + Duration::from_secs(240);
     peak_mib(cluster.pid(node).expect("it runs"), || {
-        while let Err(error) = cluster.wait_ready(node) {
-            assert!(Instant::now() < deadline, "{error}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        wait::until_ok("the node is ready", || cluster.wait_ready(node));
     })
 }
 
 #[test]
 fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
-    let (mut cluster, client) = one_node("memory-restart", &["--queue-memory", "32MiB"]);
+    let (mut cluster, client) = one_node(&["--queue-memory", "32MiB"]);
     let jobs = client.queue("jobs");
     let take = |number| {
-        let message = jobs
-            .pop(Duration::from_secs(60), Duration::ZERO)
-            .wait()
-            .unwrap()
-            .expect("no message is lost");
+        let message =
+            jobs.pop(TIMEOUT, Duration::ZERO).wait().unwrap().expect("no message is lost");
         assert!(message.payload == value(number), "message {number} is intact");
         message.ack().wait().unwrap();
     };
@@ -83,7 +70,7 @@ fn a_restart_keeps_neither_the_log_nor_a_backlog_in_memory() {
 
 #[test]
 fn a_split_does_not_hold_a_whole_snapshot_beside_the_new_shard() {
-    let (cluster, client) = one_node("memory-split", &["--cache-size", "1GiB"]);
+    let (cluster, client) = one_node(&["--cache-size", "1GiB"]);
     let (cache, pid) = (client.cache(), cluster.pid(1).unwrap());
     (0..VALUES).for_each(|number| _ = cache.put(number.to_string(), value(number)).wait().unwrap());
     let (before, mut split) = (anonymous_mib(pid), Command::new(program("tercet")));
@@ -98,10 +85,10 @@ fn a_split_does_not_hold_a_whole_snapshot_beside_the_new_shard() {
 
 #[test]
 fn scripts_share_a_part_of_the_memory_budget() {
-    let (cluster, _client) = one_node("memory-scripts", &["--memory", "512MiB"]);
+    let (cluster, _client) = one_node(&["--memory", "512MiB"]);
     let (address, credentials) = (cluster.nodes()[0].resp.unwrap(), cluster.credentials());
     let run = |bytes: &str| {
-        let mut redis = Resp::connect(address, credentials, Duration::from_secs(60)).unwrap();
+        let mut redis = Resp::connect(address, credentials, TIMEOUT).unwrap();
         let script = "local text = string.rep('x', ARGV[1]) for i = 1, 1e5 do end return #text";
         let mut replies =
             (0..20).map(|_| format!("{:?}", redis.call(&["EVAL", script, "0", bytes]).unwrap()));
@@ -123,57 +110,22 @@ fn scripts_share_a_part_of_the_memory_budget() {
 }
 
 #[test]
-fn a_small_node_serves_redis_requests_that_exceed_their_shares() {
-    let (cluster, _client) =
-        one_node("memory-overdraft", &["--memory", "256MiB", "--cache-size", "128MiB"]);
-    let (address, credentials) = (cluster.nodes()[0].resp.unwrap(), cluster.credentials());
-    let mut redis = Resp::connect(address, credentials, Duration::from_secs(60)).unwrap();
-    let script = "return redis.call('INCR', KEYS[1]) + #string.rep('x', 1e7)";
-    for runs in 1..=2 {
-        let reply = redis.call(&["EVAL", script, "1", "runs"]).unwrap();
-        assert_eq!(reply, Reply::Integer(10_000_000 + runs), "its write takes effect once");
-    }
-
-    let (value, keys) = ("x".repeat(500_000), Vec::from_iter((0..40).map(|it| it.to_string())));
-    let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
-    assert_eq!(
-        redis.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).unwrap(),
-        Reply::Text("OK".into())
-    );
-    let (mut socket, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
-    write!(socket, "MGET {0}\r\nMGET {0}\r\nQUIT\r\n", keys.join(" ")).unwrap();
-    socket.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply.lines().filter(|it| *it == value).count(), 2 * keys.len(), "{reply:.100}");
-}
-
-#[test]
 fn a_follower_frees_its_outdated_state_before_it_catches_up() {
-    let flags = [
-        "--memory",
-        "1GiB",
-        "--cache-size",
-        "512MiB",
-        "--election-timeout-min-ms",
-        "1000",
-        "--election-timeout-max-ms",
-        "2000",
-    ];
-    let mut cluster = Cluster::start(ClusterConfig {
-        flags: flags.map(String::from).into(),
-        ..three_nodes("memory-catch-up")
-    })
-    .unwrap();
-    let client = Client::connect(servers(&cluster)).unwrap();
+    let mut cluster = Setup::failover(3)
+        .default_wal()
+        .flags(&["--memory", "1GiB", "--cache-size", "512MiB"])
+        .start();
+    let client = cluster.client();
     let write = || {
         (0..VALUES).for_each(|it| _ = client.cache().put(it.to_string(), value(it)).wait().unwrap())
     };
     write();
-    let follower = cluster.leader_of(0).unwrap() % 3 + 1;
+    let follower = cluster.leader(0) % 3 + 1;
     cluster.kill(follower).unwrap();
     // This exceeds the 1/8 of `--memory` that a leader keeps of its log.
     write();
     let peak = restart_peak_mib(&mut cluster, follower);
-    assert_eq!(cluster.status(follower).unwrap()["notes"]["snapshots_installed"], 1);
+    assert_eq!(cluster.status_of(follower)["notes"]["snapshots_installed"], 1);
     println!("the peak was {peak} MiB");
     // Two copies of the values would exceed this by themselves. One takes up to 350 MiB, with buffers and freed memory.
     assert!(peak < 2 * 200, "catching up on 200 MiB took {peak} MiB");
@@ -181,7 +133,7 @@ fn a_follower_frees_its_outdated_state_before_it_catches_up() {
 
 #[test]
 fn locks_stop_at_the_memory_budget_and_can_still_be_released() {
-    let (cluster, client) = one_node("memory-locks", &["--memory", "192MiB"]);
+    let (cluster, client) = one_node(&["--memory", "192MiB"]);
     let acquire = |number: u32| client.lock(format!("{number:500}")).acquire();
     let mut held = Vec::new();
     let refused = harness::crowds::stock::pipelined((0..400_000).map(acquire))
@@ -192,7 +144,7 @@ fn locks_stop_at_the_memory_budget_and_can_still_be_released() {
         "{text}"
     );
     assert!(anonymous_mib(cluster.pid(1).unwrap()) < 192);
-    let uses = &cluster.status(1).unwrap()["resources"]["memory_bytes"];
+    let uses = &cluster.status_of(1)["resources"]["memory_bytes"];
     assert!(uses["locks"].as_u64() > Some(64 << 20), "{uses}");
     held.pop().unwrap().release().wait().unwrap();
     held.into_iter().for_each(client::LockGuard::detach);

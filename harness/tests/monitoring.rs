@@ -1,18 +1,16 @@
 //! Tests the files in docker/monitoring with a real Prometheus that scrapes three nodes.
 
-use crate::common::{servers, three_nodes};
 use client::{Client, Error};
-use harness::cluster::Cluster;
+use fixture::{Nodes, Setup};
 use harness::cluster::ask::http_get;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/monitoring");
 const INSTALL: &str = "it is installed: apt-get install prometheus";
-const LONG: Duration = Duration::from_secs(90);
 
 #[test]
 fn each_alert_is_silent_while_all_is_well_and_fires_when_it_is_not() {
@@ -25,30 +23,26 @@ fn each_alert_is_silent_while_all_is_well_and_fires_when_it_is_not() {
 
 #[test]
 fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
-    let mut cluster = Cluster::start(three_nodes("monitoring")).expect("three nodes start");
-    let (prometheus, client) =
-        (Prometheus::of(&cluster), Client::connect(servers(&cluster)).unwrap());
+    let cluster = Setup::replicated(3).start();
+    let (prometheus, client) = (Prometheus::of(&cluster), cluster.client());
     let topic = client.topic("\"stays\"");
     topic.subscribe("audit", Default::default()).wait().unwrap();
     topic.send("x").wait().unwrap();
-    let (begun, queries) = (Instant::now(), queries());
+    let queries = queries();
     assert!(queries.len() > 30, "the queries were not found");
     for query in queries {
-        while !prometheus.has(&query) {
-            assert!(begun.elapsed() < LONG, "no data for {query}");
+        wait::until(&format!("there is data for {query}"), || {
             load(&client).unwrap();
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            prometheus.has(&query)
+        });
     }
     let scraped = cluster.data_dir().join("scraped");
     for node in cluster.nodes() {
         for path in ["/metrics", "/v1/metrics/queues"] {
-            fs::write(&scraped, http_get(node.http, path, LONG).unwrap().1).unwrap();
+            fs::write(&scraped, http_get(node.http, path, TIMEOUT).unwrap().1).unwrap();
             promtool(&["check", "metrics"], File::open(&scraped).unwrap().into()).unwrap();
         }
     }
-    drop((prometheus, client));
-    cluster.stop().expect("the nodes stop");
 }
 
 /// Returns the PromQL queries that must yield data:
@@ -79,7 +73,7 @@ fn queries() -> Vec<String> {
 fn load(client: &Client) -> Result<(), Error> {
     client.lock("a").acquire().wait()?.release().wait()?;
     client.queue("a").push("x").wait()?;
-    client.queue("a").pop(LONG, LONG).wait()?.expect("it was pushed").ack().wait()?;
+    client.queue("a").pop(TIMEOUT, TIMEOUT).wait()?.expect("it was pushed").ack().wait()?;
     client.cache().put("a", "x").wait()?;
     client.cache().get("a").wait().map(drop)
 }
@@ -91,7 +85,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn of(cluster: &Cluster) -> Prometheus {
+    fn of(cluster: &Nodes) -> Prometheus {
         let mut config = read("prometheus.yml")
             .replace("5s", "1s")
             .replace("rules.yml", &format!("'{FILES}/rules.yml'"));

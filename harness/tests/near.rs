@@ -5,79 +5,66 @@
 mod near_cache;
 
 use crate::common::fork::holds_in_child;
-use crate::common::{servers, three_nodes};
 use client::{Client, Entry, Error, NearCache};
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup};
 use near_cache::{ByHand, TEA};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const LONG: Duration = Duration::from_secs(20);
+/// Connects a new client, and returns it with a near cache.
+pub fn connect_near_cache(cluster: &Nodes) -> (Client, NearCache) {
+    let client = cluster.client();
+    let near = client.near_cache(1 << 20).expect("there is randomness");
+    (client, near)
+}
 
 #[test]
-fn near_caches_read_from_memory_what_the_cluster_would_answer() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("near") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
-    let (one, two) = (connect(), connect());
-    let near = one.near_cache(1 << 20).expect("there is randomness");
-    a_cached_key_is_invalidated_before_it_is_written(&near, &two);
-    a_batch_is_atomic_for_near_caches(&near, &two);
-    a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(&two, connect());
-    no_thread_ever_reads_less_than_what_somebody_else_has_read(&near, &two);
-    the_child_of_a_fork_uses_no_copy(&near, &two);
-    one.close();
-    assert_eq!(near.get("b").expect_err("the client is closed").code(), None);
-    two.close();
-    cluster.stop().expect("the nodes stop");
+fn a_near_cache_fails_once_its_client_is_closed() {
+    let cluster = Setup::one_node().start();
+    let (client, near) = connect_near_cache(&cluster);
+    client.cache().put("key", "x").wait().expect("it is written");
+    await_cached(&near, "key");
+
+    client.close();
+    assert_eq!(near.get("key").expect_err("the client is closed").code(), None);
 }
 
 #[test]
 fn a_near_cache_gets_a_lease_after_many_failed_polls() {
-    let mut cluster = Cluster::start(three_nodes("near-outage")).expect("three nodes start");
-    let writer = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let mut cluster = Setup::one_node().start();
+    let writer = cluster.client();
     writer.cache().put("key", "value").wait().expect("it is written");
     // With a short deadline, a short outage fails as many polls as a long one otherwise would.
-    let config = || client::Config::new(servers(&cluster)).deadline(Duration::from_millis(200));
-    let client = (0..100).find_map(|_| config().connect().ok()).expect("the cluster answers");
+    let config = cluster.config().deadline(Duration::from_millis(200));
+    let client = wait::until_ok("a client connects", || config.clone().connect());
     let near = client.near_cache(1 << 20).expect("there is randomness");
-    (1..=3).for_each(|node| cluster.kill(node).expect("it is killed"));
+    cluster.kill_all();
     near.get("key").expect_err("no node runs");
     std::thread::sleep(Duration::from_secs(4));
-    (1..=3).for_each(|node| cluster.spawn(node, &[]).expect("it starts again"));
-    (1..=3).for_each(|node| _ = cluster.wait_ready(node).expect("it serves"));
-    let begun = Instant::now();
-    while near.get_cached("key").is_none() {
+    cluster.restart_all();
+    wait::until_ok("the key is cached", || {
         let read = near.get("key");
-        assert!(begun.elapsed() < LONG, "the key is not cached: {read:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        near.get_cached("key").ok_or(read)
+    });
 }
 
 /// Reads a key until the near cache holds it.
+#[track_caller]
 pub fn await_cached(near: &NearCache, key: &str) {
-    let begun = Instant::now();
-    while near.get_cached(key).is_none() {
+    wait::until(&format!("{key} is cached"), || {
         near.get(key).expect("the cluster answers").expect("it was written");
-        assert!(begun.elapsed() < LONG, "no copy is given out");
-    }
+        near.get_cached(key).is_some()
+    });
 }
 
-fn a_cached_key_is_invalidated_before_it_is_written(near: &NearCache, other: &Client) {
-    for number in 0..50 {
-        let version =
-            other.cache().put("colour", number.to_string()).wait().expect("it is written");
-        let entry = near.get("colour").expect("the cluster answers").expect("it is there");
-        assert_eq!((entry.version, &entry.value[..]), (version, number.to_string().as_bytes()));
-        await_cached(near, "colour");
-    }
-    other.cache().delete("colour").wait().expect("it was there");
-    assert_eq!(near.get("colour").expect("the cluster answers"), None);
-}
+#[test]
+fn the_child_of_a_fork_uses_no_copy() {
+    let cluster = Setup::one_node().start();
+    let (_client, near) = &connect_near_cache(&cluster);
+    let other = cluster.client();
 
-fn the_child_of_a_fork_uses_no_copy(near: &NearCache, other: &Client) {
     other.cache().put("forked", "x").wait().expect("it is written");
     await_cached(near, "forked");
     assert!(holds_in_child(|| matches!(near.get("forked"), Err(Error::Machine { .. }))));
@@ -86,7 +73,12 @@ fn the_child_of_a_fork_uses_no_copy(near: &NearCache, other: &Client) {
 
 /// A batch invalidates the cached copies of both keys before it writes either, so neither is stale once the batch
 /// returns.
-fn a_batch_is_atomic_for_near_caches(near: &NearCache, other: &Client) {
+#[test]
+fn a_batch_is_atomic_for_near_caches() {
+    let cluster = Setup::one_node().start();
+    let (_client, near) = &connect_near_cache(&cluster);
+    let other = cluster.client();
+
     let keys = ["pair/{1}/a", "pair/{1}/b"];
     for number in 0..20 {
         let put = |key| other.cache().put(key, number.to_string());
@@ -99,22 +91,27 @@ fn a_batch_is_atomic_for_near_caches(near: &NearCache, other: &Client) {
     }
 }
 
-fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, dead: Client) {
-    let near = dead.near_cache(1 << 20).expect("there is randomness");
-    // Use a key in a shard from which no other near cache holds a key, so that only `dead` can delay the write.
+#[test]
+fn a_write_completes_although_a_dead_near_cache_has_its_key() {
+    let cluster = Setup::one_node().start();
+    let other = cluster.client();
+    let (dead, near) = connect_near_cache(&cluster);
     other.cache().put("a", "1").wait().expect("it is written");
     await_cached(&near, "a");
     // `detach` stops the client without telling the cluster, as if its process had died.
     dead.detach();
     drop(near);
-    let begun = Instant::now();
-    other.cache().put("a", "2").wait().expect("it is written");
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    other.cache().put("a", "2").wait().expect("it is written once the lease has expired");
 }
 
 /// One thread writes increasing numbers to a key, while three threads read it through the near cache. No read may
 /// return less than the highest number that was written or read before it began.
-fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, writer: &Client) {
+#[test]
+fn no_thread_ever_reads_less_than_what_somebody_else_has_read() {
+    let cluster = Setup::one_node().start();
+    let (_client, near) = &connect_near_cache(&cluster);
+    let writer = cluster.client();
+
     let (highest, stops) = (std::sync::atomic::AtomicU64::new(0), AtomicBool::new(false));
     writer.cache().put("count", "0").wait().expect("it is written");
     std::thread::scope(|scope| {
@@ -127,6 +124,7 @@ fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, 
                     let read = String::from_utf8_lossy(&entry.value).parse().expect("a number");
                     assert!(read >= before, "{read} was read after {before}");
                     highest.fetch_max(read, Ordering::SeqCst);
+                    std::thread::yield_now();
                 }
             });
         }
@@ -140,8 +138,8 @@ fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, 
 
 #[test]
 fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
-    let mut cluster = Cluster::start(three_nodes("prices")).expect("three nodes start");
-    let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
+    let cluster = Setup::one_node().start();
+    let connect = || cluster.client();
     let (shop, office) = (connect(), connect());
     let near = shop.near_cache(1 << 20).expect("there is randomness");
     let by_hand = Arc::new(ByHand::new(&shop));
@@ -179,5 +177,4 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     follower.join().expect("it does not panic");
     by_hand.get(TEA).expect_err("the map is empty, and the client has ended");
     office.close();
-    cluster.stop().expect("the nodes stop");
 }

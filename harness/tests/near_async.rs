@@ -1,20 +1,17 @@
 //! Async calls, shared fetches, cached misses, TTLs and closing of near caches, on real nodes.
 
-use crate::common::{servers, three_nodes};
 use crate::near::await_cached;
 use client::namespaces::{NearCacheMode, Policy};
-use client::{Client, Config, Error, NearCache};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::{Client, Error, NearCache};
+use fixture::{Nodes, Setup};
 use rustix::process::Signal;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
-use std::thread::Thread;
-use std::time::{Duration, Instant};
-
-const LONG: Duration = Duration::from_secs(20);
+use std::time::Duration;
+use wait::TIMEOUT;
 
 /// A task of a single-threaded executor. It is polled only after it was woken.
 struct Task<'a> {
@@ -22,17 +19,16 @@ struct Task<'a> {
     flag: Arc<Flag>,
 }
 
-struct Flag(AtomicBool, Thread);
+struct Flag(AtomicBool);
 
 impl Wake for Flag {
     fn wake(self: Arc<Flag>) {
         self.0.store(true, Ordering::SeqCst);
-        self.1.unpark();
     }
 }
 
 fn task<'a>(future: impl Future<Output = ()> + Send + 'a) -> Task<'a> {
-    Task { future: Box::pin(future), flag: Arc::new(Flag(true.into(), std::thread::current())) }
+    Task { future: Box::pin(future), flag: Arc::new(Flag(true.into())) }
 }
 
 /// Polls each task that was woken, and removes those that have ended.
@@ -45,26 +41,18 @@ fn step(tasks: &mut Vec<Task<'_>>) {
 }
 
 fn run(mut tasks: Vec<Task<'_>>) {
-    until("all tasks end", || {
+    let pending = || {
         step(&mut tasks);
-        std::thread::park_timeout(Duration::from_millis(5));
-        tasks.is_empty()
-    });
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < LONG, "it never happened that {what}");
-    }
+        tasks.len()
+    };
+    wait::until_eq("no task is pending", pending, 0);
 }
 
 /// Starts one node, connects a client with a near cache, and configures `back` as a write-back namespace. The key
 /// `leased` is in the near cache on return.
-fn start(test: &str) -> (Cluster, Client, NearCache) {
-    let config = ClusterConfig { nodes: 1, ..three_nodes(test) };
-    let cluster = Cluster::start(config).expect("a node starts");
-    let client = Config::new(servers(&cluster)).deadline(LONG).connect().expect("it answers");
+fn start() -> (Nodes, Client, NearCache) {
+    let cluster = Setup::one_node().start();
+    let client = cluster.client();
     let policy = Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT };
     client.cache().namespaces().set("back", policy).wait().expect("it is set");
     let near = client.near_cache(1 << 20).expect("there is randomness");
@@ -73,10 +61,8 @@ fn start(test: &str) -> (Cluster, Client, NearCache) {
     (cluster, client, near)
 }
 
-fn signal(cluster: &Cluster, signal: Signal) {
+fn signal(cluster: &Nodes, signal: Signal) {
     cluster.signal(1, signal).expect("the node runs");
-    // Give the signal time to take effect, because it is delivered asynchronously.
-    std::thread::sleep(Duration::from_millis(20));
 }
 
 fn value(client: &Client, key: &str) -> Option<String> {
@@ -90,7 +76,7 @@ fn append(before: Option<&[u8]>) -> Vec<u8> {
 
 #[test]
 fn an_executor_keeps_running_other_tasks_while_the_node_is_stopped() {
-    let (cluster, client, near) = start("near-async");
+    let (cluster, client, near) = start();
     near.put("back/owned", "1").expect("it is written");
     near.put("back/owned", "2").expect("it is written");
     let other_ran = AtomicBool::new(false);
@@ -113,9 +99,10 @@ fn an_executor_keeps_running_other_tasks_while_the_node_is_stopped() {
 
 #[test]
 fn async_calls_fail_at_their_deadline_while_the_node_is_stopped() {
-    let (cluster, ..) = start("near-deadline");
-    let config = Config::new(servers(&cluster)).deadline(Duration::from_millis(500));
-    let near = config.connect().and_then(|it| it.near_cache(1 << 20)).expect("it answers");
+    let (cluster, ..) = start();
+    let config = cluster.config().deadline(Duration::from_millis(500));
+    let client = wait::until_ok("a client connects", || config.clone().connect());
+    let near = client.near_cache(1 << 20).expect("there is randomness");
     signal(&cluster, Signal::STOP);
     let times_out = |error| assert!(matches!(error, Some(Error::Deadline { .. })), "{error:?}");
     let mut first = vec![task(async { drop(near.put_async("k", "1").await) })];
@@ -130,7 +117,7 @@ fn async_calls_fail_at_their_deadline_while_the_node_is_stopped() {
 
 #[test]
 fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
-    let (cluster, client, near) = start("near-shared");
+    let (cluster, client, near) = start();
     for is_dropped in [true, false] {
         let key = format!("shared/{is_dropped}");
         client.cache().put(&key, "v").wait().expect("it is written");
@@ -157,7 +144,7 @@ fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
 
 #[test]
 fn a_read_does_not_use_an_uncacheable_fetch_that_began_before_it() {
-    let (cluster, client, near) = start("near-joined");
+    let (cluster, client, near) = start();
     let policy = Policy { sharing: NearCacheMode::Uncopied, ..Policy::DEFAULT };
     client.cache().namespaces().set("plain", policy).wait().expect("it is set");
     let misses = near.stats().misses;
@@ -172,7 +159,7 @@ fn a_read_does_not_use_an_uncacheable_fetch_that_began_before_it() {
 
 #[test]
 fn a_write_whose_future_is_dropped_does_not_hold_up_its_key() {
-    let (cluster, client, near) = start("near-dropped");
+    let (cluster, client, near) = start();
     signal(&cluster, Signal::STOP);
     let put = |value| near.put_async("back/k", value);
     step(&mut vec![task(async { drop(put("1").await) }), task(async { drop(put("2").await) })]);
@@ -183,9 +170,9 @@ fn a_write_whose_future_is_dropped_does_not_hold_up_its_key() {
 
 #[test]
 fn a_missing_key_is_read_from_memory_until_it_is_written() {
-    let (_cluster, client, near) = start("near-missing");
+    let (_cluster, client, near) = start();
     for round in ["1", "2"] {
-        until("the miss is cached", || {
+        wait::until("the miss is cached", || {
             let hits = near.stats().hits_shared;
             assert_eq!((near.get("k"), near.get_cached("k")), (Ok(None), None));
             near.stats().hits_shared > hits
@@ -199,22 +186,22 @@ fn a_missing_key_is_read_from_memory_until_it_is_written() {
 
 #[test]
 fn a_write_with_a_ttl_expires_also_in_a_write_back_namespace() {
-    let (_cluster, client, near) = start("near-ttl");
+    let (_cluster, client, near) = start();
     let left_ms = |key| client.cache().show(key).wait().expect("it answers").left_ms;
     for key in ["timed", "back/timed"] {
         near.put(key, "a").and_then(|()| near.put(key, "b")).expect("it is written");
-        assert_eq!(near.with_ttl(LONG).update(key, append), Ok("bx".into()));
-        assert!((1..=20_000).contains(&left_ms(key)));
+        assert_eq!(near.with_ttl(TIMEOUT).update(key, append), Ok("bx".into()));
+        assert!((1..=TIMEOUT.as_millis()).contains(&left_ms(key).into()));
         near.put(key, "c").expect("it is written");
         near.with_ttl(Duration::from_millis(100)).put(key, "d").expect("it is written");
-        until("it expires", || near.get(key).expect("it answers").is_none());
+        wait::until("it expires", || near.get(key).expect("it answers").is_none());
     }
     assert!(matches!(near.with_ttl(Duration::ZERO).put("k", ""), Err(Error::Invalid { .. })));
 }
 
 #[test]
 fn no_write_waits_for_a_near_cache_that_has_closed() {
-    let (cluster, writer, near) = start("near-closed");
+    let (cluster, writer, near) = start();
     drop(near);
     let closes: [fn(Client, NearCache); 4] = [
         |client, near| drop((near, client)),
@@ -223,7 +210,7 @@ fn no_write_waits_for_a_near_cache_that_has_closed() {
         |client, _near| run(vec![task(client.close_async())]),
     ];
     for close in closes {
-        let client = Client::connect(servers(&cluster)).expect("it answers");
+        let client = cluster.client();
         let near = client.near_cache(1 << 20).expect("there is randomness");
         await_cached(&near, "leased");
         close(client, near);
@@ -233,12 +220,12 @@ fn no_write_waits_for_a_near_cache_that_has_closed() {
 
 #[test]
 fn closing_without_blocking_writes_owned_keys_back() {
-    let (cluster, client, near) = start("near-close-async");
+    let (cluster, client, near) = start();
     for _ in 0..3 {
         near.update("back/k", append).expect("it is written");
     }
     run(vec![task(client.close_async())]);
     assert!(matches!(near.get("leased"), Err(Error::Closed { .. })));
-    let other = Client::connect(servers(&cluster)).expect("it answers");
+    let other = cluster.client();
     assert_eq!((near.flush(), value(&other, "back/k").as_deref()), (Ok(()), Some("xxx")));
 }

@@ -1,14 +1,14 @@
 //! Tests outages of the whole cluster. The downtime must count towards TTLs. Consumers, watches and long lock waits
 //! must resume when the cluster returns.
 
-use crate::common::{program, servers, three_nodes};
 use client::topic::{Consumer, ConsumerOptions, Policy};
 use client::{Client, Error};
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup, servers};
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread::{sleep, spawn};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 const TTL: Duration = Duration::from_secs(4);
 const OUTAGE: Duration = Duration::from_secs(30);
@@ -17,42 +17,47 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Waits until every node has saved its `stamp` file. The file contains the clock readings from which a restarted node
 /// measures the outage. Its presence also shows that the cluster has reached the feature level at which downtime counts
 /// towards TTLs.
-fn wait_for_stamps(cluster: &Cluster) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !cluster.nodes().iter().all(|node| node.data_dir.join("engine-00/stamp").exists()) {
-        assert!(Instant::now() < until, "a node writes no stamp");
-        sleep(Duration::from_millis(50));
+fn wait_for_stamps(cluster: &Nodes) {
+    for node in cluster.nodes() {
+        let stamp = node.data_dir.join("engine-00/stamp");
+        wait::until(&format!("{} exists", stamp.display()), || stamp.exists());
     }
 }
 
 #[test]
-fn a_key_whose_ttl_ended_during_an_outage_is_not_served_after_it() {
-    for nodes in [3, 1] {
-        let config = ClusterConfig { nodes, ..three_nodes(&format!("outage-{nodes}")) };
-        let mut cluster = Cluster::start(config).expect("the nodes start");
-        let client = Client::connect(servers(&cluster)).expect("it connects");
-        wait_for_stamps(&cluster);
-        client.cache().put("short", "v").ttl(TTL).wait().expect("it is put");
-        client.cache().put("long", "v").ttl(1_000 * TTL).wait().expect("it is put");
-        client.close();
-        (1..=nodes).for_each(|node| cluster.kill(node).expect("it is killed"));
-        sleep(TTL + Duration::from_secs(2));
-        (1..=nodes).for_each(|node| cluster.spawn(node, &[]).expect("it starts again"));
-        cluster.wait_leaders().expect("every shard has a leader");
+fn one_node_does_not_serve_a_key_whose_ttl_ended_during_an_outage() {
+    assert_outage_counts(Setup::one_node().start());
+}
 
-        let client = Client::connect(servers(&cluster)).expect("it connects");
-        let has = |key| client.cache().get(key).wait().expect("it is read").is_some();
-        assert_eq!((has("short"), has("long")), (false, true), "with {nodes} node(s)");
-    }
+#[test]
+fn three_nodes_do_not_serve_a_key_whose_ttl_ended_during_an_outage() {
+    assert_outage_counts(Setup::failover(3).start());
+}
+
+fn assert_outage_counts(mut cluster: Nodes) {
+    let client = cluster.client();
+    wait_for_stamps(&cluster);
+    client.cache().put("short", "v").ttl(TTL).wait().expect("it is put");
+    client.cache().put("long", "v").ttl(1_000 * TTL).wait().expect("it is put");
+    client.close();
+
+    cluster.kill_all();
+    sleep(TTL + Duration::from_secs(2));
+    cluster.restart_all();
+
+    let client = cluster.client();
+    let has = |key| client.cache().get(key).wait().expect("it is read").is_some();
+    assert_eq!((has("short"), has("long")), (false, true));
 }
 
 /// A running `tercet` command, which is killed on drop.
 struct Tool(Child);
 
 impl Tool {
-    fn start(cluster: &Cluster, line: &str) -> Tool {
-        let mut command = Command::new(program("tercet"));
-        command.args(["--servers", &servers(cluster)[0]]).args(line.split(' '));
+    fn start(cluster: &Nodes, line: &str) -> Tool {
+        // The outage must exceed the deadline, so leave that at its default.
+        let mut command = cluster.tool();
+        command.env_remove("TERCET_DEADLINE").args(line.split(' '));
         Tool(command.stdout(Stdio::piped()).spawn().expect("the tool starts"))
     }
 
@@ -73,7 +78,7 @@ fn busy_consumer(client: &Client, prefetch: u32) -> Result<Consumer, Error> {
     let queue = client.topic(format!("backlog{prefetch}")).without_creating();
     queue.send_all(["job"; 5]).wait()?;
     let mut consumer = queue.consumer(ConsumerOptions { prefetch, ..ConsumerOptions::DEFAULT });
-    consumer.next(IDLE).wait()?.expect("a message is ready").ack().wait()?;
+    consumer.next(TIMEOUT).wait()?.expect("a message is ready").ack().wait()?;
     Ok(consumer)
 }
 
@@ -88,7 +93,7 @@ fn consume_all(mut consumer: Consumer) -> Result<usize, Error> {
 
 #[test]
 fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> Result<(), Error> {
-    let mut cluster = Cluster::start(ClusterConfig { nodes: 1, ..three_nodes("waits") }).unwrap();
+    let mut cluster = Setup::one_node().start();
     let client = Client::connect(servers(&cluster))?;
     client.topic("jobs").create(Policy { trace_one_in: 1, ..Policy::DEFAULT }).wait()?;
     let guard = client.lock("report").acquire().wait()?;
@@ -104,9 +109,11 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
         client.cache().watch("config/").wait()?,
     );
     let (granted, changed) = (spawn(|| acquire.wait()), spawn(move || watch.next()));
-    while client.locks().show("report").wait()?.waiters < 2 {
-        sleep(IDLE / 10);
-    }
+    wait::until_eq(
+        "both wait",
+        || client.locks().show("report").wait().map(|it| it.waiters),
+        Ok(2),
+    );
     let mut idle = client.topic("quiet").consumer(ConsumerOptions::DEFAULT);
     assert!(idle.next(IDLE).wait()?.is_none());
     let consumers = [idle, busy_consumer(&client, 0)?, busy_consumer(&client, 1)?];
@@ -134,7 +141,7 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
 
 #[test]
 fn bounded_waits_report_an_outage_within_the_deadline() -> Result<(), Error> {
-    let mut cluster = Cluster::start(ClusterConfig { nodes: 1, ..three_nodes("bounded") }).unwrap();
+    let mut cluster = Setup::one_node().start();
     let client = client::Config::new(servers(&cluster)).session_ttl(10 * OUTAGE).connect()?;
     let mut consumer = client.topic("quiet").consumer(ConsumerOptions::DEFAULT);
     assert!(consumer.next(IDLE).wait()?.is_none());

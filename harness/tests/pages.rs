@@ -1,61 +1,44 @@
 //! Tests damage to page files, to which queues spill their messages. Covers a running cluster and `tercetd recover`.
 //! Also checks that pages and backups keep their old formats at an old feature level.
 
-use crate::common::{program, servers, three_nodes};
-use client::topic::Policy;
-use client::{Client, Code};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::Code;
+use fixture::{Nodes, Setup, program};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 const MESSAGES: u32 = 120;
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn payload(number: u32) -> Vec<u8> {
     format!("{number:07};").repeat(1_000).into_bytes()
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !is_so() {
-        assert!(since.elapsed() < TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-fn page_file(cluster: &Cluster) -> PathBuf {
+fn page_file(cluster: &Nodes) -> PathBuf {
     cluster.nodes()[0].data_dir.join("engine-00/pages/g1-2.page")
 }
 
 /// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`, which spills them to page files. On return, the
 /// file at `page_file` has the only copy of its messages, because the WAL has dropped them.
-fn with_backlog(test: &str, more: &[&str]) -> Cluster {
+fn with_backlog(setup: Setup) -> Nodes {
     let flags = ["--queue-memory", "1MiB", "--segment-size", "17MiB", "--segments-max", "4"];
-    let flags = flags.iter().chain(more).map(ToString::to_string).collect();
-    let cluster = Cluster::start(ClusterConfig { nodes: 1, flags, ..three_nodes(test) });
-    let cluster = cluster.expect("a node starts");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    // Create an unrelated topic, because that call waits until the cluster's feature level supports page files.
-    client
-        .topic("other")
-        .create(Policy { partitions: 1, ..Policy::DEFAULT })
-        .wait()
-        .expect("a topic is created");
+    let cluster = setup.flags(&flags).start();
+    let client = cluster.client();
     for number in 0..MESSAGES {
         client.queue("jobs").push(payload(number)).wait().expect("a push is acknowledged");
     }
     // Write more than the four WAL segments hold, so that the backlog is no longer in the WAL.
     for _ in 0..72 {
-        let put = || client.cache().put("filler", vec![0; 1_000_000]).wait().is_ok();
-        wait("the log moves on", put);
+        wait::until_ok("the WAL has room", || {
+            client.cache().put("filler", vec![0; 1_000_000]).wait()
+        });
     }
     cluster
 }
 
 /// Flips a bit in the second page's file. Returns the numbers of the messages in that page.
-fn damage(cluster: &Cluster) -> BTreeSet<u32> {
+fn damage(cluster: &Nodes) -> BTreeSet<u32> {
     let mut bytes = std::fs::read(page_file(cluster)).expect("the page has a file");
     let has = |number: &u32| bytes.windows(24).any(|it| it == &payload(*number)[..24]);
     let numbers: BTreeSet<u32> = (0..MESSAGES).filter(has).collect();
@@ -65,10 +48,8 @@ fn damage(cluster: &Cluster) -> BTreeSet<u32> {
     numbers
 }
 
-fn tool(cluster: &Cluster, args: &[&str]) -> Output {
-    let mut command = Command::new(program("tercet"));
-    command.args(["--servers", &servers(cluster).join(",")]).args(args);
-    command.output().expect("tercet starts")
+fn tool(cluster: &Nodes, args: &[&str]) -> Output {
+    cluster.tool().args(args).output().expect("tercet starts")
 }
 
 fn daemon(args: &[&str], file: &Path, dir: &Path) -> String {
@@ -84,8 +65,8 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Consumes the backlog. Returns the numbers of the messages that were not delivered.
-fn undelivered(servers: &[String]) -> BTreeSet<u32> {
-    let client = Client::connect(servers.to_vec()).expect("the cluster answers");
+fn undelivered(cluster: &Nodes) -> BTreeSet<u32> {
+    let client = cluster.client();
     let mut left: BTreeSet<u32> = (0..MESSAGES).collect();
     loop {
         match client.queue("jobs").pop(TIMEOUT, Duration::ZERO).wait() {
@@ -102,19 +83,18 @@ fn undelivered(servers: &[String]) -> BTreeSet<u32> {
 
 #[test]
 fn a_page_that_no_replica_has_costs_its_own_messages_and_they_are_named() {
-    let mut cluster = with_backlog("lost-page", &[]);
+    let mut cluster = with_backlog(Setup::failover(1));
     cluster.stop_node(1).expect("it stops");
     let in_page = damage(&cluster);
     cluster.restart(1, &[]).expect("it starts");
     let joiner = cluster.spawn_another().expect("another node starts");
     let address = cluster.nodes()[joiner as usize - 1].address.to_string();
-    wait("the node is added", || {
-        tool(&cluster, &["cluster", "add-node", &address]).status.success()
-    });
+    let add = || tool(&cluster, &["cluster", "add-node", &address]);
+    wait::until_seen("the node is added", add, |it| it.status.success());
 
     let status = text(&tool(&cluster, &["status"]).stdout);
     assert!(status.contains(&format!("shard 0: {} messages were lost", in_page.len())), "{status}");
-    let log = std::fs::read_to_string(&cluster.nodes()[0].log).expect("it has a log");
+    let log = cluster.log(1);
     assert!(log.contains(&format!("{} messages of queue \"jobs\"", in_page.len())), "{log}");
     assert!(page_file(&cluster).with_extension("page.damaged").exists());
     let printed = tool(&cluster, &["cluster", "backup", "-"]);
@@ -123,13 +103,12 @@ fn a_page_that_no_replica_has_costs_its_own_messages_and_they_are_named() {
     std::fs::write(&file, &printed.stdout).expect("it is written");
     client::backup::verify(&file).expect("the standard output is a backup and nothing else");
     assert_eq!(printed.stdout[12], 2, "the backup's version");
-    assert_eq!(undelivered(&servers(&cluster)), in_page);
-    cluster.stop().expect("they stop");
+    assert_eq!(undelivered(&cluster), in_page);
 }
 
 #[test]
 fn below_its_level_a_lost_page_shows_in_the_status_and_pages_and_backups_keep_their_formats() {
-    let mut cluster = with_backlog("lost-page-held", &["--level-max", "13"]);
+    let mut cluster = with_backlog(Setup::one_node().level_max(13));
     let backup = tool(&cluster, &["cluster", "backup", "/dev/stdout"]);
     assert_eq!((&backup.stdout[..8], backup.stdout[12]), (&b"TCTBACK1"[..], 1));
     assert!(std::fs::read(page_file(&cluster)).expect("it is there").starts_with(b"TCPG"));
@@ -140,12 +119,11 @@ fn below_its_level_a_lost_page_shows_in_the_status_and_pages_and_backups_keep_th
     let status = tool(&cluster, &["status"]);
     assert_eq!(status.status.code(), Some(8), "{status:?}");
     assert!(text(&status.stdout).contains("can't read a page of messages"), "{status:?}");
-    cluster.stop().expect("it stops");
 }
 
 #[test]
 fn recover_names_the_messages_of_a_damaged_page_and_takes_them_from_a_backup() {
-    let mut cluster = with_backlog("recover-page", &[]);
+    let mut cluster = with_backlog(Setup::one_node());
     let (backup, both) = (cluster.data_dir().join("backup"), cluster.data_dir().join("both"));
     let backup_path = backup.to_str().expect("it is text");
     assert!(tool(&cluster, &["cluster", "backup", backup_path]).status.success());
@@ -164,6 +142,5 @@ fn recover_names_the_messages_of_a_damaged_page_and_takes_them_from_a_backup() {
     let restore = ["restore", "--cores", "1", "--segment-size", "17MiB", "--listen", &address];
     daemon(&restore, &both, &dir);
     cluster.restart(1, &[]).expect("it starts from the file");
-    assert_eq!(undelivered(&[address]), BTreeSet::new());
-    cluster.stop().expect("it stops");
+    assert_eq!(undelivered(&cluster), BTreeSet::new());
 }

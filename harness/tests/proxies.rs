@@ -4,65 +4,71 @@ mod mocks;
 mod proxy;
 
 use self::proxy::{Kind, Proxy};
-use crate::common::three_nodes;
+use fixture::{Nodes, Setup};
 use harness::cluster::http::Answer;
-use harness::cluster::{Cluster, ClusterConfig};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// The timeout for each step of a test.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_BYTES_MAX: usize = 2 << 20;
+
+/// Makes a test of each claim for each proxy.
+macro_rules! through_each_proxy {
+    ($($claim:ident,)*) => {$(
+        mod $claim {
+            use super::*;
+
+            #[test]
+            fn with_nginx() {
+                let (_cluster, proxy) = start(Setup::replicated(3), Kind::Nginx);
+                $claim(&proxy);
+            }
+
+            #[test]
+            fn with_haproxy() {
+                let (_cluster, proxy) = start(Setup::replicated(3), Kind::Haproxy);
+                $claim(&proxy);
+            }
+        }
+    )*};
+}
+
+through_each_proxy! {
+    keys_pass_unchanged,
+    bodies_pass_up_to_the_limit,
+    a_long_poll_gets_a_later_push,
+    events_arrive_while_their_stream_is_open,
+    a_hang_up_leaves_the_wait_queue,
+}
 
 #[test]
 fn the_recipes_work_through_nginx_while_a_node_dies() {
-    serves_three_nodes(Kind::Nginx);
+    run_recipes_with_a_kill(Kind::Nginx);
 }
 
 #[test]
 fn the_recipes_work_through_haproxy_while_a_node_dies() {
-    serves_three_nodes(Kind::Haproxy);
+    run_recipes_with_a_kill(Kind::Haproxy);
 }
 
-fn serves_three_nodes(kind: Kind) {
-    let name = format!("proxy-{}", kind.program());
-    // Use long election timeouts, because the defaults cause constant elections on a busy host.
-    let flags = ["--election-timeout-min-ms=600", "--election-timeout-max-ms=1200"];
-    let flags = flags.map(String::from).into();
-    let config = ClusterConfig { shards: Some(3), flags, ..three_nodes(&name) };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+fn start(setup: Setup, kind: Kind) -> (Nodes, Proxy) {
+    let cluster = setup.shards(3).start();
     let nodes: Vec<_> = cluster.nodes().iter().map(|it| it.http).collect();
-    let proxy = Proxy::start(kind, &format!("{name}-files"), &nodes);
-    keys_pass_unchanged(&proxy);
-    bodies_pass_up_to_the_limit(&proxy);
-    a_long_poll_gets_a_later_push(&proxy);
-    events_arrive_while_their_stream_is_open(&proxy);
-    a_hang_up_leaves_the_wait_queue(&proxy);
-    the_recipes_survive_a_kill(&proxy, &mut cluster);
+    let proxy = Proxy::start(kind, &nodes);
+    (cluster, proxy)
 }
 
-/// Repeats a request until its answer satisfies `is_done`.
+/// Waits until this many callers wait for the lock or queue at `path`.
 #[track_caller]
-fn until(proxy: &Proxy, line: &str, body: &[u8], is_done: impl Fn(&Answer) -> bool) -> Answer {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let answer = proxy.connect().ask(line, body).expect("the proxy answers");
-        if is_done(&answer) {
-            return answer;
-        }
-        let (status, body) = (answer.status, answer.body.escape_ascii());
-        assert!(Instant::now() < deadline, "{line}: {status} {body}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+fn await_waiters(proxy: &Proxy, path: &str, count: u32) {
+    let get = || proxy.connect().ask(&format!("GET {path}"), b"").expect("the proxy answers");
+    wait::until_seen(&format!("{count} wait"), get, |it| it.json()["waiters"] == count);
 }
 
-/// Sends a request that is safe to repeat, and asserts that it succeeds. Retries after a 5xx, because a slow host may
-/// cause elections.
+/// Sends a request, and asserts that it succeeds.
 #[track_caller]
 fn succeeds(proxy: &Proxy, line: &str, body: &[u8]) -> Answer {
-    let answer = until(proxy, line, body, |it| it.status < 500);
+    let answer = proxy.connect().ask(line, body).expect("the proxy answers");
     assert!(answer.status < 300, "{line}: {} {}", answer.status, answer.body.escape_ascii());
     answer
 }
@@ -97,7 +103,7 @@ fn bodies_pass_up_to_the_limit(proxy: &Proxy) {
 fn a_long_poll_gets_a_later_push(proxy: &Proxy) {
     let mut poll = proxy.connect();
     poll.send("POST /v1/queues/poll/pop?wait=55s", b"").expect("the proxy reads");
-    until(proxy, "GET /v1/queues/poll", b"", |it| it.json()["waiters"] == 1);
+    await_waiters(proxy, "/v1/queues/poll", 1);
     succeeds(proxy, "POST /v1/queues/poll/push\nIdempotency-Key: poll", b"late");
     assert_eq!(poll.answer().expect("the poll ends").text("/messages/0/payload"), "late");
 }
@@ -108,12 +114,13 @@ fn events_arrive_while_their_stream_is_open(proxy: &Proxy) {
     let head = stream.head().expect("the proxy answers");
     assert_eq!(head.header("content-type"), Some("text/event-stream"));
     let mut expect = |wanted: &str| {
-        let (mut text, deadline) = (String::new(), Instant::now() + TIMEOUT);
-        while !text.contains(wanted) {
-            assert!(Instant::now() < deadline, "no {wanted} in {text}");
+        let mut text = String::new();
+        let read = || {
             let chunk = stream.chunk().expect("an event arrives").expect("the stream stays open");
             text += &String::from_utf8_lossy(&chunk);
-        }
+            text.clone()
+        };
+        wait::until_seen(&format!("an event has {wanted}"), read, |text| text.contains(wanted));
     };
     expect("\"holders\":0");
     succeeds(proxy, "POST /v1/locks/watched?ttl=5m\nIdempotency-Key: watched", b"");
@@ -122,17 +129,24 @@ fn events_arrive_while_their_stream_is_open(proxy: &Proxy) {
 
 fn a_hang_up_leaves_the_wait_queue(proxy: &Proxy) {
     succeeds(proxy, "POST /v1/locks/busy?ttl=5m\nIdempotency-Key: busy", b"");
-    let (mut waiter, sent) = (proxy.connect(), Instant::now());
+    let mut waiter = proxy.connect();
     waiter.send("POST /v1/locks/busy?wait=55s", b"").expect("the proxy reads");
-    until(proxy, "GET /v1/locks/busy", b"", |it| it.json()["waiters"] == 1);
+    await_waiters(proxy, "/v1/locks/busy", 1);
+    // This wait times out sooner, so it outlasts the first one only if the hang-up ends that.
+    let mut later = proxy.connect();
+    later.send("POST /v1/locks/busy?wait=45s&note=later", b"").expect("the proxy reads");
+    await_waiters(proxy, "/v1/locks/busy", 2);
+
     drop(waiter);
-    until(proxy, "GET /v1/locks/busy", b"", |it| it.json()["waiters"] == 0);
-    assert!(sent.elapsed() < Duration::from_secs(50), "the wait ended only by its timeout");
+    await_waiters(proxy, "/v1/locks/busy", 1);
+    let shown = succeeds(proxy, "GET /v1/locks/busy", b"").json().to_string();
+    assert!(shown.contains("http later"), "the first wait outlasted the second: {shown}");
 }
 
 /// Runs `recipes.py`, which contains the assertions, and kills a node meanwhile. The script prints a line once all its
 /// workers are busy. This function then kills the node, and reports that on the script's stdin.
-fn the_recipes_survive_a_kill(proxy: &Proxy, cluster: &mut Cluster) {
+fn run_recipes_with_a_kill(kind: Kind) {
+    let (mut cluster, proxy) = start(Setup::failover(3), kind);
     let mut python = Command::new("python3")
         .args(["-B", &format!("{ROOT}/harness/tests/proxies/recipes.py")])
         .arg(proxy.address.to_string())
@@ -144,7 +158,8 @@ fn the_recipes_survive_a_kill(proxy: &Proxy, cluster: &mut Cluster) {
         .expect("python3 is installed");
     let mut printed = BufReader::new(python.stdout.take().expect("it is piped")).lines();
     if printed.next().is_some() {
-        cluster.kill(cluster.leader_of(0).unwrap_or(1)).expect("the node ends");
+        let leader = cluster.leader(0);
+        cluster.kill(leader).expect("the node ends");
         // Ignore a write error. It means that the script has already exited, and its exit status is checked below.
         let _ = writeln!(python.stdin.take().expect("it is piped"), "killed");
     }

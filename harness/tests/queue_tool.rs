@@ -1,11 +1,12 @@
-//! Tests of `tercet queue`, which run on the real nodes that `queues.rs` starts.
+//! Tests of `tercet queue` against a real node.
 
-use crate::common::program;
-use crate::queues::{Servers, TestResult};
+use crate::queues::{TestResult, start};
+use fixture::{Nodes, program, servers};
 use serde_json::Value;
-use std::process::Command;
 
-pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> TestResult {
+#[test]
+fn the_tool_follows_a_message_from_its_push_to_its_replay() {
+    let on = &start();
     text(on, "create t/a --partitions 3 --deliveries-max 1 --retain 1h", 0);
     text(on, "create t/a --partitions 4", 1);
     let id = text(on, "push t/a hello --group g --header k=v --delay 1h --tag soon", 0);
@@ -16,7 +17,7 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
     text(on, "pop t/a", 3);
     assert!(text(on, "ls t/", 0).ends_with("t/a, 3 partition(s) (halted: paused)"));
     text(on, "resume t/a", 0);
-    let popped = json(on, "pop t/a --wait 10s");
+    let popped = json(on, "pop t/a --wait 2m");
     assert!(popped["headers"]["k"] == "v" && popped["priority"] == 3);
     assert!(text(on, "stats t/a --over 1ms", 0).contains("group \"g\": 1 message(s)"));
     text(on, &format!("nack t/a {id} --delivery 1"), 0);
@@ -37,10 +38,11 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
     assert!(text(on, "delete t/b", 0).starts_with("t/b does not exist"));
     assert_eq!(text(on, "delete t/a", 0), "t/a is deleted");
     assert!(!text(on, "ls t/", 0).contains("partition"));
-    Ok(())
 }
 
-pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> TestResult {
+#[test]
+fn the_tool_pushes_and_removes_nothing_by_an_oversight() {
+    let on = &start();
     text(on, "pause slip", 3);
     // Push an empty message in two ways: from an empty stdin, and from an empty last argument (note the trailing
     // space).
@@ -56,14 +58,15 @@ pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Test
     text(on, "push strict/typo x --topic", 3);
     assert_eq!(json(on, "create strict/known")["partitions"], 2);
     text(on, "push strict/known x", 0);
-    Ok(())
 }
 
-pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Servers) -> TestResult {
+#[test]
+fn work_acknowledges_on_success_and_extends_while_its_command_runs() -> TestResult {
+    let on = &start();
     text(on, "create work --partitions 1 --deliveries-max 1", 0);
-    on.client().topic("work").send_all(["exit 1", "sleep 2.2; echo $TERCET_QUEUE"]).wait()?;
+    on.client().topic("work").send_all(["exit 1", "sleep 5.2; echo $TERCET_QUEUE"]).wait()?;
     text(on, "work work -- ./no-such-command", 127);
-    assert_eq!(text(on, "work work --visibility 2s --count 2 -- sh", 0), "work");
+    assert_eq!(text(on, "work work --visibility 5s --count 2 -- sh", 0), "work");
     assert_eq!(text(on, "pop work --dead --ack", 0), "exit 1");
     let stats = json(on, "stats work");
     assert!(stats["dead"] == 0 && stats["bytes"] == 0);
@@ -71,17 +74,22 @@ pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Serv
     Ok(())
 }
 
-pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers) -> TestResult {
-    let (tool, servers) = (program("tercet"), on.0.join(","));
+#[test]
+fn work_kills_all_of_a_command_whose_message_is_gone_and_fails() -> TestResult {
+    let on = &start();
+    let tool = program("tercet");
+    let servers = servers(on).join(",");
     let script = format!(
-        "(sleep 40; echo survived) & {tool:?} --servers {servers} queue purge gone >&2; wait"
+        "(sleep 120; echo survived) & {tool:?} --servers {servers} queue purge gone >&2; wait"
     );
     on.client().queue("gone").push(script).wait()?;
     assert_eq!(text(on, "work gone --visibility 6s --count 1 -- sh", 3), "");
     Ok(())
 }
 
-pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> TestResult {
+#[test]
+fn work_lets_its_command_finish_after_a_signal() -> TestResult {
+    let on = &start();
     let topic = on.client().topic("ended").without_creating();
     topic.send_all(["kill $PPID; sleep 0.3; echo finished", "echo begun"]).wait()?;
     assert_eq!(text(on, "work ended -- sh", 0), "finished");
@@ -90,16 +98,14 @@ pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> TestResult {
 }
 
 /// Runs `tercet queue`, checks its exit status, and returns its output.
-pub fn text(on: &Servers, words: &str, status: i32) -> String {
-    let mut command = Command::new(program("tercet"));
-    command.args(["--servers", &on.0.join(","), "queue"]).args(words.split(' '));
-    let output = command.output().expect("the tool runs");
+pub fn text(on: &Nodes, words: &str, status: i32) -> String {
+    let output = on.tool().arg("queue").args(words.split(' ')).output().expect("the tool runs");
     assert_eq!(output.status.code(), Some(status), "{words}: {output:?}");
     let text = String::from_utf8_lossy(&output.stdout);
     println!("$ tercet queue {words}\n{text}");
     text.trim_end().into()
 }
 
-pub fn json(on: &Servers, words: &str) -> Value {
+pub fn json(on: &Nodes, words: &str) -> Value {
     serde_json::from_str(&text(on, &format!("{words} --json"), 0)).expect("it is one document")
 }

@@ -4,21 +4,20 @@
 #[path = "../../client/examples/orders.rs"]
 mod orders;
 
-use crate::common::{servers, three_nodes};
-use crate::{backup, queue_tool};
+use crate::backup;
 use client::topic::{
-    AckKind, ConsumerOptions, Event, Fill, Outgoing, Policy, Received, Schedule, Selection,
-    SendStatus, SubQueue, Topic, Unique,
+    AckKind, ConsumerOptions, Event, Fill, Outgoing, Policy, QueueState, Received, Schedule,
+    Selection, SendStatus, SubQueue, Topic, Unique,
 };
-use client::{Client, Code, Config, Error};
+use client::{Code, Error};
+use fixture::{Nodes, Setup};
 use harness::cluster::usage::disk_bytes;
-use harness::cluster::{Cluster, ClusterConfig};
 use std::sync::Mutex;
 use std::thread::scope;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wait::{STALL_MAX, TIMEOUT};
 
 const SHORT: Duration = Duration::from_millis(50);
-const LONG: Duration = Duration::from_secs(60);
 const FEW: Policy = Policy { partitions: 2, ..Policy::DEFAULT };
 const ONE: ConsumerOptions = ConsumerOptions::DEFAULT;
 const AHEAD: ConsumerOptions = ConsumerOptions { prefetch: 256, ..ONE };
@@ -27,127 +26,78 @@ const BACKLOG: u32 = 24_000;
 
 pub type TestResult = Result<(), Error>;
 
-/// The nodes' addresses.
-pub struct Servers(pub Vec<String>);
-
-#[test]
-fn topics_keep_their_promises_through_the_library_and_the_tool() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("queues") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let on = &Servers(servers(&cluster));
-    scope(|scope| {
-        for claim in [
-            a_topic_grows_under_load_and_no_group_is_reordered,
-            each_message_of_a_send_has_its_own_status,
-            a_topic_is_made_by_its_first_use_also_after_it_was_deleted,
-            a_poison_message_takes_no_prefetched_neighbour_with_it,
-            what_a_consumer_has_not_handed_out_goes_back_uncounted,
-            a_prefetched_message_is_not_handed_out_after_its_visibility,
-            an_effect_and_its_acknowledgement_are_one_entry_under_a_lock,
-            a_request_gets_its_own_reply_or_expires,
-            a_request_makes_its_consumer_push_to_no_other_queue,
-            a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected,
-            an_overflow_consumer_leaves_a_new_message_to_others_first,
-            a_consumer_knows_that_its_session_is_over_before_another_has_its_message,
-            a_delete_beside_a_producer_leaves_no_message_without_its_topic,
-            a_topic_leaves_a_queue_with_a_partition_s_name_alone,
-            queue_tool::work_kills_all_of_a_command_whose_message_is_gone_and_fails,
-            queue_tool::work_lets_its_command_finish_after_a_signal,
-            a_replay_goes_on_behind_its_committed_position,
-            all_groups_and_consumers_are_seen_behind_a_backlog,
-            schedules_tick_by_interval_and_by_cron_in_a_zone,
-            the_outbox_the_worker_and_the_redrive_mail_each_order_once,
-            queue_tool::the_tool_follows_a_message_from_its_push_to_its_replay,
-            queue_tool::the_tool_pushes_and_removes_nothing_by_an_oversight,
-            queue_tool::work_acknowledges_on_success_and_extends_while_its_command_runs,
-        ] {
-            scope.spawn(move || claim(on).expect("each call is done"));
-        }
-    });
-    cluster.stop().expect("the nodes stop");
+pub fn start() -> Nodes {
+    Setup::one_node().shards(3).start()
 }
 
 #[test]
 fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back() -> TestResult {
-    let flags = vec!["--queue-memory".into(), (8 << 20).to_string()];
-    let config = ClusterConfig { shards: Some(backup::SHARDS), flags, ..three_nodes("backlog") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let on = Servers(servers(&cluster));
-    let topic = on.topic("backlog", Policy::DEFAULT)?;
-    topic.send(Outgoing::new("oldest").dedup("once").delay(LONG * 60)).wait()?;
+    let setup = Setup::failover(3).shards(backup::SHARDS);
+    let mut cluster = setup.flags(&["--queue-memory", "8MiB"]).start();
+    let topic = create(&cluster, "backlog", Policy::DEFAULT)?;
+    topic.send(Outgoing::new("oldest").dedup("once").delay(TIMEOUT * 60)).wait()?;
     for first in (0..BACKLOG).step_by(500) {
         for sent in topic.send_all((first..first + 500).map(payload)).wait()? {
             sent?;
         }
     }
     let dir = cluster.data_dir().to_owned();
-    until(|| Ok(disk_bytes(&dir, "/pages/") > 3 * (12 << 20)));
+    let page_bytes = || disk_bytes(&dir, "/pages/");
+    wait::until_seen("the backlog is in page files", page_bytes, |&it| it > 3 * (12 << 20));
 
     // Check that a consumer survives a restart of all nodes. Its session has a short TTL, so that the client also loses
     // the session during the outage.
-    let mortal = Config::new(on.0.clone()).session_ttl(Duration::from_secs(1)).connect()?;
+    let mortal = cluster.config().session_ttl(Duration::from_secs(1)).connect()?;
     let (session, mut idle) =
         (mortal.session(), mortal.topic("idle").without_creating().consumer(AHEAD));
     assert!(idle.next(SHORT).wait()?.is_none());
-    (1..=3).for_each(|node| cluster.kill(node).expect("it dies"));
-    until(|| Ok(mortal.session() != session));
-    (1..=3).for_each(|node| cluster.spawn(node, &[]).expect("it starts"));
-    for node in 1..=3 {
-        cluster.wait_ready(node).expect("it is ready");
-    }
-    cluster.wait_leaders().expect("they lead");
-    on.client().queue("idle").push("x").wait()?;
-    assert!(idle.next(LONG).wait()?.is_some());
+    cluster.kill_all();
+    wait::until("the session is lost", || mortal.session() != session);
+    cluster.restart_all();
+    cluster.client().queue("idle").push("x").wait()?;
+    assert!(idle.next(TIMEOUT).wait()?.is_some());
 
     let file = dir.join("tercet.backup");
     backup::done(&cluster, &["backup", &file.to_string_lossy()]);
     consume_backlog(&cluster)?;
-    let mut restored = backup::restored("backlog-restored", &file);
+    let restored = backup::restored(&file);
     consume_backlog(&restored)?;
-    restored.stop().expect("the node stops");
-    until(|| Ok(disk_bytes(&dir, "/pages/") < 3 * (4 << 20)));
-    cluster.stop().expect("the nodes stop");
+
+    wait::until_seen("the page files are removed", page_bytes, |&it| it < 3 * (4 << 20));
     Ok(())
 }
 
 #[test]
 fn a_backlog_stops_at_its_disk_share_and_unread_damage_is_repaired() -> TestResult {
-    let flags = ["--queue-memory", "1MiB", "--queue-disk", "6MiB"].map(String::from).into();
-    let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("rot") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let on = Servers(servers(&cluster));
-    let topic = on.topic("hog", Policy { partitions: 1, ..FEW })?;
+    let on =
+        &Setup::replicated(3).flags(&["--queue-memory", "1MiB", "--queue-disk", "6MiB"]).start();
+    let topic = create(on, "hog", Policy { partitions: 1, ..FEW })?;
     let send = || topic.send_all((0..900).map(payload)).wait()?.remove(0);
     assert_eq!((0..8).find_map(|_| code(send())), Some(Code::QueueDisk));
     on.client().queue("neighbour").push("x").wait()?;
-    assert!(cluster.log_tail(cluster.leader_of(0).expect("one leads")).contains("--queue-disk"));
+    on.await_log(on.leader(0), "--queue-disk");
 
-    let dir = cluster.nodes()[0].data_dir.join("engine-00/pages");
-    until(|| Ok(disk_bytes(&dir, "") > 4 << 20));
+    let dir = on.nodes()[0].data_dir.join("engine-00/pages");
+    wait::until_seen("the backlog is in page files", || disk_bytes(&dir, ""), |&it| it > 4 << 20);
     let files = std::fs::read_dir(dir).expect("it is there").flatten().map(|it| it.path());
     let read = |file: &std::path::Path| std::fs::read(file).expect("it is there");
     let pages = files.filter(|it| it.extension().is_some_and(|it| it == "page"));
     let pages: Vec<_> = pages.map(|file| (read(&file), file)).collect();
     pages.iter().for_each(|(_, file)| std::fs::write(file, "rot").expect("it is written"));
-    until(|| Ok(pages.iter().any(|(good, file)| read(file) == *good)));
-    cluster.stop().expect("the nodes stop");
+    wait::until("a page is repaired", || pages.iter().any(|(good, file)| read(file) == *good));
     Ok(())
 }
 
 #[test]
 fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> TestResult {
-    let flags = ["--queue-memory", "1MiB"].map(String::from).into();
-    let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("tight") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let topic = Servers(servers(&cluster)).topic("hog", Policy { partitions: 1, ..FEW })?;
+    let cluster = Setup::one_node().flags(&["--queue-memory", "1MiB"]).start();
+    let topic = create(&cluster, "hog", Policy { partitions: 1, ..FEW })?;
     let send = || topic.send_all(["x"; 900]).wait()?.remove(0);
-    let has_warned = || (1..=3).any(|node| cluster.log_tail(node).contains("raise --queue-memory"));
-    assert!(!has_warned());
+    assert!(!cluster.log(1).contains("raise --queue-memory"));
     // Fill 82 % of the memory budget for per-message metadata. That must trigger the warning, but no refusal yet.
     (0..15).try_for_each(|_| send().map(drop))?;
-    until(|| Ok(has_warned()));
+    cluster.await_log(1, "raise --queue-memory");
     assert_eq!((0..3).find_map(|_| code(send())), Some(Code::QueueMemory));
-    cluster.stop().expect("the nodes stop");
     Ok(())
 }
 
@@ -156,12 +106,12 @@ fn payload(number: u32) -> Vec<u8> {
 }
 
 /// Consumes the backlog, except its oldest message.
-fn consume_backlog(cluster: &Cluster) -> TestResult {
-    let topic = Servers(servers(cluster)).client().topic("backlog");
+fn consume_backlog(cluster: &Nodes) -> TestResult {
+    let topic = cluster.client().topic("backlog");
     let (mut consumer, mut all) =
         (topic.consumer(ConsumerOptions { prefetch: 4_096, ..ONE }), Vec::new());
     while all.len() < BACKLOG as usize {
-        let batch = consumer.next_batch(4_096, LONG).wait()?;
+        let batch = consumer.next_batch(4_096, TIMEOUT).wait()?;
         assert!(!batch.is_empty(), "only {} came", all.len());
         Received::ack_all_with(&batch, AckKind::Ack).wait()?.into_iter().collect::<TestResult>()?;
         all.extend(batch.iter().map(|it| it.payload.clone()));
@@ -176,15 +126,17 @@ fn consume_backlog(cluster: &Cluster) -> TestResult {
     Ok(())
 }
 
-fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> TestResult {
+#[test]
+fn a_topic_grows_under_load_and_no_group_is_reordered() -> TestResult {
+    let on = &Setup::replicated(3).shards(3).start();
     const GROUPS: u8 = 24;
     const EACH: u8 = 20;
-    let topic = on.topic("grow", FEW)?;
+    let topic = create(on, "grow", FEW)?;
     let handled = Mutex::new(vec![0; GROUPS.into()]);
     let handled = || handled.lock().expect("nobody panics");
     let consume = |prefetch| {
         let mut consumer = on.client().topic("grow").consumer(ConsumerOptions { prefetch, ..ONE });
-        until(|| {
+        repeat_until("all messages are handled in 7 partitions", || {
             let batch = consumer.next_batch(8, SHORT).wait()?;
             for message in &batch {
                 let next = &mut handled()[usize::from(message.group[0])];
@@ -203,7 +155,7 @@ fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> TestResul
                 on.client().topic("grow").grow(if round == 5 { 4 } else { 7 }).wait()?;
             }
             if round == EACH - 1 {
-                until(|| Ok(topic.stats().wait()?.total.bytes == 0));
+                await_stats(&topic, "the topic is empty", |it| it.bytes == 0);
             }
             let messages = (0..GROUPS).map(|group| Outgoing::new([round]).group([group]));
             assert!(topic.send_all(messages).wait()?.iter().all(Result::is_ok));
@@ -214,8 +166,10 @@ fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> TestResul
     })
 }
 
-fn each_message_of_a_send_has_its_own_status(on: &Servers) -> TestResult {
-    let topic = on.topic("fates", Policy { messages_max: 4, ..FEW })?;
+#[test]
+fn each_message_of_a_send_has_its_own_status() -> TestResult {
+    let on = &start();
+    let topic = create(on, "fates", Policy { messages_max: 4, ..FEW })?;
     let [full, free] = [0, 1].map(|partition| Outgoing::new("x").group(key_of(partition, 2)));
     let unique = |how| free.clone().unique(how);
     let mut messages =
@@ -242,7 +196,9 @@ fn each_message_of_a_send_has_its_own_status(on: &Servers) -> TestResult {
     Ok(())
 }
 
-fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> TestResult {
+#[test]
+fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted() -> TestResult {
+    let on = &start();
     let (topic, other) = (on.client().topic("made"), on.client().topic("made"));
     for _ in 0..2 {
         assert_eq!(other.policy().wait()?, None);
@@ -254,11 +210,13 @@ fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> T
     Ok(())
 }
 
-fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> TestResult {
-    let topic = on.topic("poison", Policy { partitions: 1, deliveries_max: 2, ..FEW })?;
+#[test]
+fn a_poison_message_takes_no_prefetched_neighbour_with_it() -> TestResult {
+    let on = &start();
+    let topic = create(on, "poison", Policy { partitions: 1, deliveries_max: 2, ..FEW })?;
     topic.send_all(["a", "poison", "b", "c"]).wait()?;
     let mut handled = Vec::new();
-    until(|| {
+    repeat_until("the other messages are handled", || {
         let client = on.client();
         let mut consumer = client.topic("poison").consumer(AHEAD);
         while let Some(message) = consumer.next(SHORT).wait()?.filter(|it| it.payload != "poison") {
@@ -275,26 +233,30 @@ fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> TestR
     Ok(())
 }
 
-fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> TestResult {
-    let topic = on.topic("drain", FEW)?;
+#[test]
+fn what_a_consumer_has_not_handed_out_goes_back_uncounted() -> TestResult {
+    let on = &start();
+    let topic = create(on, "drain", FEW)?;
     topic.send_all(["a", "b", "c"]).wait()?;
     for left in [2, 1] {
         let mut consumer = topic.consumer(AHEAD);
-        consumer.next(LONG).wait()?.expect("there is one").ack().wait()?;
+        consumer.next(TIMEOUT).wait()?.expect("there is one").ack().wait()?;
         assert_eq!(topic.stats().wait()?.total.in_flight, left);
         if left == 2 {
             consumer.drain().wait()?
         } else {
             drop(consumer)
         }
-        until(|| topic.stats().wait().map(|it| (it.total.ready, it.total.waiters) == (left, 0)));
+        await_stats(&topic, "the rest is ready again", |it| (it.ready, it.waiters) == (left, 0));
     }
     assert_eq!(take(&topic)?.failures, 0);
     Ok(())
 }
 
-fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> TestResult {
-    let topic = on.topic("behind", Policy { partitions: 1, ..FEW })?;
+#[test]
+fn all_groups_and_consumers_are_seen_behind_a_backlog() -> TestResult {
+    let on = &start();
+    let topic = create(on, "behind", Policy { partitions: 1, ..FEW })?;
     for _ in 0..5 {
         topic.send_all((0..900).map(|_| Outgoing::new("old").priority(255))).wait()?;
     }
@@ -310,21 +272,25 @@ fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> TestResul
     Ok(())
 }
 
-fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> TestResult {
-    let topic = on.topic("stale", FEW)?;
+#[test]
+fn a_prefetched_message_is_not_handed_out_after_its_visibility() -> TestResult {
+    let on = &start();
+    let topic = create(on, "stale", FEW)?;
     topic.send_all(["a", "b"]).wait()?;
     // A consumer that stalls for half of the timeout gives its prefetch back uncounted, so leave room for a busy host.
-    let mut consumer = topic.consumer(ConsumerOptions { visibility: SHORT * 80, ..AHEAD });
-    let first = consumer.next(LONG).wait()?.expect("there is one");
-    until(|| Ok(topic.stats().wait()?.total.in_flight == 0));
+    let mut consumer = topic.consumer(ConsumerOptions { visibility: 2 * STALL_MAX, ..AHEAD });
+    let first = consumer.next(TIMEOUT).wait()?.expect("there is one");
+    await_stats(&topic, "the deliveries time out", |it| it.in_flight == 0);
     assert_eq!(code(first.ack().wait()), Some(Code::StaleDelivery));
-    assert!(consumer.next(LONG).wait()?.expect("it comes again").failures > 0);
+    assert!(consumer.next(TIMEOUT).wait()?.expect("it comes again").failures > 0);
     Ok(())
 }
 
-fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) -> TestResult {
+#[test]
+fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock() -> TestResult {
+    let on = &start();
     let client = on.client();
-    let (from, to) = (on.topic("from/{t}", FEW)?, on.topic("to/{t}", FEW)?);
+    let (from, to) = (create(on, "from/{t}", FEW)?, create(on, "to/{t}", FEW)?);
     on.client().topic("to/{t}").grow(8).wait()?;
     from.send_all(["a", "b"]).wait()?;
     let guard = client.lock("lock/{t}").acquire().wait()?;
@@ -350,9 +316,11 @@ fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) ->
     Ok(())
 }
 
-fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> TestResult {
-    let (asks, serves) = (on.topic("rpc", FEW)?, on.client().topic("rpc"));
-    let asked = ["a", "b"].map(|it| (it, asks.request(it, LONG)));
+#[test]
+fn a_request_gets_its_own_reply_or_expires() -> TestResult {
+    let on = &start();
+    let (asks, serves) = (create(on, "rpc", FEW)?, on.client().topic("rpc"));
+    let asked = ["a", "b"].map(|it| (it, asks.request(it, TIMEOUT)));
     for _ in &asked {
         let request = take(&serves)?;
         request.reply(request.payload.repeat(2)).wait()?;
@@ -361,47 +329,53 @@ fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> TestResult {
         assert_eq!(reply.wait()?.expect("it was answered").payload, printed.repeat(2));
     }
     assert_eq!(asks.request("late", SHORT).wait()?, None);
-    until(|| Ok(asks.stats().wait()?.total.dead == 1));
+    await_stats(&asks, "the request is dead-lettered", |it| it.dead == 1);
     Ok(())
 }
 
-fn a_request_makes_its_consumer_push_to_no_other_queue(on: &Servers) -> TestResult {
-    let topic = on.topic("forged", FEW)?;
+#[test]
+fn a_request_makes_its_consumer_push_to_no_other_queue() -> TestResult {
+    let on = &start();
+    let topic = create(on, "forged", FEW)?;
     let forged = Outgoing::new("x").header("reply-to", "payments").header("correlation-id", "1");
     topic.send(forged.header("deadline-ms", "60000")).wait()?;
     assert!(matches!(take(&topic)?.reply("pay").wait(), Err(Error::Invalid { .. })));
     Ok(())
 }
 
-fn a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected(
-    on: &Servers,
-) -> TestResult {
-    let (topic, now) = (on.topic("keyed", FEW)?, SystemTime::now());
-    for (payload, time) in [("later", now + LONG * 60), ("due", now - LONG)] {
+#[test]
+fn a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected() -> TestResult {
+    let on = &start();
+    let (topic, now) = (create(on, "keyed", FEW)?, SystemTime::now());
+    for (payload, time) in [("later", now + TIMEOUT * 60), ("due", now - TIMEOUT)] {
         let sent = topic.send(Outgoing::new(payload).key(key_of(1, 2)).not_before(time)).wait()?;
         assert_eq!(sent.id.partition, 1);
     }
     take(&topic)?.reject().wait()?;
     let first = |side| topic.peek(Selection::of(side)).next(1).wait().map(|mut it| it.remove(0));
     assert_eq!(first(SubQueue::Dead)?.payload, "due");
-    assert!((LONG * 59..=LONG * 60).contains(&first(SubQueue::Live)?.due));
+    assert!((TIMEOUT * 59..=TIMEOUT * 60).contains(&first(SubQueue::Live)?.due));
     Ok(())
 }
 
-fn an_overflow_consumer_leaves_a_new_message_to_others_first(on: &Servers) -> TestResult {
-    let topic = on.topic("spare", Policy { partitions: 1, ..FEW })?;
+#[test]
+fn an_overflow_consumer_leaves_a_new_message_to_others_first() -> TestResult {
+    let on = &start();
+    let topic = create(on, "spare", Policy { partitions: 1, ..FEW })?;
     let mut spare = topic.consumer(ConsumerOptions { overflow: true, ..AHEAD });
-    until(|| Ok(spare.next(SHORT).wait()?.is_none() && topic.stats().wait()?.total.waiters == 1));
+    repeat_until("the consumer waits", || {
+        Ok(spare.next(SHORT).wait()?.is_none() && topic.stats().wait()?.total.waiters == 1)
+    });
     topic.send("x").wait()?;
-    let age = spare.next(LONG).wait()?.expect("nobody else took it").age;
+    let age = spare.next(TIMEOUT).wait()?.expect("nobody else took it").age;
     assert!(age > Duration::from_millis(200), "{age:?}");
     Ok(())
 }
 
-fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(
-    on: &Servers,
-) -> TestResult {
-    let (topic, client) = (on.topic("orphan", FEW)?, on.client());
+#[test]
+fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message() -> TestResult {
+    let on = &start();
+    let (topic, client) = (create(on, "orphan", FEW)?, on.client());
     topic.send("x").wait()?;
     let held = take(&client.topic("orphan"))?;
     assert!(!held.session_remaining().is_zero());
@@ -411,14 +385,16 @@ fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(
     Ok(())
 }
 
-fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) -> TestResult {
+#[test]
+fn a_delete_beside_a_producer_leaves_no_message_without_its_topic() -> TestResult {
+    let on = &Setup::replicated(3).shards(3).start();
     let (topic, client) = (on.client().topic("raced"), on.client());
     let send = || topic.send(Outgoing::new("x").key(key_of(5, 16))).wait();
     for _ in 0..5 {
         send()?;
         scope(|scope| {
             let deletes = scope.spawn(|| client.topic("raced").delete().wait());
-            until(|| {
+            repeat_until("the deletion reaches partition 5", || {
                 Ok(deletes.is_finished()
                     || client.topic("raced#5").stats().wait()?.total.version == 0)
             });
@@ -430,7 +406,9 @@ fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) 
     Ok(())
 }
 
-fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestResult {
+#[test]
+fn a_topic_leaves_a_queue_with_a_partition_s_name_alone() -> TestResult {
+    let on = &start();
     let client = on.client();
     let (topic, third) = (client.topic("build"), client.topic("build#3").without_creating());
     third.send("mine").wait()?;
@@ -451,11 +429,15 @@ fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestRes
     Ok(())
 }
 
-fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> TestResult {
-    let topic = on.topic("kept", Policy { retain_ms: 600_000, ..FEW })?;
+#[test]
+fn a_replay_goes_on_behind_its_committed_position() -> TestResult {
+    let on = &start();
+    let topic = create(on, "kept", Policy { retain_ms: 600_000, ..FEW })?;
     topic.send_all(["a", "b", "c"].map(|it| Outgoing::new(it).group("g"))).wait()?;
-    let batch =
-        topic.consumer(ConsumerOptions { fill: Fill::Group, ..ONE }).next_batch(9, LONG).wait()?;
+    let batch = topic
+        .consumer(ConsumerOptions { fill: Fill::Group, ..ONE })
+        .next_batch(9, TIMEOUT)
+        .wait()?;
     assert_eq!(Received::ack_all_with(&batch, AckKind::Ack).wait()?, vec![Ok(()); 3]);
     let mut reader = topic.replay().named("audit");
     assert_eq!(reader.next(1).wait()?[0].payload, "a");
@@ -467,8 +449,10 @@ fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> TestResult {
     Ok(())
 }
 
-fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> TestResult {
-    let topic = on.topic("ticks", FEW)?;
+#[test]
+fn schedules_tick_by_interval_and_by_cron_in_a_zone() -> TestResult {
+    let on = &start();
+    let topic = create(on, "ticks", FEW)?;
     assert_eq!(
         code(topic.schedule("bad", Schedule::cron("61 * * * *", "")).wait()),
         Some(Code::BadSchedule)
@@ -484,14 +468,16 @@ fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> TestResult 
     topic.delete().wait()
 }
 
-fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> TestResult {
+#[test]
+fn the_outbox_the_worker_and_the_redrive_mail_each_order_once() -> TestResult {
+    let on = &start();
     let (client, mut mailed, mut redriven) = (on.client(), Vec::new(), 0);
     orders::set_up(&client)?;
     orders::place(&client, "bob", "tea")?;
     orders::place(&client, "ada", "ink")?;
     assert!(orders::place(&client, "ada", "ink").is_err());
     orders::relay(&client)?;
-    until(|| {
+    repeat_until("both orders are mailed", || {
         orders::work(&client, |message| {
             let works = message.group == "ada" || redriven > 0;
             mailed.extend(works.then(|| message.payload.clone()));
@@ -504,19 +490,25 @@ fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> T
     Ok(())
 }
 
-impl Servers {
-    pub fn client(&self) -> Client {
-        Config::new(self.0.clone()).deadline(LONG / 3).connect().expect("the cluster answers")
-    }
+pub fn create(on: &Nodes, name: &str, policy: Policy) -> Result<Topic, Error> {
+    let topic = on.client().topic(name);
+    topic.create(policy).wait().map(|()| topic)
+}
 
-    fn topic(&self, name: &str, policy: Policy) -> Result<Topic, Error> {
-        let topic = self.client().topic(name);
-        topic.create(policy).wait().map(|()| topic)
-    }
+/// Waits until a topic's statistics satisfy `holds`.
+#[track_caller]
+fn await_stats(topic: &Topic, what: &str, holds: impl Fn(&QueueState<'_>) -> bool) {
+    wait::until_seen(what, || topic.stats().wait().expect("the cluster answers").total, holds);
+}
+
+/// Repeats `step` until it returns true. No call in it may fail.
+#[track_caller]
+fn repeat_until(what: &str, mut step: impl FnMut() -> Result<bool, Error>) {
+    wait::until(what, || step().expect("no call fails"));
 }
 
 fn take(topic: &Topic) -> Result<Received, Error> {
-    Ok(topic.pop(ONE, LONG).wait()?.expect("a message comes"))
+    Ok(topic.pop(ONE, TIMEOUT).wait()?.expect("a message comes"))
 }
 
 fn code<T>(result: Result<T, Error>) -> Option<Code> {
@@ -527,13 +519,4 @@ fn code<T>(result: Result<T, Error>) -> Option<Code> {
 fn key_of(partition: u32, partitions: u32) -> [u8; 1] {
     let belongs = |key: &[u8; 1]| wire::queues::partition::of(key, partitions) == partition;
     (0..=255).map(|it| [it]).find(belongs).expect("one of so many does")
-}
-
-#[track_caller]
-fn until(mut holds: impl FnMut() -> Result<bool, Error>) {
-    let begun = Instant::now();
-    while !holds().expect("each call is done") {
-        assert!(begun.elapsed() < LONG, "it did not come to that");
-        std::thread::sleep(SHORT / 10);
-    }
 }

@@ -1,9 +1,7 @@
 //! Runs `docs/examples/raw_client.py` against real nodes. That client is written only from the protocol reference, so
 //! this tests the reference. The test fails if python3 is missing.
 
-use crate::common::{servers, three_nodes};
-use client::Client;
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Setup, servers};
 use std::path::Path;
 use std::process::Command;
 
@@ -21,12 +19,15 @@ fn python(arguments: &[&str]) -> Result<String, String> {
 }
 
 #[test]
-fn a_client_made_from_the_document_alone_is_served_by_every_node() {
+fn a_client_made_from_the_document_alone_agrees_with_the_golden_vectors() {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../wire/tests/vectors.txt");
     python(&["check", vectors.to_str().expect("a path of this tree is text")])
         .expect("it agrees with the golden vectors");
-    let config = ClusterConfig { cores: 2, shards: Some(6), ..three_nodes("raw-client") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+}
+
+#[test]
+fn a_client_made_from_the_document_alone_is_served_by_every_node() {
+    let cluster = Setup::replicated(3).cores(2).shards(6).start();
     let servers = servers(&cluster);
     // Start the script at each node in turn. It must find each key's leader from there.
     let mut fence = 0;
@@ -44,7 +45,7 @@ fn a_client_made_from_the_document_alone_is_served_by_every_node() {
         fence = next;
     }
     // The Rust client and the script read each other's writes.
-    let client = Client::connect(servers.clone()).expect("the cluster answers");
+    let client = cluster.client();
     let entry = client.cache().get("raw/2/5").wait().expect("a get is answered");
     assert_eq!(entry.expect("the script wrote it").value, "value 2 5");
     client.cache().put("from-rust", "seen").wait().expect("a put is done");
@@ -55,5 +56,4 @@ fn a_client_made_from_the_document_alone_is_served_by_every_node() {
     let held = client.lock("raw").exclusive().acquire().wait().expect("the lock is free again");
     assert!(held.fence() > fence);
     held.release().wait().expect("its holder releases it");
-    cluster.stop().expect("the nodes stop");
 }

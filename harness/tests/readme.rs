@@ -1,13 +1,13 @@
 //! Runs the examples of README, the getting-started page and the guides exactly as they are printed.
 
-use crate::common::program;
+use fixture::{TestDir, program};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -21,10 +21,8 @@ fn console(page: &str, heading: &str) -> Vec<String> {
 }
 
 /// Creates a directory that looks like a fully built clone of the repository, with links to this test's build output.
-fn clone(name: &str) -> PathBuf {
-    let clone = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // Remove any directory left by an earlier run. Ignore errors, because there may be none.
-    let _ = std::fs::remove_dir_all(&clone);
+fn clone() -> TestDir {
+    let clone = TestDir::create();
     std::fs::create_dir_all(clone.join("target")).expect("a directory");
     let built = program("tercet").parent().expect("a program is somewhere").to_owned();
     let link = |what: &Path, at: &str| {
@@ -69,7 +67,7 @@ fn the_readme_commands_work_verbatim() {
     let lines = console("README.md", "Try it");
     let (run, rest) = lines.split_first().expect("there is something to try");
     assert!(run.starts_with("make run "), "the first line starts nodes: {run}");
-    let out = beside_nodes("readme", rest);
+    let out = beside_nodes(rest);
     assert_eq!(out.matches("hello").count(), 2, "{out}");
     assert!(out.contains("\"token\":"), "{out}");
 }
@@ -78,8 +76,9 @@ fn the_readme_commands_work_verbatim() {
 fn local_nodes_name_a_port_that_is_in_use() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound");
+    let clone = clone();
     let mut nodes = Command::new(program("tercet-bench"));
-    nodes.args(["nodes", "--port", &address.port().to_string()]).current_dir(clone("used-port"));
+    nodes.args(["nodes", "--port", &address.port().to_string()]).current_dir(&*clone);
     let refused = nodes.output().expect("it starts");
     let err = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && err.contains(&format!("{address} is in use")), "{err}");
@@ -87,28 +86,40 @@ fn local_nodes_name_a_port_that_is_in_use() {
 
 #[test]
 fn the_http_guide_commands_work_verbatim() {
-    let out = beside_nodes("page-http", &console("docs/guide/http.md", "Try it"));
+    let out = beside_nodes(&console("docs/guide/http.md", "Try it"));
     assert!(out.contains("21.50event: cluster"), "{out}");
 }
 
 #[test]
-fn the_first_example_of_each_guide_works() {
-    for (guide, printed) in [
-        ("locks", "skipped with status 3"),
-        ("queues", "sending: welcome, Ada"),
-        ("cache", r#""value":"green""#),
-        ("command-line", "holding nightly, fence "),
-    ] {
-        let lines = console(&format!("docs/guide/{guide}.md"), "Try it");
-        let out = beside_nodes(&format!("guide-{guide}"), &lines);
-        assert!(out.contains(printed), "{guide}: {out}");
-    }
+fn the_first_example_of_the_locks_guide_works() {
+    assert_example_prints("locks", "skipped with status 3");
+}
+
+#[test]
+fn the_first_example_of_the_queues_guide_works() {
+    assert_example_prints("queues", "sending: welcome, Ada");
+}
+
+#[test]
+fn the_first_example_of_the_cache_guide_works() {
+    assert_example_prints("cache", r#""value":"green""#);
+}
+
+#[test]
+fn the_first_example_of_the_command_line_guide_works() {
+    assert_example_prints("command-line", "holding nightly, fence ");
+}
+
+#[track_caller]
+fn assert_example_prints(guide: &str, text: &str) {
+    let out = beside_nodes(&console(&format!("docs/guide/{guide}.md"), "Try it"));
+    assert!(out.contains(text), "{out}");
 }
 
 /// Runs commands in a shell while `make run` is running, and returns their output.
-fn beside_nodes(name: &str, lines: &[String]) -> String {
+fn beside_nodes(lines: &[String]) -> String {
     let _serialized = serialize_tests();
-    let clone = clone(name);
+    let clone = clone();
     let mut nodes =
         shell(&clone, None, "make run").process_group(0).spawn().expect("a shell starts");
     let output_text =
@@ -120,11 +131,7 @@ fn beside_nodes(name: &str, lines: &[String]) -> String {
         (String::from_utf8_lossy(&tried.stdout), String::from_utf8_lossy(&tried.stderr));
     interrupt(&nodes);
     assert!(tried.status.success(), "{out}{err}");
-    let begun = Instant::now();
-    while nodes.try_wait().expect("it is waited for").is_none() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the nodes do not stop");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the nodes stop", || nodes.try_wait().expect("it is waited for").is_some());
     out.into_owned()
 }
 
@@ -139,18 +146,12 @@ fn the_getting_started_commands_work_verbatim() {
         "set -m; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; trap 'exit 9' TERM\n{}",
         lines.join("\n")
     );
-    let clone = clone("getting-started");
-    let mut tried = shell(&clone, None, &script).spawn().expect("a shell starts");
-    let begun = Instant::now();
-    while tried.try_wait().expect("it is waited for").is_none() {
-        if begun.elapsed() > Duration::from_secs(120) {
-            let shell = rustix::process::Pid::from_child(&tried);
-            let _ = rustix::process::kill_process(shell, rustix::process::Signal::TERM);
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    let tried = tried.wait_with_output().expect("what it said is there");
+    let clone = clone();
+    // `timeout` ends a shell that hangs, so that its output can be shown.
+    std::fs::write(clone.join("script"), script).expect("the script is written");
+    let limited =
+        format!("exec timeout --foreground {} bash -euo pipefail script", TIMEOUT.as_secs());
+    let tried = shell(&clone, None, &limited).output().expect("a shell starts");
     let (out, err) =
         (String::from_utf8_lossy(&tried.stdout), String::from_utf8_lossy(&tried.stderr));
     let logs = std::fs::read_dir(clone.join("data")).into_iter().flatten().flatten();

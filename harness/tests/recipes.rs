@@ -14,53 +14,19 @@ mod nightly;
 #[path = "../../client/examples/threads.rs"]
 mod threads;
 
-use crate::common::{servers, three_nodes};
-use client::{Client, Config, Error, LockGuard};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::{Client, Error, LockGuard};
+use fixture::{Nodes, Setup};
 use std::fs;
 use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
+use wait::{STALL_MAX, TIMEOUT};
 
-const LONG: Duration = Duration::from_secs(20);
-
-#[test]
-fn the_recipes_keep_their_promises_also_when_somebody_dies() {
-    let config = ClusterConfig { shards: Some(3), ..three_nodes("recipes") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let servers = &Servers(servers(&cluster));
-    scope(|scope| {
-        for recipe in [
-            threads_draw_each_number_once,
-            a_job_begins_once_in_a_time_whoever_dies,
-            a_job_is_finished_once_a_day_whoever_dies,
-            one_leads_and_all_know_which,
-            a_latch_opens_once_all_parts_are_done,
-            nobody_begins_a_round_before_all_have_finished_the_one_before,
-            a_file_refuses_whoever_lost_its_lock,
-        ] {
-            scope.spawn(move || recipe(servers));
-        }
-    });
-    cluster.stop().expect("the nodes stop");
-}
-
-/// The nodes' addresses.
-struct Servers(Vec<String>);
-
-impl Servers {
-    fn client(&self) -> Client {
-        Client::connect(self.0.clone()).expect("the cluster answers")
-    }
-
-    /// Returns a client with a short session TTL, so that the cluster notices its death soon.
-    fn mortal(&self) -> Client {
-        let config = Config::new(self.0.clone()).session_ttl(Duration::from_secs(1));
-        config.connect().expect("the cluster answers")
-    }
+/// Returns a client with a short session TTL, so that the cluster notices its death soon.
+fn connect_mortal(cluster: &Nodes) -> Client {
+    cluster.config().session_ttl(STALL_MAX).connect().expect("the cluster answers")
 }
 
 /// Simulates a killed process: the session and its locks remain until the TTL expires.
@@ -68,8 +34,10 @@ fn dies(client: &Client) {
     client.clone().detach();
 }
 
-fn threads_draw_each_number_once(servers: &Servers) {
-    let (client, mortal) = (servers.client(), servers.mortal());
+#[test]
+fn threads_draw_each_number_once() {
+    let cluster = Setup::one_node().shards(3).start();
+    let (client, mortal) = (cluster.client(), connect_mortal(&cluster));
     let _held = mortal.lock(threads::NUMBERS).acquire().wait().expect("it is free");
     dies(&mortal);
     let drawn = Mutex::new(Vec::new());
@@ -88,16 +56,18 @@ fn threads_draw_each_number_once(servers: &Servers) {
     assert_eq!(drawn, (1..=100).collect::<Vec<_>>());
 }
 
-fn a_job_begins_once_in_a_time_whoever_dies(servers: &Servers) {
-    const APART: Duration = Duration::from_secs(2);
-    let [one, two, mortal] = [servers.client(), servers.client(), servers.mortal()];
+#[test]
+fn a_job_begins_once_in_a_time_whoever_dies() {
+    let cluster = Setup::one_node().shards(3).start();
+    const APART: Duration = STALL_MAX;
+    let [one, two, mortal] = [cluster.client(), cluster.client(), connect_mortal(&cluster)];
     let run = |client: &Client| nightly::at_most_once(client, APART, |_| Ok(()));
     let ran = scope(|scope| {
         let runs = [&one, &two].map(|client| scope.spawn(|| run(client)));
         runs.map(|run| run.join().expect("it does not panic"))
     });
     assert!(matches!(ran, [Ok(true), Ok(false)] | [Ok(false), Ok(true)]), "{ran:?}");
-    let opens = || one.lock(nightly::CLEANUP).wait(LONG).acquire().wait().expect("it opens");
+    let opens = || one.lock(nightly::CLEANUP).wait(TIMEOUT).acquire().wait().expect("it opens");
     opens().release().wait().expect("it was held");
     let begun = Instant::now();
     let died = nightly::at_most_once(&mortal, APART, |_| {
@@ -110,8 +80,10 @@ fn a_job_begins_once_in_a_time_whoever_dies(servers: &Servers) {
     assert!(begun.elapsed() >= APART * 9 / 10, "after {:?}", begun.elapsed());
 }
 
-fn a_job_is_finished_once_a_day_whoever_dies(servers: &Servers) {
-    let [client, mortal] = [servers.client(), servers.mortal()];
+#[test]
+fn a_job_is_finished_once_a_day_whoever_dies() {
+    let cluster = Setup::one_node().shards(3).start();
+    let [client, mortal] = [cluster.client(), connect_mortal(&cluster)];
     let runs = AtomicU32::new(0);
     let job = |_: &LockGuard| {
         runs.fetch_add(1, Ordering::Relaxed);
@@ -129,8 +101,10 @@ fn a_job_is_finished_once_a_day_whoever_dies(servers: &Servers) {
     assert_eq!(runs.into_inner(), 2);
 }
 
-fn one_leads_and_all_know_which(servers: &Servers) {
-    let [one, mortal] = [servers.client(), servers.mortal()];
+#[test]
+fn one_leads_and_all_know_which() {
+    let cluster = Setup::one_node().shards(3).start();
+    let [one, mortal] = [cluster.client(), connect_mortal(&cluster)];
     let leader = || election::leader(&one).expect("the cluster answers");
     let mut observed = election::observe(&one).expect("the cluster answers");
     let mut told = || observed.next().expect("it goes on").expect("the cluster answers");
@@ -146,8 +120,10 @@ fn one_leads_and_all_know_which(servers: &Servers) {
     assert_eq!(leader(), None);
 }
 
-fn a_latch_opens_once_all_parts_are_done(servers: &Servers) {
-    let [client, mortal] = [servers.client(), servers.mortal()];
+#[test]
+fn a_latch_opens_once_all_parts_are_done() {
+    let cluster = Setup::one_node().shards(3).start();
+    let [client, mortal] = [cluster.client(), connect_mortal(&cluster)];
     scope(|scope| {
         let waits = [(); 2].map(|()| scope.spawn(|| latch::wait(&client)));
         latch::count_down(&mortal, "eu").expect("it is counted");
@@ -165,7 +141,9 @@ fn a_latch_opens_once_all_parts_are_done(servers: &Servers) {
     });
 }
 
-fn nobody_begins_a_round_before_all_have_finished_the_one_before(servers: &Servers) {
+#[test]
+fn nobody_begins_a_round_before_all_have_finished_the_one_before() {
+    let cluster = Setup::one_node().shards(3).start();
     const ROUNDS: u32 = 4;
     let finished = [(); barrier::PARTIES].map(|()| AtomicU32::new(0));
     let play = |client: &Client, party: usize, rounds: std::ops::RangeInclusive<u32>| {
@@ -180,27 +158,26 @@ fn nobody_begins_a_round_before_all_have_finished_the_one_before(servers: &Serve
     scope(|scope| {
         let play = &play;
         for party in 1..barrier::PARTIES {
-            scope.spawn(move || play(&servers.client(), party, 1..=ROUNDS).expect("all come"));
+            let client = cluster.client();
+            scope.spawn(move || play(&client, party, 1..=ROUNDS).expect("all come"));
         }
-        let mortal = servers.mortal();
+        let mortal = connect_mortal(&cluster);
         play(&mortal, 0, 1..=2).expect("all come");
         let _held = mortal.lock(barrier::BARRIER).acquire().wait().expect("it becomes free");
         dies(&mortal);
-        let client = servers.client();
+        let client = cluster.client();
         let last = barrier::finished(&client).expect("the cluster answers")[0];
         assert_eq!(last, 2);
         play(&client, 0, last..=ROUNDS).expect("all come");
     });
 }
 
-fn a_file_refuses_whoever_lost_its_lock(servers: &Servers) {
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("recipes-files");
-    // Remove the files of an earlier run, which have another cluster's fencing tokens.
-    let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(&dir).expect("a directory is made");
-    let path = dir.join("rates.txt");
+#[test]
+fn a_file_refuses_whoever_lost_its_lock() {
+    let cluster = Setup::one_node().shards(3).start();
+    let path = cluster.data_dir().join("rates.txt");
     fs::write(&path, "").expect("a file is written");
-    let [one, two, mortal] = [servers.client(), servers.client(), servers.mortal()];
+    let [one, two, mortal] = [cluster.client(), cluster.client(), connect_mortal(&cluster)];
     let held = mortal.lock(path.as_os_str().as_encoded_bytes()).acquire().wait().expect("free");
     files::write(&path, held.fence(), "first\n").expect("it is held");
     dies(&mortal);

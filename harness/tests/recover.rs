@@ -1,22 +1,19 @@
 //! A cluster permanently loses two of its three nodes, and a new cluster is recovered from the survivor's data.
 
-use crate::common::{program, servers, three_nodes};
 use client::Client;
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup, program};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 
 const SHARDS: u32 = 4;
 const KEYS: u32 = 300;
-const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
-    let config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("recover") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let mut cluster = Setup::failover(3).shards(SHARDS).start();
+    let client = cluster.client();
     let (versions, issued) = write(&client);
     drop(client);
     let (file, survivor) = (cluster.data_dir().join("left"), cluster.nodes()[0].data_dir.clone());
@@ -45,7 +42,8 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     assert_eq!(images(&survivor), before, "the survivor's own is left as it was");
 
     begin_from(&file, &mut cluster);
-    let client = Client::connect([cluster.nodes()[0].address.to_string()]);
+    let client =
+        client::Config::new([cluster.nodes()[0].address.to_string()]).deadline(TIMEOUT).connect();
     let client = client.expect("the new cluster answers");
     for (key, version) in &versions {
         let entry = client.cache().get(key).wait().expect("a get is answered");
@@ -60,18 +58,13 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     // address, and exits with E137. If the new cluster answers too slowly, the node keeps running and logs that it has
     // "no link" to its peers.
     cluster.spawn(3, &[]).expect("it starts");
-    let since = Instant::now();
-    while !["E137 ", "no link"].iter().any(|it| cluster.log_tail(3).contains(it)) {
-        assert!(since.elapsed() < 60 * SECOND, "{}", cluster.log_tail(3));
-        std::thread::sleep(SECOND / 20);
-    }
+    let is_excluded = |log: &String| log.contains("E137 ") || log.contains("no link");
+    wait::until_seen("the old node finds no peer", || cluster.log_tail(3), is_excluded);
     assert!(cluster.status(3).is_none_or(|old| old["ready"] != true), "nobody votes with it");
     cluster.kill(3).expect("it is gone");
-    let new = cluster.status(1).expect("it answers");
+    let new = cluster.status_of(1);
     assert_eq!(new["members"].as_array().map(Vec::len), Some(1), "nobody joined: {new}");
     client.cache().put("after", "all").wait().expect("the new cluster serves");
-    drop(client);
-    cluster.stop().expect("they stop");
 }
 
 /// Writes keys and leaves a lock held. Returns the keys' versions, and the highest version or fencing token that the
@@ -90,7 +83,7 @@ fn write(client: &Client) -> (BTreeMap<String, u64>, u64) {
 }
 
 /// Restores the file into a single-node cluster, at the address and directory of the old node 1.
-fn begin_from(file: &Path, cluster: &mut Cluster) {
+fn begin_from(file: &Path, cluster: &mut Nodes) {
     let (dir, address) = (cluster.nodes()[0].data_dir.clone(), cluster.nodes()[0].address);
     cluster.lose_disk(1).expect("it makes room");
     let mut command = Command::new(program("tercetd"));

@@ -1,23 +1,16 @@
 //! Tests schedules that use time zone names or newer cron syntax, such as `@daily`. Covers the newest feature level,
 //! and a level that predates both.
 
-use crate::common::{program, servers, three_nodes};
+use client::Code;
 use client::topic::Schedule;
-use client::{Client, Code};
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup};
 use serde_json::Value;
 use std::io::{Read, Write};
-use std::process::Command;
-
-fn one_node(test: &str, flags: &[&str]) -> Cluster {
-    let flags = flags.iter().map(ToString::to_string).collect();
-    Cluster::start(ClusterConfig { nodes: 1, flags, ..three_nodes(test) }).expect("a node starts")
-}
 
 /// Runs `tercet queue schedule set` without access to time zone files, and returns its JSON output.
-fn set(cluster: &Cluster, cron: &str, zone: &str) -> Value {
-    let mut command = Command::new(program("tercet"));
-    command.env("TZDIR", cluster.data_dir()).args(["--json", "--servers", &servers(cluster)[0]]);
+fn set(cluster: &Nodes, cron: &str, zone: &str) -> Value {
+    let mut command = cluster.tool();
+    command.env("TZDIR", cluster.data_dir()).arg("--json");
     command.args(["queue", "schedule", "set", "jobs", "s", "x", "--cron", cron, "--zone", zone]);
     let output = command.output().expect("tercet starts");
     assert!(output.status.success(), "{output:?}");
@@ -26,7 +19,7 @@ fn set(cluster: &Cluster, cron: &str, zone: &str) -> Value {
 
 #[test]
 fn a_zone_name_needs_no_files_and_setting_a_schedule_shows_its_next_tick_and_warnings() {
-    let mut cluster = one_node("schedules", &[]);
+    let cluster = Setup::one_node().start();
     let hour = |set: &Value| set["next_ms"].as_u64().map(|ms| ms / 3_600_000 % 24);
     let tokyo = set(&cluster, "@daily", "Asia/Tokyo");
     assert_eq!((hour(&tokyo), tokyo["warnings"].as_array().map(Vec::len)), (Some(15), Some(0)));
@@ -43,13 +36,12 @@ fn a_zone_name_needs_no_files_and_setting_a_schedule_shows_its_next_tick_and_war
     let answer = answer.to_lowercase();
     assert!(answer.starts_with("http/1.1 204") && answer.contains("tercet-next-ms: "), "{answer}");
     assert!(answer.contains("tercet-warning: @every 600000 means"), "{answer}");
-    cluster.stop().expect("it stops");
 }
 
 #[test]
 fn below_their_level_no_schedule_is_stored_that_an_older_leader_could_not_read() {
-    let mut cluster = one_node("schedules-held", &["--level-max", "13"]);
-    let topic = Client::connect(servers(&cluster)).expect("it answers").topic("jobs");
+    let cluster = Setup::one_node().level_max(13).start();
+    let topic = cluster.client().topic("jobs");
     let daily = topic.schedule("s", Schedule::cron("@daily", "x")).wait();
     assert_eq!(daily.err().and_then(|error| error.code()), Some(Code::LevelTooLow));
     let named = Schedule { zone: "Asia/Tokyo".into(), ..Schedule::cron("0 0 * * *", "x") };
@@ -61,5 +53,4 @@ fn below_their_level_no_schedule_is_stored_that_an_older_leader_could_not_read()
         // refused.
         Err(error) => assert_eq!(error.code(), Some(Code::BadSchedule)),
     }
-    cluster.stop().expect("it stops");
 }

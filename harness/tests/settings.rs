@@ -2,22 +2,17 @@
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
-use crate::common::{program, servers, three_nodes};
-use client::{Client, Config, admin};
-use harness::cluster::{Cluster, ClusterConfig};
-use std::collections::BTreeSet;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use crate::nodes::voters;
+use client::admin;
+use fixture::{Nodes, Setup, servers};
+use serde_json::Value;
 use wire::Code;
 use wire::cluster::State;
 
-/// The time limit for one step of a test, on a busy host.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 #[test]
 fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags() {
-    let mut cluster = start("settings-live", 1, &["--cache-size", "1MiB"]);
-    let client = connect(&cluster);
+    let mut cluster = start(1, &["--cache-size", "1MiB"]);
+    let client = cluster.client();
     let fill = || {
         let value = vec![7; 16 << 10];
         (0..400).for_each(|key| {
@@ -29,11 +24,11 @@ fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags
     };
     assert!(fill() < 200, "3 MiB hold fewer than half of the entries");
     succeed(&cluster, "config set cache-size 8MiB");
-    wait("all entries fit", || fill() == 400);
+    wait::until_eq("all entries fit", fill, 400);
 
     succeed(&cluster, "config set queues-max 1");
     let mut names = 0..;
-    wait("a second queue is refused", || {
+    wait::until("a second queue is refused", || {
         let pushed = client.queue(format!("{{q}}{}", names.next().unwrap())).push("m").wait();
         pushed.is_err_and(|error| error.code() == Some(Code::StateFull))
     });
@@ -47,7 +42,7 @@ fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags
 
     cluster.stop_node(1).unwrap();
     cluster.restart(1, &["--shards", "18", "--segment-size", "64MiB"]).unwrap();
-    let log = std::fs::read_to_string(&cluster.nodes()[0].log).unwrap();
+    let log = cluster.log(1);
     for (flag, command) in [
         ("--cache-size 1MiB", "tercet cluster config set cache-size 1MiB"),
         ("--shards 18", "tercet cluster split"),
@@ -59,13 +54,13 @@ fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags
     }
     assert_eq!((fill(), state(&cluster).settings), (400, before.settings));
     succeed(&cluster, "config set cache-total 3MiB");
-    wait("a smaller cache evicts", || fill() < 200);
+    wait::until_seen("a smaller cache evicts", fill, |&kept| kept < 200);
 }
 
 #[test]
 fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
-    let mut cluster = start("settings-replicas", 5, &[]);
-    let client = connect(&cluster);
+    let mut cluster = start(5, &[]);
+    let client = cluster.client();
     let (written_keys, load) =
         (WrittenKeys::put_many(&client, 50), BackgroundLoad::begin(&cluster));
     for replicas in [1, 5] {
@@ -81,8 +76,8 @@ fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
 
 #[test]
 fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone() {
-    let mut cluster = start("settings-zones", 3, &["--zone", "a"]);
-    let written_keys = WrittenKeys::put_many(&connect(&cluster), 50);
+    let mut cluster = start(3, &["--zone", "a"]);
+    let written_keys = WrittenKeys::put_many(&cluster.client(), 50);
     for zone in ["b", "c"] {
         let node = cluster.spawn_another_with(&["--zone", zone]).unwrap();
         succeed(&cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]));
@@ -91,9 +86,9 @@ fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone
     succeed(&cluster, "config set leader-zone b");
     let state = await_placed(&cluster);
     assert!(state.groups.iter().all(|it| it.voters[1..] == [4, 5] && it.leader == 4), "{state:?}");
-    wait("zone b leads", || (0..3).all(|shard| cluster.leader_of(shard) == Some(4)));
+    wait::until_eq("zone b leads", || [0, 1, 2].map(|shard| cluster.leader(shard)), [4; 3]);
 
-    let client = connect(&cluster);
+    let client = cluster.client();
     (1..=3).for_each(|node| cluster.kill(node).unwrap());
     written_keys.assert_present(&client);
     WrittenKeys::put_many(&client, 10).assert_present(&client);
@@ -102,7 +97,7 @@ fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone
 
 #[test]
 fn initial_members_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
-    let mut cluster = start("settings-founders", 3, &[]);
+    let mut cluster = start(3, &[]);
     for node in 1..=3 {
         cluster.kill(node).unwrap();
         cluster.lose_disk(node).unwrap();
@@ -114,77 +109,53 @@ fn initial_members_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
     for address in servers(&cluster) {
         assert_eq!(admin::cluster_state(&[address]).unwrap().settings.cache_total_bytes, 21 << 20);
     }
-    let log = std::fs::read_to_string(&cluster.nodes()[1].log).unwrap();
+    let log = cluster.log(2);
     assert!(log.contains("ignoring --cache-size 9MiB: the cluster has 7MiB"), "{log}");
 }
 
 /// Starts nodes with 3 shards, and waits until the cluster has recorded each node's profile, which includes its memory
 /// size and zone.
-fn start(test: &str, nodes: u32, flags: &[&str]) -> Cluster {
-    let common =
-        "--election-timeout-min-ms 600 --election-timeout-max-ms 1200 --segment-size 20MiB";
-    let flags = common.split(' ').chain(flags.iter().copied()).map(String::from).collect();
-    let config = ClusterConfig { nodes, shards: Some(3), flags, ..three_nodes(test) };
-    let cluster = Cluster::start(config).expect("the nodes start");
+fn start(nodes: u32, flags: &[&str]) -> Nodes {
+    let cluster = Setup::failover(nodes).shards(3).flags(flags).start();
     let is_known = || state(&cluster).nodes.iter().all(|node| node.profile.memory_bytes > 0);
-    wait("the profiles are recorded", is_known);
+    wait::until("the profiles are recorded", is_known);
     cluster
 }
 
-fn connect(cluster: &Cluster) -> Client {
-    let config = Config::new(servers(cluster)).deadline(TIMEOUT / 2).session_ttl(TIMEOUT / 2);
-    config.connect().expect("the cluster answers")
-}
-
-fn state(cluster: &Cluster) -> State {
-    admin::cluster_state(&servers(cluster)).expect("a node answers")
+fn state(cluster: &Nodes) -> State {
+    wait::until_ok("a node answers", || admin::cluster_state(&servers(cluster)))
 }
 
 /// Reads the cluster state, which lists the target voters of each Raft group. Waits until each group's leader reports
 /// exactly those voters, and returns the state.
-fn await_placed(cluster: &Cluster) -> State {
+fn await_placed(cluster: &Nodes) -> State {
     let state = state(cluster);
-    wait("the replicas have moved", || {
-        let statuses = cluster.nodes().iter().filter_map(|node| cluster.status(node.node));
-        let groups = statuses.flat_map(|it| it["groups"].as_array().cloned().unwrap_or_default());
-        let placed = groups.filter(|group| group["role"] == "leader").filter_map(|group| {
-            let (id, members) = (group["group"].as_u64()?, group["members"].as_array()?);
-            let wanted = &state.groups[id as usize].voters;
-            let votes = |node: &u32| {
-                members.iter().any(|it| it["node"] == *node && it["standing"] == "voter")
-            };
-            (members.len() == wanted.len() && wanted.iter().all(votes)).then_some(id)
-        });
-        placed.collect::<BTreeSet<_>>().len() == state.groups.len()
-    });
+    let is_placed = |group: &Value| {
+        let id = group["group"].as_u64().expect("a group has an id");
+        let mut wanted = state.groups[id as usize].voters.clone();
+        wanted.sort_unstable();
+        voters(group) == wanted
+    };
+    cluster.await_groups("the replicas have moved", state.groups.len() as u32, is_placed);
     state
 }
 
-#[track_caller]
-fn wait(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 /// Runs `tercet cluster`. Returns whether it succeeded, and its output.
-fn run(cluster: &Cluster, line: &str) -> (bool, String) {
-    let mut command = Command::new(program("tercet"));
-    command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(line.split(' '));
+fn run(cluster: &Nodes, line: &str) -> (bool, String) {
+    let mut command = cluster.tool();
+    command.args(["cluster"]).args(line.split(' '));
     let done = command.output().expect("the tool starts");
     (done.status.success(), String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into())
 }
 
 #[track_caller]
-fn succeed(cluster: &Cluster, line: &str) {
+fn succeed(cluster: &Nodes, line: &str) {
     let (has_succeeded, output) = run(cluster, line);
     assert!(has_succeeded, "{line}: {output}");
 }
 
 #[track_caller]
-fn refuse(cluster: &Cluster, line: &str, reason: &str) {
+fn refuse(cluster: &Nodes, line: &str, reason: &str) {
     let (has_succeeded, output) = run(cluster, line);
     assert!(!has_succeeded && output.contains(reason), "{line}: {output}");
 }

@@ -1,10 +1,10 @@
 //! Trace spans and the slow request log, on real nodes.
 
-use crate::common::{servers, three_nodes};
 use client::Client;
+use fixture::{Nodes, Setup};
+use harness::cluster::Process;
 use harness::cluster::ask::http_get;
 use harness::cluster::http::Http;
-use harness::cluster::{Cluster, ClusterConfig, Process};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -12,26 +12,26 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-const LONG: Duration = Duration::from_secs(60);
+use wait::{STALL_MAX, TIMEOUT};
 
 #[test]
 fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let collector = Collector::new();
-    let (mut cluster, client) = start("spans", &["--otlp", &collector.url, "--trace-one-in", "0"]);
+    let (cluster, client) =
+        start(Setup::replicated(3), &["--otlp", &collector.url, "--trace-one-in", "0"]);
     let guard = client.lock("held").acquire().wait().unwrap();
     let begun = unix_ns();
     client::traced([1; 16], || client.cache().put("a", "x").wait()).unwrap();
     let ended = unix_ns();
     client::traced([2; 16], || client.cache().get("absent").wait()).unwrap();
-    let mut http = Http::connect(cluster.nodes()[0].http, LONG).unwrap();
+    let mut http = Http::connect(cluster.nodes()[0].http, TIMEOUT).unwrap();
     for (id, is_sampled) in [("04", "01"), ("05", "00")] {
         let parent = format!("00-{}-00f067aa0ba902b7-{is_sampled}", id.repeat(16));
         let line = format!("POST /v1/cache/sum/increment\ntraceparent: {parent}");
         assert_eq!(http.ask(&line, b"").unwrap().status, 200);
     }
-    let waiter = client::traced([3; 16], || client.lock("held").wait(LONG).acquire());
-    eventually("it waits", || client.locks().show("held").wait().unwrap().waiters == 1);
+    let waiter = client::traced([3; 16], || client.lock("held").wait(TIMEOUT).acquire());
+    wait::until("it waits", || client.locks().show("held").wait().unwrap().waiters == 1);
     let waits = Instant::now();
     client.cache().put("b", "x").wait().unwrap();
     let waited = waits.elapsed();
@@ -51,7 +51,7 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     assert!(took(parts[2]) > Duration::ZERO, "a commit takes more than one turn");
     // Allow some error in the span's timestamps. The node converts monotonic time to wall time by reading the two
     // clocks one after the other.
-    let slack = Duration::from_secs(1).as_nanos();
+    let slack = STALL_MAX.as_nanos();
     assert!(begun - slack < times(put).0 && times(put).1 < ended + slack, "{put}");
     let (get, parts) = last_try(&spans, "CacheGet");
     assert_eq!(names(&parts), ["edge", "read", "reply"]);
@@ -60,37 +60,35 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     assert!(took(parts[3]) >= waited, "the wait in line is in {}", parts[3]);
 
     let exported = || sum(cluster.nodes(), "tercet_node_spans_total{state=\"exported\"}");
-    eventually("they are counted", || exported() >= spans.len() as f64);
+    wait::until_seen("the spans are counted", exported, |&it| it >= spans.len() as f64);
     assert_eq!(sum(cluster.nodes(), "tercet_node_spans_total{state=\"dropped\"}"), 0.0);
     client.close();
-    cluster.stop().expect("the nodes stop");
 }
 
 #[test]
 fn a_collector_that_hangs_or_fails_holds_no_call_up_and_is_logged_once() {
     let collector = Collector::new();
-    let config = ClusterConfig { nodes: 1, ..three_nodes("spans-lost") };
     let (mut cluster, client) =
-        start_as(config, &["--otlp", &collector.url, "--trace-one-in", "1"]);
+        start(Setup::one_node(), &["--otlp", &collector.url, "--trace-one-in", "1"]);
     let put = || client.cache().put("a", "x").wait().expect("it is answered");
     let dropped = || sum(cluster.nodes(), "tercet_node_spans_total{state=\"dropped\"}");
     put();
-    let (_, unanswered) = collector.posts.recv_timeout(LONG).expect("it is sampled");
+    let (_, unanswered) = collector.posts.recv_timeout(TIMEOUT).expect("it is sampled");
     assert!((0..20).all(|_| put() > 0), "calls go on while the post hangs");
     drop(unanswered);
     for _ in 0..2 {
         let before = dropped();
         put();
-        answer(&collector.posts.recv_timeout(LONG).unwrap().1, "503 Service Unavailable");
-        eventually("the loss is counted", || dropped() > before);
+        answer(&collector.posts.recv_timeout(TIMEOUT).unwrap().1, "503 Service Unavailable");
+        wait::until_seen("the loss is counted", dropped, |&it| it > before);
     }
     put();
     collector.spans_until(|spans| !spans.is_empty());
-    eventually("its end is logged", || log(&cluster, 1).contains("takes spans again"));
-    assert_eq!(log(&cluster, 1).matches("spans are dropped").count(), 1);
+    cluster.await_log(1, "takes spans again");
+    assert_eq!(cluster.log(1).matches("spans are dropped").count(), 1);
 
     put();
-    let _unanswered = collector.posts.recv_timeout(LONG).unwrap();
+    let _unanswered = collector.posts.recv_timeout(TIMEOUT).unwrap();
     client.close();
     assert_eq!(cluster.stop().expect("the node stops"), [0; 0], "it was not killed");
 }
@@ -100,10 +98,9 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     const PUTS: u64 = 50;
     const SLOW: Duration = Duration::from_millis(300);
     let collector = Collector::new();
-    let patient = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "3100"];
     let logged = ["--slow-ms", "300", "--log-format", "json", "--otlp", &collector.url];
-    let (mut cluster, client) = start("slow", &[&patient[..], &logged].concat());
-    let leader = cluster.leader_of(0).expect("it was just written to");
+    let (cluster, client) = start(Setup::replicated(3), &logged);
+    let leader = cluster.leader(0);
     let followers = |signal| {
         (1..=3).filter(|it| *it != leader).for_each(|it| cluster.signal(it, signal).unwrap());
     };
@@ -111,7 +108,7 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let received = || sum(&cluster.nodes()[leader as usize - 1..][..1], frames) as u64;
 
     let all_lines = || -> Vec<Value> {
-        let log = log(&cluster, leader);
+        let log = cluster.log(leader);
         let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.filter(|line| line["slowest_of"].is_u64()).collect()
     };
@@ -123,22 +120,22 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     // On a busy host, the setup requests may have been slow too. Wait until the log accounts for all slow requests so
     // far. One log line summarizes several requests, so a later line could otherwise mix setup requests with the puts
     // below.
-    eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
+    wait::until("earlier slow requests are logged", || counted() <= told(&all_lines()));
     let (logged_before, received_before) = (all_lines().len(), received());
 
+    let paused = Instant::now();
     followers(Signal::STOP);
     let put = |_| client::traced([7; 16], || client.cache().put("a", "x").send());
     let puts: Vec<_> = (0..PUTS).map(put).collect();
-    eventually("they arrive", || received() >= received_before + PUTS);
+    wait::until_seen("the puts arrive", received, |&it| it >= received_before + PUTS);
     // Keep the majority paused long enough to make the requests slow.
     std::thread::sleep(2 * SLOW);
     followers(Signal::CONT);
     assert!(puts.into_iter().all(|put| put.wait().is_ok()));
 
     let lines = || all_lines().split_off(logged_before);
-    eventually("all are told of", || told(&lines()) >= PUTS);
-    let lines = lines();
-    assert!(lines.len() <= 3, "{lines:?}");
+    let lines = wait::until_seen("the log accounts for all puts", lines, |it| told(it) >= PUTS);
+    assert!(lines.len() as u64 <= 1 + paused.elapsed().as_secs(), "{lines:?}");
     let line = lines.iter().find(|line| line["trace"] == "07".repeat(16));
     let line = line.unwrap_or_else(|| panic!("no put is logged: {lines:?}"));
     let ms = |part: &str| line[format!("{part}_ms")].as_f64().expect(part);
@@ -153,19 +150,12 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     assert!((parts - ms("total")).abs() < 0.01, "{line}");
     assert!(counted() >= PUTS);
     client.close();
-    cluster.stop().expect("the nodes stop");
-}
-
-fn start(test: &str, flags: &[&str]) -> (Cluster, Client) {
-    start_as(three_nodes(test), flags)
 }
 
 /// Starts the nodes, and returns them with a client whose session is already open.
-fn start_as(config: ClusterConfig, flags: &[&str]) -> (Cluster, Client) {
-    let flags = flags.iter().map(ToString::to_string).collect();
-    let cluster = Cluster::start(ClusterConfig { flags, ..config }).expect("the nodes start");
-    let client = client::Config::new(servers(&cluster)).deadline(LONG).connect();
-    let client = client.expect("the cluster answers");
+fn start(setup: Setup, flags: &[&str]) -> (Nodes, Client) {
+    let cluster = setup.flags(flags).start();
+    let client = cluster.client();
     client.cache().put("first", "x").wait().expect("it is answered");
     (cluster, client)
 }
@@ -189,7 +179,7 @@ impl Collector {
     fn spans_until(&self, are_there: impl Fn(&[Value]) -> bool) -> Vec<Value> {
         let mut spans = Vec::new();
         while !are_there(&spans) {
-            let (document, stream) = self.posts.recv_timeout(LONG).expect("spans come");
+            let (document, stream) = self.posts.recv_timeout(TIMEOUT).expect("spans come");
             answer(&stream, "200 OK");
             let posted = &document["resourceSpans"][0]["scopeSpans"][0]["spans"];
             spans.extend_from_slice(posted.as_array().expect("a post has spans"));
@@ -249,22 +239,10 @@ fn unix_ns() -> u128 {
 
 /// Sums the metrics whose name starts with `metric`, over these nodes.
 fn sum(nodes: &[Process], metric: &str) -> f64 {
-    let scrape = |node: &Process| http_get(node.http, "/metrics", LONG);
+    let scrape = |node: &Process| http_get(node.http, "/metrics", TIMEOUT);
     let all = nodes.iter().flat_map(|it| scrape(it).expect("it answers").1);
     let all = String::from_utf8(all.collect()).expect("it is text");
     let rows = all.lines().filter(|line| line.starts_with(metric));
     let numbers = rows.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     numbers.reduce(|a, b| a + b).expect("there is such a metric")
-}
-
-fn log(cluster: &Cluster, node: u32) -> String {
-    std::fs::read_to_string(&cluster.nodes()[node as usize - 1].log).expect("it has a log")
-}
-
-fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < LONG, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

@@ -2,25 +2,18 @@
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
-use crate::common::{program, servers, three_nodes};
-use client::Client;
 use engine::level::Level;
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup, program};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 4;
-/// The time limit for the cluster to raise its feature level, on a busy host.
-const RAISED_WITHIN: Duration = Duration::from_secs(60);
 /// The environment variable that names the older server binary for the ignored upgrade test.
 const OLDER: &str = "TERCET_OLDER";
 
 #[test]
 fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
-    let mut config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("held-level") };
-    config.flags = ["--level-max", "1"].map(String::from).into();
-    let mut cluster = Cluster::start(config).expect("three nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let mut cluster = Setup::failover(3).shards(SHARDS).level_max(1).start();
+    let client = cluster.client();
     let written_keys = WrittenKeys::put_many(&client, 100);
     let load = BackgroundLoad::begin(&cluster);
     for node in 1..=3 {
@@ -29,7 +22,7 @@ fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
         cluster.restart(node, &["--level-max", "2"]).expect("it starts and goes further");
         cluster.wait_leaders().expect("every shard is led");
     }
-    wait_level(&cluster, 2);
+    cluster.await_level(2);
     load.assert_no_violation();
     written_keys.assert_present(&client);
 
@@ -38,7 +31,6 @@ fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
     assert!(refused.contains("E108"), "{refused}");
     cluster.restart(2, &["--level-max", "2"]).expect("it starts");
     written_keys.assert_present(&client);
-    cluster.stop().expect("the nodes stop");
 }
 
 #[test]
@@ -46,10 +38,8 @@ fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
 fn an_older_version_is_rolled_to_this_one_under_load() {
     let older = std::env::var_os(OLDER).map(PathBuf::from);
     let older = older.unwrap_or_else(|| panic!("{OLDER} names the older tercetd"));
-    let config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("upgrade") };
-    let mut cluster = Cluster::start(ClusterConfig { tercetd: Some(older.clone()), ..config })
-        .expect("three older nodes start");
-    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let mut cluster = Setup::failover(3).shards(SHARDS).version(&older).start();
+    let client = cluster.client();
     let written_keys = WrittenKeys::put_many(&client, 200);
     let load = BackgroundLoad::begin(&cluster);
     let mut older_level = None;
@@ -76,7 +66,7 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
         written_keys.assert_present(&client);
         cluster.restart(1, &[]).expect("it comes back");
     }
-    wait_level(&cluster, Level::NEWEST.0.into());
+    cluster.await_level(Level::NEWEST.0);
     load.assert_no_violation();
     written_keys.assert_present(&client);
 
@@ -98,19 +88,10 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the others go on");
     written_keys.assert_present(&client);
-    cluster.stop().expect("the nodes stop");
 }
 
 /// The cluster's feature level as each node knows it.
-fn levels(cluster: &Cluster) -> Vec<Option<u64>> {
-    let status = |node| cluster.status(node).and_then(|status| status["level"].as_u64());
+fn levels(cluster: &Nodes) -> Vec<Option<u64>> {
+    let status = |node| cluster.status_of(node)["level"].as_u64();
     (1..=3).map(status).collect()
-}
-
-fn wait_level(cluster: &Cluster, level: u64) {
-    let since = Instant::now();
-    while levels(cluster) != [Some(level); 3] {
-        assert!(since.elapsed() < RAISED_WITHIN, "{:?}", levels(cluster));
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }

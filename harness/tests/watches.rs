@@ -1,30 +1,19 @@
 //! Tests of watches that are slow, resumed or cut off, through the library and the CLI, on a real node.
 
-use crate::common::{program, servers, three_nodes};
 use client::cache::{Position, Watch};
-use client::{Client, Code, Config, Error};
-use harness::cluster::{Cluster, ClusterConfig};
+use client::{Client, Code, Error};
+use fixture::{Nodes, Setup};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Lines};
-use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, ChildStdout, Stdio};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 const SHARDS: u32 = 3;
-const LONG: Duration = Duration::from_secs(30);
 
-#[test]
-fn watches_are_fair_are_resumed_and_outlast_traffic_and_outages() {
-    let config = ClusterConfig { nodes: 1, shards: Some(SHARDS), ..three_nodes("watches") };
-    let mut cluster = Cluster::start(config).expect("a node starts");
-    let patient = Config::new(servers(&cluster)).deadline(LONG).session_ttl(LONG * 4);
-    let client = patient.connect().expect("the node answers");
-    shards_take_turns_and_a_resumed_watch_tells_exactly_the_rest(&client);
-    a_position_of_other_shards_or_of_another_cluster_is_refused(&client);
-    a_quiet_prefix_is_resumed_behind_the_traffic_of_other_keys(&client);
-    client.close();
-    the_tool_outlasts_an_outage_and_goes_on_from_a_position(&mut cluster);
-    cluster.stop().expect("the node stops");
+fn start() -> Nodes {
+    Setup::one_node().shards(SHARDS).start()
 }
 
 fn put_all(client: &Client, keys: impl Iterator<Item = String>) {
@@ -33,11 +22,14 @@ fn put_all(client: &Client, keys: impl Iterator<Item = String>) {
 }
 
 fn keys(watch: &mut Watch, count: usize) -> Vec<String> {
-    let mut next = || watch.next_within(LONG).expect("nothing is forgotten").expect("one comes");
+    let mut next = || watch.next_within(TIMEOUT).expect("nothing is forgotten").expect("one comes");
     (0..count).map(|_| String::from_utf8_lossy(&next().key).into()).collect()
 }
 
-fn shards_take_turns_and_a_resumed_watch_tells_exactly_the_rest(client: &Client) {
+#[test]
+fn shards_take_turns_and_a_resumed_watch_tells_exactly_the_rest() {
+    let cluster = start();
+    let client = &cluster.client();
     let all = || (0..300).map(|n| format!("fair/{n}"));
     let begun = client.cache().watch("fair/").wait().expect("it begins").position();
     put_all(client, all());
@@ -52,7 +44,10 @@ fn shards_take_turns_and_a_resumed_watch_tells_exactly_the_rest(client: &Client)
     assert_eq!(watch.next_within(Duration::from_millis(50)), Ok(None));
 }
 
-fn a_position_of_other_shards_or_of_another_cluster_is_refused(client: &Client) {
+#[test]
+fn a_position_of_other_shards_or_of_another_cluster_is_refused() {
+    let cluster = start();
+    let client = &cluster.client();
     let position = client.cache().watch("{one}/").wait().expect("it begins").position();
     let wider = client.cache().watch_from("", &position).wait().err();
     assert!(matches!(wider, Some(Error::Invalid { .. })), "{wider:?}");
@@ -61,7 +56,10 @@ fn a_position_of_other_shards_or_of_another_cluster_is_refused(client: &Client) 
     assert_eq!(refused.and_then(|error| error.code()), Some(Code::ChangesForgotten));
 }
 
-fn a_quiet_prefix_is_resumed_behind_the_traffic_of_other_keys(client: &Client) {
+#[test]
+fn a_quiet_prefix_is_resumed_behind_the_traffic_of_other_keys() {
+    let cluster = start();
+    let client = &cluster.client();
     let begun = client.cache().watch("{t}/quiet/").wait().expect("it begins").position();
     put_all(client, ["{t}/quiet/before".into()].into_iter());
     for round in 0..6 {
@@ -78,9 +76,9 @@ fn a_quiet_prefix_is_resumed_behind_the_traffic_of_other_keys(client: &Client) {
 struct Tool(Child, Lines<BufReader<ChildStdout>>);
 
 impl Tool {
-    fn start(cluster: &Cluster, options: &[&str]) -> Tool {
-        let mut tool = Command::new(program("tercet"));
-        tool.args(["--servers", &servers(cluster)[0], "--deadline", "2s", "--json"]);
+    fn start(cluster: &Nodes, options: &[&str]) -> Tool {
+        let mut tool = cluster.tool();
+        tool.args(["--deadline", "2s", "--json"]);
         tool.args(["cache", "watch", "config/"]).args(options).stdout(Stdio::piped());
         let mut tool = tool.spawn().expect("the tool starts");
         let lines = BufReader::new(tool.stdout.take().expect("it is piped")).lines();
@@ -99,20 +97,18 @@ impl Drop for Tool {
     }
 }
 
-fn the_tool_outlasts_an_outage_and_goes_on_from_a_position(cluster: &mut Cluster) {
-    let put = |cluster: &Cluster, value: &str| {
-        let client = Client::connect(servers(cluster)).expect("the node answers");
+#[test]
+fn the_tool_outlasts_an_outage_and_goes_on_from_a_position() {
+    let cluster = &mut start();
+    let put = |cluster: &Nodes, value: &str| {
+        let client = cluster.client();
         client.cache().put("config/a", value).wait().expect("it is written");
     };
     let file = cluster.data_dir().join("position");
     let with_file = ["--position-file", file.to_str().expect("it is text")];
     let saved = || std::fs::read_to_string(&file).unwrap_or_default();
     let until_saved = |other: &str| {
-        let begun = Instant::now();
-        while saved() == other {
-            assert!(begun.elapsed() < LONG, "the position is not saved");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait::until_seen("a new position is saved", saved, |it| it != other);
     };
     let tool = Tool::start(cluster, &with_file);
     until_saved("");

@@ -1,60 +1,91 @@
 //! A background load that checks its results for violations. It is light enough to leave most of the CPU time to the
 //! test.
 
-use harness::cluster::Cluster;
+use fixture::Nodes;
 use harness::load::{self, Go, LoadConfig, LoadReport, Owners};
 use harness::scenario::Scenario;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use wait::TIMEOUT;
 
-/// A background thread that runs the load generator repeatedly, a few seconds at a time.
+/// The number of answered requests that counts as progress.
+const PROGRESS_REQUESTS: u64 = 200;
+
+/// A thread that runs the load generator until it is told to finish.
 pub struct BackgroundLoad {
-    over: Arc<AtomicBool>,
-    loads: JoinHandle<Vec<LoadReport>>,
+    shared: Arc<Shared>,
+    thread: JoinHandle<LoadReport>,
+}
+
+#[derive(Default)]
+struct Shared {
+    is_over: AtomicBool,
+    answered: AtomicU64,
 }
 
 impl BackgroundLoad {
-    /// Starts the load.
-    pub fn begin(cluster: &Cluster) -> BackgroundLoad {
-        let (nodes, over) = (cluster.addresses(), Arc::new(AtomicBool::new(false)));
-        let config = LoadConfig {
-            scenario: Scenario::Mixed,
-            connections: 4,
-            depth: 1,
-            measure: Duration::from_secs(3),
+    /// Starts a light load on all services.
+    pub fn begin(cluster: &Nodes) -> BackgroundLoad {
+        let config =
+            LoadConfig { rate: Some(200.0), ..BackgroundLoad::config(Scenario::Mixed, 4, 1) };
+        BackgroundLoad::begin_with(cluster, config)
+    }
+
+    /// Returns the configuration of a load with `depth` requests in flight on each connection.
+    pub fn config(scenario: Scenario, connections: usize, depth: usize) -> LoadConfig {
+        LoadConfig {
+            measure: 10 * TIMEOUT,
             warmup: Duration::ZERO,
             payload_bytes: 128,
             keys: 200,
             names: 16,
             owners: Owners::Sessions,
-            rate: Some(500.0),
-            cpus: Vec::new(),
             seed: 7,
-            timeouts: Default::default(),
-        };
-        let ends = Arc::clone(&over);
-        let loads = std::thread::spawn(move || {
-            let mut reports = Vec::new();
-            while !ends.load(Ordering::Acquire) {
-                let report = load::run(&config, &nodes, &mut |_| Go::On);
-                reports.push(report.expect("the load runs to its end"));
-            }
-            reports
-        });
-        BackgroundLoad { over, loads }
+            ..LoadConfig::new(scenario, (connections, depth))
+        }
     }
 
-    /// Stops the load, and asserts that it made progress and saw no violation.
-    pub fn assert_no_violation(self) {
-        self.over.store(true, Ordering::Release);
-        let reports = self.loads.join().expect("the load does not panic");
-        for report in &reports {
-            assert_eq!(report.violations.total, 0, "{:?}", report.violations.first);
-        }
-        let operations: u64 = reports.iter().map(|report| report.record.all().len()).sum();
-        // The threshold is low, because a busy host serves only a few hundred operations.
-        assert!(operations > 100, "the cluster served meanwhile: {operations}");
+    /// Starts a load, and waits until it makes progress.
+    pub fn begin_with(cluster: &Nodes, config: LoadConfig) -> BackgroundLoad {
+        let nodes = cluster.addresses();
+        let shared = Arc::<Shared>::default();
+        let own = Arc::clone(&shared);
+        let mut on_progress = move |progress: load::Progress| {
+            if progress.phase == "measuring" {
+                own.answered.store(progress.ops, Ordering::Relaxed);
+            }
+            if own.is_over.load(Ordering::Relaxed) { Go::Finish } else { Go::On }
+        };
+        let thread = std::thread::spawn(move || {
+            load::run(&config, &nodes, &mut on_progress).expect("the load runs to its end")
+        });
+
+        let load = BackgroundLoad { shared, thread };
+        load.await_progress();
+        load
+    }
+
+    /// Waits until the cluster has answered further requests.
+    #[track_caller]
+    pub fn await_progress(&self) {
+        let answered = || {
+            assert!(!self.thread.is_finished(), "the load has ended early");
+            self.shared.answered.load(Ordering::Relaxed)
+        };
+        let goal = answered() + PROGRESS_REQUESTS;
+        wait::until_seen(&format!("{goal} requests are answered"), answered, |&it| it >= goal);
+    }
+
+    /// Waits for further progress, ends the load, and asserts that it saw no violation. Returns its report.
+    #[track_caller]
+    pub fn assert_no_violation(self) -> LoadReport {
+        self.await_progress();
+        self.shared.is_over.store(true, Ordering::Relaxed);
+
+        let report = self.thread.join().expect("the load does not panic");
+        assert_eq!(report.violations.total, 0, "{:?}", report.violations.first);
+        report
     }
 }

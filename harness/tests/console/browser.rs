@@ -7,9 +7,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 
-pub const LONG: Duration = Duration::from_secs(60);
 /// WebDriver's codes for special keyboard keys.
 pub const TAB: &str = "\u{e004}";
 pub const ENTER: &str = "\u{e007}";
@@ -61,19 +60,10 @@ impl Browser {
     }
 
     pub fn until(&self, condition: &str) {
-        assert!(self.becomes_true(condition), "never {condition}:\n{}", self.text("body"));
-    }
-
-    /// Returns whether the JavaScript `condition` becomes true within [`LONG`].
-    pub fn becomes_true(&self, condition: &str) -> bool {
-        let begun = Instant::now();
-        while self.eval(&format!("Boolean({condition})")) != true {
-            if begun.elapsed() >= LONG {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(40));
-        }
-        true
+        wait::until_ok(condition, || match self.eval(&format!("Boolean({condition})")) == true {
+            true => Ok(()),
+            false => Err(self.text("body")),
+        });
     }
 
     /// Waits until a visible element that matches `selector` contains `text`.
@@ -179,7 +169,7 @@ impl Browser {
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> std::io::Result<Value> {
         let (mut stream, body) = (TcpStream::connect(("127.0.0.1", self.port))?, body.to_string());
-        stream.set_read_timeout(Some(LONG))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let head = format!("{method} {}{path} HTTP/1.1\r\nHost: localhost", self.session);
         stream.write_all(
             format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes(),

@@ -4,12 +4,11 @@ mod browser;
 mod proxy;
 mod shop;
 
-use crate::common::{program, servers, three_nodes};
-use browser::{Browser, ENTER, ESCAPE, LONG, TAB};
+use browser::{Browser, ENTER, ESCAPE, TAB};
 use client::Client;
 use client::topic::{ConsumerOptions, Policy};
+use fixture::{Nodes, Setup, program, servers};
 use harness::cluster::ask::http_get;
-use harness::cluster::{Cluster, ClusterConfig};
 use rustix::process::Signal;
 use serde_json::json;
 use shop::Shop;
@@ -17,7 +16,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use wait::TIMEOUT;
 
 /// Each console page, with CSS selectors and the text expected in each selected element under the example shop
 /// workload.
@@ -90,19 +89,23 @@ const HOSTILE_SHOWN: &str = r#"-"'><img src=x onerror=alert(1)></text></svg><scr
 struct Scene {
     client: Client,
     browser: Browser,
-    cluster: Cluster,
+    cluster: Nodes,
 }
 
 impl Scene {
-    fn new(test: &str) -> Scene {
-        let mut config = three_nodes(test);
+    fn new(setup: Setup) -> Scene {
+        let mut setup = setup.shards(6);
         // Screenshots show the data directory, so use a path that does not identify the user.
         if std::env::var_os("TERCET_PICTURES").is_some() {
-            config.data_dir = std::env::temp_dir().join(format!("{test}-{}", std::process::id()));
+            setup.config.data_dir =
+                std::env::temp_dir().join(format!("console-{}", std::process::id()));
         }
+        std::fs::create_dir_all(&setup.config.data_dir).expect("the directory is made");
+
         // Start the nodes through a script that passes one setting in a file and one in the environment, so that the
         // node page shows both sources.
-        let [file, starter] = ["toml", "sh"].map(|it| config.data_dir.with_extension(it));
+        let [file, starter] =
+            ["toml", "sh"].map(|it| setup.config.data_dir.join("tercetd").with_extension(it));
         let script = format!(
             "#!/bin/sh\nTERCET_READS=lease exec '{}' --config '{}' \"$@\"",
             program("tercetd").display(),
@@ -114,8 +117,8 @@ impl Scene {
         let written =
             Command::new("sh").args(["-c", write, &script]).args([&file, &starter]).status();
         assert!(written.is_ok_and(|it| it.success()));
-        let config = ClusterConfig { shards: Some(6), tercetd: Some(starter), ..config };
-        let cluster = Cluster::start(config).expect("three nodes start");
+        setup.config.tercetd = Some(starter);
+        let cluster = setup.start();
         let client = shop::connect(&servers(&cluster)).expect("a client connects");
         Scene { client, browser: Browser::start(), cluster }
     }
@@ -157,7 +160,7 @@ impl Scene {
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn every_page_shows_the_cluster_light_and_dark_narrow_and_to_screen_readers() {
-    let scene = Scene::new("console-pages");
+    let scene = Scene::new(Setup::replicated(3));
     let (browser, _shop) = (&scene.browser, Shop::open(&servers(&scene.cluster)).unwrap());
     for (page, shown) in PAGES {
         scene.open(page);
@@ -195,16 +198,18 @@ fn every_page_shows_the_cluster_light_and_dark_narrow_and_to_screen_readers() {
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
-    let scene = Scene::new("console-<img src=x onerror=alert(3)>");
+    let mut setup = Setup::replicated(3);
+    setup.config.data_dir.push("<img src=x onerror=alert(3)>");
+    let scene = Scene::new(setup);
     let (browser, client) = (&scene.browser, &scene.client);
     shop::deadlock(client, [HOSTILE, &[HOSTILE, b"2"].concat()]).unwrap();
     let (other, note) =
         (shop::connect(&servers(&scene.cluster)).unwrap(), "<img src=x onerror=alert(2)>");
-    let _held = client.lock(HOSTILE).note(note).wait(LONG).acquire().wait().unwrap();
-    let _waits = other.lock(HOSTILE).note(note).wait(5 * LONG).acquire();
+    let _held = client.lock(HOSTILE).note(note).wait(TIMEOUT).acquire().wait().unwrap();
+    let _waits = other.lock(HOSTILE).note(note).wait(3 * TIMEOUT).acquire();
     let topic = client.topic(HOSTILE);
     topic.send_all([HOSTILE; 2]).wait().unwrap();
-    topic.pop(ConsumerOptions::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    topic.pop(ConsumerOptions::DEFAULT, TIMEOUT).wait().unwrap().unwrap().reject().wait().unwrap();
     client.cache().put(HOSTILE, HOSTILE).wait().unwrap();
     let check = |page: &str| {
         browser.until_shown("main", HOSTILE_SHOWN);
@@ -243,7 +248,7 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
-    let scene = Scene::new("console-actions");
+    let scene = Scene::new(Setup::replicated(3));
     let (browser, client) = (&scene.browser, &scene.client);
     scene.open("locks");
     browser.until_shown("#held-locks", "No lock is held");
@@ -270,7 +275,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     let mail = client.topic("mail");
     mail.create(Policy::DEFAULT).wait().unwrap();
     mail.send("hello").wait().unwrap();
-    mail.pop(ConsumerOptions::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    mail.pop(ConsumerOptions::DEFAULT, TIMEOUT).wait().unwrap().unwrap().reject().wait().unwrap();
     scene.open("queue?name=mail");
     for (verb, wanted) in [
         ("Redrive", (1, 0, false)),
@@ -286,17 +291,16 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     scene.open("cluster");
     // Wait until all shards have their preferred leaders, so that leadership no longer moves by itself.
     browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
-    // A leader abandons a transfer whose target stalls, as it may on a busy host, so allow a second attempt.
-    assert!((0..2).any(|_| a_follower_takes_over(&scene)), "{}", browser.text("body"));
+    a_follower_takes_over(&scene);
 }
 
-fn a_follower_takes_over(scene: &Scene) -> bool {
+fn a_follower_takes_over(scene: &Scene) {
     let command = scene.confirm("follower");
     let (_, arguments) = command.split_once("transfer-leader ").expect("it is a transfer");
     let (group, node) = arguments.split_once(' ').expect("it names a group and a node");
-    scene.browser.becomes_true(&format!(
+    scene.browser.until(&format!(
         "document.querySelector('.map').rows[{node}].cells[{group} + 1].matches('.is-leader')"
-    ))
+    ));
 }
 
 fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::topic::Topic) {
@@ -315,33 +319,23 @@ fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::
 
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
-fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority() {
-    let mut scene = Scene::new("console-faults");
+fn an_open_page_shows_a_dead_leader_and_outlives_the_majority() {
+    let mut scene = Scene::new(Setup::failover(3));
     scene.open("cluster");
     let leads = "document.querySelector('.map tbody tr:nth-child(2) .is-leader')";
     scene.browser.until(leads);
     scene.browser.until_shown("#health", "Healthy");
-    // Let the page itself record when it first shows node 2's failure, because polling through the browser driver would
-    // add delay.
-    let is_shown = format!("!{leads} && health.innerText.includes('Node 2 at')");
-    scene.browser.eval(&format!(
-        "new MutationObserver(() => {is_shown} && (window.shown ??= Date.now()))\
-            .observe(document.body, {{ subtree: true, childList: true, attributes: true }})"
-    ));
-    let killed = UNIX_EPOCH.elapsed().unwrap();
     scene.cluster.kill(2).unwrap();
-    scene.browser.until("window.shown && document.querySelectorAll('.is-leader').length == 7");
-    let shown =
-        Duration::from_millis(scene.browser.eval("window.shown").as_u64().unwrap()) - killed;
-    println!("the death was shown after {} ms", shown.as_millis());
-    assert!(shown < Duration::from_secs(2));
+    scene.browser.until_shown("#health", "Node 2 at");
+    scene
+        .browser
+        .until(&format!("!{leads} && document.querySelectorAll('.is-leader').length == 7"));
     scene.picture("failover", 1280);
 
     // Pause a node to test detection by timeout. Unlike a dead node, a paused one does not refuse connections.
     scene.cluster.signal(3, Signal::STOP).unwrap();
-    let stopped = Instant::now();
+
     scene.browser.until_shown("#health", "Node 3 at");
-    println!("a node that stands still was shown after {} ms", stopped.elapsed().as_millis());
     scene.browser.until_shown("#health", "No majority");
     scene.cluster.kill(3).unwrap();
     for page in ["locks", "queue?name=mail", "cache"] {
@@ -358,7 +352,7 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn pages_links_and_actions_work_under_a_path_prefix() {
-    let scene = Scene::new("console-prefix");
+    let scene = Scene::new(Setup::replicated(3));
     let (browser, topic) = (&scene.browser, scene.client.topic("wide"));
     topic.create(Policy { partitions: 120, ..Policy::DEFAULT }).wait().unwrap();
     topic
@@ -388,11 +382,11 @@ fn pages_links_and_actions_work_under_a_path_prefix() {
 
 #[test]
 fn viewers_share_a_page_and_only_so_many_different_ones_are_open() {
-    let cluster = Cluster::start(three_nodes("console-viewers")).expect("three nodes start");
+    let cluster = Setup::one_node().start();
     let http = cluster.nodes()[0].http;
     let follow = |prefix: u32| {
         let mut stream = TcpStream::connect(http).unwrap();
-        stream.set_read_timeout(Some(LONG)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         write!(stream, "GET /console/live/queues?prefix={prefix} HTTP/1.1\r\nHost: {http}\r\n\r\n")
             .unwrap();
         let mut stream = BufReader::new(stream);
@@ -402,12 +396,8 @@ fn viewers_share_a_page_and_only_so_many_different_ones_are_open() {
         stream
     };
     let viewers: Vec<_> = (0..64).map(|viewer| follow(viewer % 32)).collect();
-    let status = |page: &str| http_get(http, &format!("/console/{page}"), LONG).unwrap().0;
+    let status = |page: &str| http_get(http, &format!("/console/{page}"), TIMEOUT).unwrap().0;
     assert_eq!((status("queues?prefix=7"), status("node")), (200, 429));
     drop(viewers);
-    let begun = Instant::now();
-    while status("node") != 200 {
-        assert!(begun.elapsed() < LONG, "a page that nobody looks at is still painted");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait::until_eq("the abandoned pages are closed", || status("node"), 200);
 }

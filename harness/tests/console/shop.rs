@@ -1,6 +1,5 @@
 //! An example workload that imitates an online shop, so that every console page has data to show.
 
-use super::browser::LONG;
 use client::namespaces::{NearCacheMode, Policy as Namespace};
 use client::topic::{Consumer, ConsumerOptions, Outgoing, Policy, Schedule, Topic};
 use client::{Client, Config, Error, LockGuard, NearCache};
@@ -9,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use wait::TIMEOUT;
 
 const WARES: [&str; 8] = ["cups", "honey", "jam", "kettle", "milk", "scones", "sugar", "tea"];
 const HOUR: Duration = Duration::from_secs(3600);
@@ -55,7 +55,7 @@ impl Drop for Shop {
 
 /// Connects a client whose session TTL and call deadline are long enough for a busy host.
 pub fn connect(servers: &[String]) -> Result<Client, Error> {
-    Config::new(servers).session_ttl(LONG).deadline(LONG / 3).connect()
+    Config::new(servers).session_ttl(TIMEOUT).deadline(TIMEOUT).connect()
 }
 
 /// Creates a deadlock between two transactions, one of which is refused as the victim.
@@ -63,7 +63,7 @@ pub fn deadlock(client: &Client, locks: [&[u8]; 2]) -> Result<(), Error> {
     let (older, younger) = (client.transaction(), client.transaction());
     let _first = older.lock(locks[0]).acquire().wait()?;
     let _second = younger.lock(locks[1]).acquire().wait()?;
-    let waits = [older.lock(locks[1]).wait(LONG), younger.lock(locks[0]).wait(LONG)];
+    let waits = [older.lock(locks[1]).wait(TIMEOUT), younger.lock(locks[0]).wait(TIMEOUT)];
     let [first, second] = waits.map(|lock| lock.acquire());
     let refused = futures_lite::future::block_on(futures_lite::future::or(first, second));
     assert!(refused.is_err(), "one of them is refused");
@@ -106,9 +106,9 @@ fn queues(client: &Client, kept: &mut Vec<Box<dyn Any>>) -> Result<(), Error> {
     }
     let consume = ConsumerOptions { visibility: HOUR, ..ConsumerOptions::DEFAULT };
     for _ in 0..3 {
-        mail.pop(consume, LONG).wait()?.expect("it was sent").reject().wait()?;
+        mail.pop(consume, TIMEOUT).wait()?.expect("it was sent").reject().wait()?;
     }
-    kept.push(Box::new(mail.pop(consume, LONG).wait()?));
+    kept.push(Box::new(mail.pop(consume, TIMEOUT).wait()?));
     mail.send(Outgoing::new(r#"{"to": "tony@example.com", "template": "reminder"}"#).delay(HOUR))
         .wait()?;
     mail.schedule("digest", Schedule::cron("0 7 1 1 *", "digest")).wait()?;

@@ -2,7 +2,7 @@
 //! two nodes.
 
 use super::start;
-use crate::common::program;
+use fixture::program;
 use std::process::Command;
 
 /// Runs the `tercet` command-line tool, checks its exit status, and returns its output.
@@ -18,7 +18,7 @@ fn tool(servers: &str, line: &str, status: i32) -> String {
 
 #[test]
 fn a_lone_node_serves_at_any_address_and_grows_only_from_a_reachable_one() {
-    let mut cluster = start("lone", 1, 1);
+    let mut cluster = start(1, 1);
     let (advertised, http) = (cluster.addresses()[0], cluster.nodes()[0].http.to_string());
     let dialled = format!("127.0.0.2:{}", advertised.port());
     cluster.stop_node(1).unwrap();
@@ -39,6 +39,7 @@ fn a_lone_node_serves_at_any_address_and_grows_only_from_a_reachable_one() {
     assert!(printed.contains(&format!("advertises {advertised}")), "{printed}");
     tool(&dialled, &format!("cluster move-node 1 {dialled}"), 0);
     cluster.kill(2).unwrap();
-    cluster.spawn(2, &["--peers", &format!("1={dialled},2={}", cluster.addresses()[1])]).unwrap();
+    let peers = format!("1={dialled},2={}", cluster.addresses()[1]);
+    cluster.spawn(2, &["--peers", &peers]).unwrap();
     tool(&dialled, &add, 0);
 }

@@ -1,26 +1,24 @@
 //! Tests how settings, plans and zones appear to an operator, and that invalid input is refused.
 
-use super::{
-    TIMEOUT, add, await_healthy, await_node, await_status, connect, fail, rows, run, start, succeed,
-};
-use crate::common::three_nodes;
+use super::{add, await_healthy, await_status, fail, rows, run, start, start_with, succeed};
 use client::Code;
 use client::namespaces::Policy;
+use fixture::{Nodes, Setup};
 use harness::cluster::resp::{Reply, Resp};
-use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::{Value, json};
+use wait::TIMEOUT;
 
 /// Returns the cluster's settings, topology epoch, shard count and split progress. A refused command must change none
 /// of them.
-fn shape(cluster: &Cluster) -> [Value; 4] {
-    let status = await_status(cluster, Value::is_object);
+fn shape(cluster: &Nodes) -> [Value; 4] {
+    let status = await_status(cluster, "a node answers", Value::is_object);
     let [epoch, shards, split] = ["epoch", "shards", "split"].map(|key| status[key].clone());
     [succeed(cluster, "config get"), epoch, shards, split]
 }
 
 #[test]
 fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
-    let mut cluster = start("growth-input", 3, 3);
+    let mut cluster = start(3, 3);
     let before = shape(&cluster);
     for (line, status, reason) in [
         ("split --shards 4", 1, "3 shards cannot become 4"),
@@ -48,10 +46,7 @@ fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
 
 #[test]
 fn below_the_feature_level_nothing_grows_and_the_plan_says_why() {
-    let flags = ["--level-max", "16"].map(String::from).into();
-    let config = ClusterConfig { nodes: 1, flags, ..three_nodes("growth-level") };
-    let cluster = Cluster::start(config).unwrap();
-    cluster.wait_level(16).unwrap();
+    let cluster = Setup::one_node().level_max(16).start();
     fail(&cluster, "split", 1, "level 17");
     fail(&cluster, "config set locks-max 5", 1, "level 17");
     assert_eq!(succeed(&cluster, "plan")["next"][0]["step"], "upgrade");
@@ -60,11 +55,8 @@ fn below_the_feature_level_nothing_grows_and_the_plan_says_why() {
 
 #[test]
 fn a_split_warns_only_while_redis_databases_contain_keys() {
-    let config = ClusterConfig { nodes: 1, resp: true, ..three_nodes("growth-redis") };
-    let cluster = Cluster::start(config).unwrap();
-    cluster.wait_level(engine::level::Level::REDIS.0).unwrap();
-    await_healthy(&cluster);
-    let (client, address) = (connect(&cluster), cluster.nodes()[0].resp.unwrap());
+    let cluster = start_with(Setup::one_node().redis());
+    let (client, address) = (cluster.client(), cluster.nodes()[0].resp.unwrap());
     let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
@@ -89,33 +81,28 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
 
 #[test]
 fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
-    let mut cluster = start("growth-settings", 1, 1);
-    let client = connect(&cluster);
+    let mut cluster = start(1, 1);
+    let client = cluster.client();
     let set = succeed(&cluster, "config set cache-size 8MiB");
     assert_eq!(set, json!({ "cache-size": 8 << 20, "cache-total": 8 << 20 }));
     succeed(&cluster, "config set locks-max 1");
     let _held = client.lock("first").acquire().wait().unwrap();
-    let since = std::time::Instant::now();
-    let refusal = loop {
-        match client.lock("second").acquire().wait() {
-            Ok(guard) => guard.release().wait().unwrap(),
-            Err(error) => break error,
-        }
-        assert!(since.elapsed() < TIMEOUT, "the shard ignores the limit");
-    };
-    assert_eq!(refusal.code(), Some(Code::StateFull));
+    let acquire =
+        || client.lock("second").acquire().wait().and_then(|guard| guard.release().wait());
+    let refusal = wait::until_seen("the shard enforces the limit", acquire, Result::is_err);
+    assert_eq!(refusal.unwrap_err().code(), Some(Code::StateFull));
 
     succeed(&cluster, "split");
     cluster.kill(1).unwrap();
     cluster.restart(1, &[]).unwrap();
     assert_eq!(run(&cluster, "config get cache-size").1, "4MiB\n");
     assert_eq!(succeed(&cluster, "config get locks-max"), json!({ "locks-max": 1 }));
-    assert_eq!(await_node(&cluster, 1, Value::is_object)["shards"], 2);
+    assert_eq!(cluster.status_of(1)["shards"], 2);
 }
 
 #[test]
 fn status_and_plan_show_zones_idle_nodes_and_non_voting_replicas() {
-    let mut cluster = start("growth-zones", 1, 1);
+    let mut cluster = start(1, 1);
     assert_eq!(succeed(&cluster, "plan")["next"][0]["step"], "add-node");
     for _ in 2..=3 {
         assert_eq!(add(&mut cluster, &["--zone", "b"])["warning"], Value::Null);
@@ -142,7 +129,9 @@ fn status_and_plan_show_zones_idle_nodes_and_non_voting_replicas() {
     assert_eq!(status["groups"][1]["non_voting"], json!([5]));
 
     succeed(&cluster, "split");
-    await_status(&cluster, |status| status["groups"][2]["non_voting"] == json!([5]));
+    await_status(&cluster, "the new shard has the non-voting replica", |status| {
+        status["groups"][2]["non_voting"] == json!([5])
+    });
     succeed(&cluster, "remove-node 5");
     assert_eq!(await_healthy(&cluster)["groups"][1]["non_voting"], json!([]));
 }

@@ -1,15 +1,16 @@
 //! A background workload that uses locks, a topic and near caches through the client library. The test fails if any
 //! call fails or any consistency check is violated.
 
-use super::{TIMEOUT, connect, name_in};
+use super::name_in;
 use client::topic::{ConsumerOptions, Outgoing, Policy};
 use client::{Client, Code, Error, LockGuard};
+use fixture::Nodes;
 use harness::checks::RisingCheck;
-use harness::cluster::Cluster;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
 
 /// The number of locks, keys and message groups. There is a lock and a key in each shard of the grown cluster.
 const NAMES: usize = 12;
@@ -43,17 +44,17 @@ struct History {
 }
 
 impl Load {
-    pub fn begin(cluster: &Cluster) -> Load {
-        let client = connect(cluster);
+    pub fn begin(cluster: &Nodes) -> Load {
+        let client = cluster.client();
         let policy = Policy { partitions: 4, ..Policy::DEFAULT };
         client.topic(TOPIC).create(policy).wait().expect("the topic is created");
         let hold = |at| client.lock(name("held", at)).acquire().wait().expect("the lock is free");
         let held = (0..NAMES).map(hold).collect();
         let mut load = Load { client, history: Arc::default(), workers: Vec::new(), held };
         for _ in 0..2 {
-            let client = connect(cluster);
+            let client = cluster.client();
             load.spawn("locks", move |history, at| history.increment_under_lock(&client, at));
-            let near = connect(cluster).near_cache(1 << 20).expect("a near cache starts");
+            let near = cluster.client().near_cache(1 << 20).expect("a near cache starts");
             load.spawn("near cache", move |history, _| history.read_keys(&near));
         }
         let client = load.client.clone();
@@ -66,7 +67,7 @@ impl Load {
             Ok(())
         });
         let how = ConsumerOptions { visibility: 5 * TIMEOUT, ..ConsumerOptions::DEFAULT };
-        let mut consumer = connect(cluster).topic(TOPIC).consumer(how);
+        let mut consumer = cluster.client().topic(TOPIC).consumer(how);
         load.spawn("consumer", move |history, _| {
             for message in consumer.next_batch(NAMES, 10 * PAUSE).wait()? {
                 history.consume(number(&message.group) as usize, number(&message.payload));
@@ -86,29 +87,29 @@ impl Load {
     /// Waits until each worker has finished `NAMES` more steps, which is one full cycle over the locks, keys or message
     /// groups.
     pub fn await_progress(&mut self) {
-        let since = Instant::now();
         let before: Vec<u64> = self.workers.iter().map(|(_, steps)| steps.load(SeqCst)).collect();
         for ((thread, steps), before) in self.workers.iter().zip(before) {
-            while steps.load(SeqCst) < before + NAMES as u64 {
-                let name = thread.thread().name();
+            let name = thread.thread().name();
+            let count = || {
                 assert!(!thread.is_finished(), "worker {name:?} has failed");
-                assert!(since.elapsed() < TIMEOUT, "worker {name:?} makes no progress");
-                sleep(PAUSE);
-            }
+                steps.load(SeqCst)
+            };
+            wait::until_seen(&format!("worker {name:?} makes progress"), count, |&it| {
+                it >= before + NAMES as u64
+            });
         }
     }
 
     /// Stops the workers, and compares the cluster's state with their history.
     pub fn assert_no_failure(mut self) {
         let history = Arc::clone(&self.history);
-        let (since, counts) = (Instant::now(), |it: &[AtomicU64; NAMES]| {
-            it.each_ref().map(|count| count.load(SeqCst))
-        });
+        let counts = |it: &[AtomicU64; NAMES]| it.each_ref().map(|count| count.load(SeqCst));
         let sent = counts(&history.sent);
-        while counts(&history.consumed).iter().zip(sent).any(|(consumed, sent)| *consumed < sent) {
-            assert!(since.elapsed() < TIMEOUT, "sent {sent:?}, consumed {:?}", history.consumed);
-            sleep(PAUSE);
-        }
+        wait::until_seen(
+            &format!("{sent:?} are consumed"),
+            || counts(&history.consumed),
+            |consumed| consumed.iter().zip(&sent).all(|(consumed, sent)| consumed >= sent),
+        );
         history.is_over.store(true, SeqCst);
         for (thread, _) in self.workers.drain(..) {
             thread.join().expect("no call failed, and no check");

@@ -1,11 +1,13 @@
 //! Tests of operations that begin before a shard split and continue after it: watches, listings, backups, and the
 //! session of a client that does not support splits.
 
-use super::{TIMEOUT, add, connect, name_in, start, succeed};
-use crate::common::servers;
+use super::{add, name_in, start, succeed};
 use client::cache::{Position, Watch};
+use fixture::servers;
 use harness::cluster::ask::{Ask, AskError};
 use std::collections::BTreeMap;
+use std::time::Duration;
+use wait::TIMEOUT;
 use wire::message::{Alive, CacheNamespaces, Heartbeat, SessionOpen};
 use wire::{Code, Header};
 
@@ -20,7 +22,7 @@ fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
         all.entry(change.key).or_default().push(change.number);
     }
     assert_eq!(
-        watch.next_within(TIMEOUT / 200).expect("the watch works"),
+        watch.next_within(Duration::from_millis(300)).expect("the watch works"),
         None,
         "a change is repeated"
     );
@@ -29,8 +31,8 @@ fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
 
 #[test]
 fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
-    let cluster = start("growth-watch", 1, 1);
-    let cache = connect(&cluster).cache();
+    let cluster = start(1, 1);
+    let cache = cluster.client().cache();
     let tagged = format!("{{{}}}", name_in(3, 4, "tag"));
     let mut keys: Vec<String> = (0..3).map(|shard| name_in(shard, 4, "key")).collect();
     keys.push(tagged.clone());
@@ -61,24 +63,24 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
 
 #[test]
 fn a_watch_goes_on_at_a_replica_that_began_with_a_snapshot() {
-    let mut cluster = start("growth-watch-move", 1, 1);
+    let mut cluster = start(1, 1);
     // Split first. The new shard's log begins with a snapshot, so the replica added below must install a snapshot
     // instead of replaying the log from its start.
     succeed(&cluster, "split");
-    let (cache, key) = (connect(&cluster).cache(), name_in(1, 2, "key"));
+    let (cache, key) = (cluster.client().cache(), name_in(1, 2, "key"));
     let position = Watch::position(&cache.watch("").wait().unwrap());
     let version = cache.put(&key, "value").wait().unwrap();
     add(&mut cluster, &[]);
     succeed(&cluster, "remove-node 1");
     cluster.kill(1).unwrap();
-    let mut watch = connect(&cluster).cache().watch_from("", &position).wait().unwrap();
+    let mut watch = cluster.client().cache().watch_from("", &position).wait().unwrap();
     assert_eq!(changes(&mut watch, 1), [(key.into_bytes(), vec![version])].into());
 }
 
 #[test]
 fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
-    let cluster = start("growth-list", 1, 2);
-    let cache = connect(&cluster).cache();
+    let cluster = start(1, 2);
+    let cache = cluster.client().cache();
     let puts: Vec<_> = (0..KEYS).map(|number| cache.put(format!("key-{number}"), "v")).collect();
     puts.into_iter().for_each(|put| _ = put.wait().unwrap());
     // Before the split, list all of shard 0 and part of shard 1.
@@ -98,7 +100,7 @@ fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
         keys.sort();
         keys
     };
-    let mut resumed = keys(connect(&cluster).cache().list().from(cursor));
+    let mut resumed = keys(cluster.client().cache().list().from(cursor));
     resumed.dedup();
     assert_eq!(resumed.len(), KEYS);
     assert_eq!(keys(list), resumed);
@@ -106,7 +108,7 @@ fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
 
 #[test]
 fn a_backup_starts_over_when_a_shard_splits_before_it_is_read() {
-    let cluster = start("growth-backup", 1, 2);
+    let cluster = start(1, 2);
     let (file, mut is_split) = (cluster.data_dir().join("during.backup"), false);
     let mut split_once = |progress: client::backup::Progress| {
         if progress.group == 1 && progress.bytes == progress.total && !is_split {
@@ -120,7 +122,7 @@ fn a_backup_starts_over_when_a_shard_splits_before_it_is_read() {
 
 #[test]
 fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
-    let cluster = start("growth-reconnect", 1, 1);
+    let cluster = start(1, 1);
     let (address, session) = (cluster.addresses()[0], [1; 16]);
     let (mut first, welcome) = Ask::connect(address, 0, session, TIMEOUT).unwrap();
     let open = |ask: &mut Ask| {
@@ -147,9 +149,5 @@ fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
     assert!((0..20).all(|_| alive(&mut later) == 0));
 
     later.follow().unwrap();
-    let since = std::time::Instant::now();
-    while alive(&mut later) < 2 {
-        assert!(since.elapsed() < TIMEOUT, "both halves confirm the session to a follower");
-        std::thread::sleep(TIMEOUT / 1_000);
-    }
+    wait::until_eq("both halves confirm the session to a follower", || alive(&mut later), 2);
 }

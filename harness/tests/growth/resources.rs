@@ -1,22 +1,16 @@
 //! Tests of lent budgets, and of the checks that precede a change of the cluster.
 
-use super::{await_healthy, await_status, connect, fail, run, succeed};
-use crate::common::three_nodes;
+use super::{await_status, fail, run, start_with, succeed};
 use client::namespaces::{OnFull, Policy};
 use client::{Client, Code};
-use harness::cluster::{Cluster, ClusterConfig};
+use fixture::{Nodes, Setup};
 
 const VALUE_BYTES: usize = 64_000;
 
-fn start(test: &str, nodes: u32, shards: u32, flags: &str) -> (Cluster, Client) {
-    let timeouts = "--election-timeout-min-ms 600 --election-timeout-max-ms 1200".split(' ');
-    let flags = timeouts.chain(flags.split(' ')).map(String::from).collect();
-    let cluster =
-        Cluster::start(ClusterConfig { nodes, shards: Some(shards), flags, ..three_nodes(test) })
-            .expect("the nodes start");
-    cluster.wait_level(engine::level::Level::LENDING.0).expect("the feature level rises");
-    await_healthy(&cluster);
-    let client = connect(&cluster);
+fn start(nodes: u32, shards: u32, flags: &str) -> (Nodes, Client) {
+    let flags: Vec<_> = flags.split(' ').collect();
+    let cluster = start_with(Setup::failover(nodes).shards(shards).flags(&flags));
+    let client = cluster.client();
     client
         .cache()
         .namespaces()
@@ -26,30 +20,37 @@ fn start(test: &str, nodes: u32, shards: u32, flags: &str) -> (Cluster, Client) 
     (cluster, client)
 }
 
-/// Writes until two refusals in a row, and returns the size of what was written, in MiB. A single refusal may only mean
-/// that a loan was slow on this busy host.
-fn fill(refusal: Code, write: impl Fn(usize, Vec<u8>) -> Result<u64, client::Error>) -> usize {
-    let fits = |number: &usize| {
-        (0..2).any(|_| {
-            let refused = write(*number, vec![1; VALUE_BYTES]).inspect_err(|error| {
+/// Writes until the budget is used up, and returns the size of what was written, in MiB. Below `mib_min`, a refusal
+/// only means that a loan has not arrived yet.
+fn fill(
+    refusal: Code,
+    mib_min: usize,
+    write: impl Fn(usize, Vec<u8>) -> Result<u64, client::Error>,
+) -> usize {
+    let mut written = 0;
+    let write_until_refused = || loop {
+        match write(written, vec![1; VALUE_BYTES]) {
+            Ok(_) => written += 1,
+            Err(error) => {
                 assert_eq!(error.code(), Some(refusal));
-                std::thread::sleep(std::time::Duration::from_secs(2));
-            });
-            refused.is_ok()
-        })
+                break (written * VALUE_BYTES) >> 20;
+            }
+        }
     };
-    ((0..).take_while(fits).count() * VALUE_BYTES) >> 20
+    wait::until_seen(&format!("{mib_min} MiB are written"), write_until_refused, |&mib| {
+        mib >= mib_min
+    })
 }
 
 #[test]
 fn one_name_takes_most_of_the_budget_and_keeps_it_through_a_paused_split() {
-    let (cluster, client) = start("resources-lend", 1, 4, "--cache-size 4MiB --queue-disk 32MiB");
+    let (cluster, client) = start(1, 4, "--cache-size 4MiB --queue-disk 32MiB");
     let put = |number, value| client.cache().put(format!("kept/{{one}}{number}"), value).wait();
     (0..150).for_each(|number| _ = put(number, vec![1; 8]).unwrap());
-    let queued = fill(Code::QueueDisk, |_, value| client.queue("jobs").push(value).wait());
-    assert!((25..32).contains(&queued), "{queued} MiB");
-    let before = fill(Code::StateFull, put);
-    assert!((10..16).contains(&before), "{before} MiB");
+    let queued = fill(Code::QueueDisk, 25, |_, value| client.queue("jobs").push(value).wait());
+    assert!(queued < 32, "{queued} MiB");
+    let before = fill(Code::StateFull, 10, put);
+    assert!(before < 16, "{before} MiB");
 
     let cost = succeed(&cluster, "split --dry-run");
     assert!(cost["nodes"][0]["memory_bytes"].as_u64() > Some(10 << 20), "{cost}");
@@ -64,7 +65,7 @@ fn one_name_takes_most_of_the_budget_and_keeps_it_through_a_paused_split() {
     transport.cluster_split(&addresses, 16).unwrap();
     transport.cluster_pause_split(&addresses, true).unwrap();
     assert!(succeed(&cluster, "split --pause")["shards"].as_u64() < Some(16));
-    await_status(&cluster, |status| status["split"]["paused"] == true);
+    await_status(&cluster, "the split is paused", |status| status["split"]["paused"] == true);
     assert!(run(&cluster, "split").2.contains("split --resume"));
     assert_eq!(succeed(&cluster, "split --resume")["shards"], 16);
     (0..20).for_each(|number| {
@@ -75,7 +76,7 @@ fn one_name_takes_most_of_the_budget_and_keeps_it_through_a_paused_split() {
 
 #[test]
 fn a_node_that_would_fill_a_queue_gets_no_replicas_until_it_has_room() {
-    let (mut cluster, client) = start("resources-join", 1, 1, "--cache-size 4MiB");
+    let (mut cluster, client) = start(1, 1, "--cache-size 4MiB");
     (0..300).for_each(|_| _ = client.queue("jobs").push(vec![1; VALUE_BYTES]).wait().unwrap());
     let node = cluster.spawn_another_with(&["--queue-disk", "16MiB"]).unwrap();
     let add = format!("add-node {}", cluster.addresses()[1]);
@@ -88,9 +89,11 @@ fn a_node_that_would_fill_a_queue_gets_no_replicas_until_it_has_room() {
 
 #[test]
 fn a_removal_is_refused_if_the_other_node_lacks_the_memory() {
-    let (cluster, client) = start("resources-remove", 2, 2, "--cache-size 90MiB --memory 160MiB");
+    let (cluster, client) = start(2, 2, "--cache-size 90MiB --memory 160MiB");
     succeed(&cluster, "config set replicas 1");
-    await_status(&cluster, |it| it["settled"] == true && it["groups"][1]["voters"][1].is_null());
+    await_status(&cluster, "shard 0 has one voter", |it| {
+        it["settled"] == true && it["groups"][1]["voters"][1].is_null()
+    });
     (0..2_100).for_each(|it| {
         _ = client.cache().put(it.to_string(), vec![1; VALUE_BYTES]).wait().unwrap()
     });

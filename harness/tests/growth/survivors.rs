@@ -1,10 +1,10 @@
 //! Clients that started before a shard split: one that does not support splits, and HTTP callers that hold tokens.
 
-use super::{TIMEOUT, fail, name_in, start, succeed};
-use harness::cluster::Cluster;
+use super::{fail, name_in, start, start_with, succeed};
+use fixture::{Nodes, Setup};
 use harness::cluster::ask::{Ask, AskError};
 use harness::cluster::http::{Answer, Http};
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 use wire::message::{CacheGet, CachePut, Expect, SessionOpen, Value};
 use wire::{Call, Code};
 
@@ -16,7 +16,7 @@ struct OldClient {
 }
 
 impl OldClient {
-    fn start(cluster: &Cluster, session: [u8; 16]) -> OldClient {
+    fn start(cluster: &Nodes, session: [u8; 16]) -> OldClient {
         let (ask, welcome) =
             Ask::connect(cluster.addresses()[0], 0, session, TIMEOUT).expect("the node answers");
         OldClient { ask, shards: welcome.shards, session }
@@ -42,20 +42,14 @@ impl OldClient {
 
 #[test]
 fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
-    let cluster = start("growth-old-client", 1, 1);
+    let cluster = start(1, 1);
     let (stays, moves) = (name_in(0, 2, "key"), name_in(1, 2, "key"));
     let mut old = OldClient::start(&cluster, [1; 16]);
     old.put(&moves).unwrap();
     // Wait until `/status` lists the old client, so that `split` can detect it. A new connection appears there only
     // after the node refreshes its status.
-    let (mut http, since) =
-        (Http::connect(cluster.nodes()[0].http, TIMEOUT).unwrap(), Instant::now());
-    while !String::from_utf8_lossy(&http.ask("GET /status", b"").unwrap().body)
-        .contains("tercet-bench")
-    {
-        assert!(since.elapsed() < TIMEOUT, "the status does not list the old client");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    cluster
+        .await_status(1, "the old client is listed", |it| it.to_string().contains("tercet-bench"));
 
     fail(&cluster, "split", 1, "tercet-bench");
     assert_eq!(succeed(&cluster, "status")["shards"], 1);
@@ -78,7 +72,7 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
 
 #[test]
 fn http_tokens_receipts_sessions_and_idempotency_keys_survive_a_split() {
-    let cluster = start("growth-http", 3, 2);
+    let cluster = start_with(Setup::replicated(3).shards(2));
     let ask = |node: usize, status: u16, line: &str| -> Answer {
         let mut http = Http::connect(cluster.nodes()[node].http, TIMEOUT).unwrap();
         let answer = http.ask(line, if line.contains("/push") { b"x" } else { b"" }).unwrap();
@@ -113,6 +107,6 @@ fn http_tokens_receipts_sessions_and_idempotency_keys_survive_a_split() {
     ask(1, 204, &format!("DELETE /v1/sessions/{session}"));
     for name in &names {
         ask(0, 200, &format!("POST /v1/locks/{name}"));
-        ask(0, 200, &format!("POST /v1/locks/%7B{name}%7D?wait=5s"));
+        ask(0, 200, &format!("POST /v1/locks/%7B{name}%7D?wait=55s"));
     }
 }

@@ -1,16 +1,12 @@
 //! Tests of invalid HTTP requests, both accidental and malicious.
 
-use super::Balancer;
+use super::{Balancer, one_node, start};
+use fixture::Setup;
 use wire::random::Random;
 
-pub fn requests_harm_nobody(any: &Balancer) {
-    each_bad_request_has_its_problem(any);
-    a_broken_or_huge_body_is_refused(any);
-    a_foreign_page_changes_nothing_unless_its_origin_is_named(any);
-    mangled_requests_end_no_node(any, 600);
-}
-
-fn each_bad_request_has_its_problem(any: &Balancer) {
+#[test]
+fn each_bad_request_has_its_problem() {
+    let (_cluster, any) = &one_node();
     let long = format!("GET /v1/cache/{}", "x".repeat(513));
     let json = "POST /v1/queues/q/push\nContent-Type: application/json";
     for (status, line, body, says) in [
@@ -54,7 +50,9 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
     }
 }
 
-fn a_broken_or_huge_body_is_refused(any: &Balancer) {
+#[test]
+fn a_broken_or_huge_body_is_refused() {
+    let (_cluster, any) = &one_node();
     let put = |rest: &str| {
         let mut http = any.connect();
         http.write(format!("PUT /v1/cache/body HTTP/1.1\r\n{rest}").as_bytes())
@@ -69,7 +67,10 @@ fn a_broken_or_huge_body_is_refused(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/cache/body", "").body, b"abc");
 }
 
-fn a_foreign_page_changes_nothing_unless_its_origin_is_named(any: &Balancer) {
+#[test]
+fn a_foreign_page_changes_nothing_unless_its_origin_is_named() {
+    let (_cluster, any) =
+        start(Setup::one_node().flags(&["--cors-origins", "https://app.example"]));
     let origin = "access-control-allow-origin";
     let refused = any.is(403, "POST /v1/cache/page/increment\nOrigin: https://evil.example", "");
     assert_eq!(refused.header(origin), None);
@@ -80,9 +81,15 @@ fn a_foreign_page_changes_nothing_unless_its_origin_is_named(any: &Balancer) {
     any.is(200, "POST /v1/cache/page/increment\nOrigin: http://node", "");
 }
 
+#[test]
+fn mangled_requests_end_no_node() {
+    let (_cluster, any) = one_node();
+    send_mangled_requests(&any, 600);
+}
+
 /// Sends `count` randomly corrupted requests. Checks that no response is a 5xx, and that each 4xx has a JSON problem
 /// document as its body.
-pub fn mangled_requests_end_no_node(any: &Balancer, count: u64) {
+pub fn send_mangled_requests(any: &Balancer, count: u64) {
     const SESSION: &str = "6874747089abcdef0123456789abcdef";
     let good = [
         "PUT /v1/cache/fuzz?ttl=1.5s HTTP/1.1\r\nIf-Match: \"7\"\r\nTercet-Lock: a\r\nTercet-Fence: 1\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nab\r\n0\r\n\r\n".into(),

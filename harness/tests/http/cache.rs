@@ -1,29 +1,11 @@
 //! Tests of the HTTP API's cache operations.
 
-use super::{Balancer, event};
+use super::{Balancer, event, one_node, three_nodes};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub fn check_guarantees(any: &Balancer) {
-    a_version_is_an_etag_and_a_stale_one_writes_nothing(any);
-    a_key_may_contain_a_plain_slash(any);
-    a_repeated_write_is_done_once(any);
-    a_stale_fence_writes_nothing(any);
-    a_node_s_copy_is_never_older_than_a_write_at_another(any);
-    a_watch_tells_each_change_in_order(any);
-    a_watch_resumes_at_another_node_without_a_gap(any);
-    a_watch_that_cannot_be_resumed_is_refused(any);
-    a_scan_gives_every_key_over_its_pages(any);
-    a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any);
-    a_full_namespace_that_never_evicts_refuses_writes(any);
-    a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any);
-    a_touch_replaces_the_ttl_and_an_append_keeps_it(any);
-    several_keys_are_read_in_the_order_of_the_request(any);
-    a_batch_applies_all_its_writes_or_none(any);
-    a_batch_under_a_stale_fence_writes_nothing(any);
-    a_batch_with_a_bad_write_names_it(any);
-}
-
+/// The number of keys that fills two pages of a listing.
+const MANY: usize = 1_800;
 const BATCH: &str = "POST /v1/cache/-/batch";
 
 fn left_ms(any: &Balancer, key: &str) -> Option<u64> {
@@ -40,8 +22,10 @@ fn values(any: &Balancer, keys: &[&str]) -> Value {
     read["lines"].as_array().into_iter().flatten().map(|line| line["value"].clone()).collect()
 }
 
-/// Deletes the keys that `a_scan_gives_every_key_over_its_pages` has written.
-fn a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any: &Balancer) {
+#[test]
+fn a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys() {
+    let (_cluster, any) = &one_node();
+    put_many(any);
     any.is(200, "PUT /v1/cache/man", "kept");
     let (mut count, mut requests, mut from) = (0, 0, Some(String::new()));
     while let Some(cursor) = from {
@@ -49,12 +33,14 @@ fn a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any: &Bala
         count += done["count"].as_u64().expect("it has a count");
         (requests, from) = (requests + 1, done["next"].as_str().map(|it| format!("&cursor={it}")));
     }
-    assert_eq!((count, requests), (1_800, 2));
+    assert_eq!((count, requests), (MANY as u64, 2));
     let left = any.is(200, "GET /v1/cache?prefix=man", "").json();
     assert_eq!(left["lines"].as_array().map(Vec::len), Some(1));
 }
 
-fn a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any: &Balancer) {
+#[test]
+fn a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed() {
+    let (_cluster, any) = &one_node();
     let namespace = |method: &str| format!("{method} /v1/cache/-/namespaces/brief");
     any.is(200, &namespace("PUT"), r#"{"ttl": "1h"}"#);
     assert_eq!(any.is(200, &namespace("GET"), "").text("/ttl"), "1h");
@@ -64,10 +50,11 @@ fn a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any: &Balanc
     any.is(200, "PUT /v1/cache/brief/b", "x");
     assert!(left_ms(any, "brief/a") > Some(3_000_000));
     assert_eq!(left_ms(any, "brief/b"), None);
-    any.fails(422, "budget-unfit", "DELETE /v1/cache/-/namespaces/kept", "");
 }
 
-fn a_touch_replaces_the_ttl_and_an_append_keeps_it(any: &Balancer) {
+#[test]
+fn a_touch_replaces_the_ttl_and_an_append_keeps_it() {
+    let (_cluster, any) = &three_nodes();
     any.fails(404, "key-unknown", "POST /v1/cache/diary/1/touch?ttl=1h", "");
     any.fails(404, "key-unknown", "GET /v1/cache/diary/1?with_ttl=true", "");
     any.is(200, "POST /v1/cache/diary/1/append", "a");
@@ -80,7 +67,9 @@ fn a_touch_replaces_the_ttl_and_an_append_keeps_it(any: &Balancer) {
     assert_eq!((left_ms(any, "diary/1"), values(any, &["diary/1"])), (None, json!(["ab"])));
 }
 
-fn several_keys_are_read_in_the_order_of_the_request(any: &Balancer) {
+#[test]
+fn several_keys_are_read_in_the_order_of_the_request() {
+    let (_cluster, any) = &one_node();
     for (key, value) in [("%7Bm%7D1", "1"), ("%7Bm%7D2", "2"), ("m3", "3"), ("m4", "4")] {
         any.is(200, &format!("PUT /v1/cache/{key}"), value);
     }
@@ -92,7 +81,9 @@ fn several_keys_are_read_in_the_order_of_the_request(any: &Balancer) {
     any.fails(413, "too-large", "POST /v1/cache/-/get", r#"{"keys": ["m5", "m6"]}"#);
 }
 
-fn a_batch_applies_all_its_writes_or_none(any: &Balancer) {
+#[test]
+fn a_batch_applies_all_its_writes_or_none() {
+    let (_cluster, any) = &one_node();
     let version = any.is(200, "PUT /v1/cache/%7Bb%7Dold", "x").text("/version");
     any.is(200, "PUT /v1/cache/%7Bb%7Dtouched", "x");
     let body = |version: &str| {
@@ -117,7 +108,9 @@ fn a_batch_applies_all_its_writes_or_none(any: &Balancer) {
     assert!(left_ms(any, "%7Bb%7Dtouched").is_some());
 }
 
-fn a_batch_under_a_stale_fence_writes_nothing(any: &Balancer) {
+#[test]
+fn a_batch_under_a_stale_fence_writes_nothing() {
+    let (_cluster, any) = &one_node();
     let grant = any.is(200, "POST /v1/locks/%7Bg%7D", "");
     let line = format!("{BATCH}\nTercet-Lock: {{g}}\nTercet-Fence: {}", grant.text("/fence"));
     let (add, put) = (
@@ -132,7 +125,9 @@ fn a_batch_under_a_stale_fence_writes_nothing(any: &Balancer) {
     assert_eq!(values(any, &["{g}sum"]), json!(["1"]));
 }
 
-fn a_batch_with_a_bad_write_names_it(any: &Balancer) {
+#[test]
+fn a_batch_with_a_bad_write_names_it() {
+    let (_cluster, any) = &one_node();
     for (status, write, says) in [
         (422, json!({ "op": "increment", "key": "{w}b", "if_version": "1" }), "if_version"),
         (422, json!({ "op": "put", "key": "{w}b" }), "needs a value"),
@@ -149,7 +144,9 @@ fn a_batch_with_a_bad_write_names_it(any: &Balancer) {
     assert_eq!(values(any, &["{w}a"]), json!([null]));
 }
 
-fn a_full_namespace_that_never_evicts_refuses_writes(any: &Balancer) {
+#[test]
+fn a_full_namespace_that_never_evicts_refuses_writes() {
+    let (_cluster, any) = &one_node();
     let set = "PUT /v1/cache/-/namespaces/kept\nContent-Type: application/json";
     any.fails(422, "budget-unfit", set, r#"{"eviction": "lru"}"#);
     any.is(200, set, r#"{"eviction": "never", "budget_bytes": "200"}"#);
@@ -158,32 +155,12 @@ fn a_full_namespace_that_never_evicts_refuses_writes(any: &Balancer) {
     any.fails(429, "state-full", "PUT /v1/cache/kept%2F%7Bk%7D2", "x");
     let all = any.is(200, "GET /v1/cache/-/namespaces", "");
     assert_eq!(all.text("/namespaces/0/policy/eviction"), "never");
+    any.fails(422, "budget-unfit", "DELETE /v1/cache/-/namespaces/kept", "");
 }
 
-fn a_version_is_an_etag_and_a_stale_one_writes_nothing(any: &Balancer) {
-    any.fails(404, "key-unknown", "GET /v1/cache/price", "");
-    let first = any.is(200, "PUT /v1/cache/price\nIf-None-Match: *", "19");
-    let (tag, version) = (first.header("etag").expect("it has one"), first.text("/version"));
-    assert_eq!(tag, format!("\"{version}\""));
-    any.fails(412, "version-mismatch", "PUT /v1/cache/price\nIf-None-Match: *", "20");
-    any.is(304, &format!("GET /v1/cache/price\nIf-None-Match: \"1\", {tag}"), "");
-    let second =
-        any.is(200, &format!("PUT /v1/cache/price\nIf-Match: {tag}"), "21").text("/version");
-    let stale =
-        any.fails(412, "version-mismatch", &format!("DELETE /v1/cache/price\nIf-Match: {tag}"), "");
-    assert_eq!(stale.text("/version"), second);
-    let read = any.is(
-        200,
-        &format!("GET /v1/cache/price?freshness=version:{second}\nAccept: application/json"),
-        "",
-    );
-    assert_eq!(read.text("/value"), "21");
-    assert_eq!(any.is(200, "HEAD /v1/cache/price", "").header("content-length"), Some("2"));
-    any.is(204, "DELETE /v1/cache/price", "");
-    any.fails(404, "key-unknown", "DELETE /v1/cache/price", "");
-}
-
-fn a_key_may_contain_a_plain_slash(any: &Balancer) {
+#[test]
+fn a_key_may_contain_a_plain_slash() {
+    let (_cluster, any) = &one_node();
     assert_eq!(any.is(200, "PUT /v1/cache/path/to//it/", "1").text("/key"), "path/to//it/");
     assert_eq!(any.is(200, "POST /v1/cache/path/to//it//increment", "").text("/value"), "2");
     assert_eq!(any.is(200, "GET /v1/cache/path%2Fto%2F%2Fit%2F", "").body, b"2");
@@ -199,7 +176,9 @@ fn a_key_may_contain_a_plain_slash(any: &Balancer) {
     assert_eq!(any.is(200, "PUT /v1/cache/-%2Fwatch", "x").text("/key"), "-/watch");
 }
 
-fn a_repeated_write_is_done_once(any: &Balancer) {
+#[test]
+fn a_repeated_write_is_done_once() {
+    let (_cluster, any) = &three_nodes();
     let add = |key: u32| {
         any.is(200, &format!("POST /v1/cache/sum/increment?by=5\nIdempotency-Key: {key}"), "")
     };
@@ -215,7 +194,9 @@ fn a_repeated_write_is_done_once(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/cache/first", "").body, b"later");
 }
 
-fn a_stale_fence_writes_nothing(any: &Balancer) {
+#[test]
+fn a_stale_fence_writes_nothing() {
+    let (_cluster, any) = &one_node();
     let grant = any.is(200, "POST /v1/locks/%7Bf%7Dlock", "");
     let put = format!(
         "PUT /v1/cache/%7Bf%7Dline\nTercet-Lock: {{f}}lock\nTercet-Fence: {}",
@@ -226,7 +207,9 @@ fn a_stale_fence_writes_nothing(any: &Balancer) {
     any.fails(412, "guard-stale", &put, "late");
 }
 
-fn a_node_s_copy_is_never_older_than_a_write_at_another(any: &Balancer) {
+#[test]
+fn a_node_s_copy_is_never_older_than_a_write_at_another() {
+    let (_cluster, any) = &three_nodes();
     for value in ["1", "2", "3"] {
         any.is(200, "PUT /v1/cache/hot", value);
         for _ in 0..7 {
@@ -235,7 +218,9 @@ fn a_node_s_copy_is_never_older_than_a_write_at_another(any: &Balancer) {
     }
 }
 
-fn a_watch_tells_each_change_in_order(any: &Balancer) {
+#[test]
+fn a_watch_tells_each_change_in_order() {
+    let (_cluster, any) = &one_node();
     let mut watch = any.begin("GET /v1/cache/-/watch?prefix=seen/");
     assert_eq!(watch.head().expect("it is answered").status, 200);
     assert!(event(&mut watch).starts_with("event: ready\n"));
@@ -253,7 +238,9 @@ fn id_of(event: &str) -> &str {
     event.lines().find_map(|line| line.strip_prefix("id: ")).expect("the event has an id")
 }
 
-fn a_watch_resumes_at_another_node_without_a_gap(any: &Balancer) {
+#[test]
+fn a_watch_resumes_at_another_node_without_a_gap() {
+    let (_cluster, any) = &three_nodes();
     let (mut header, mut seen) = (String::new(), BTreeSet::new());
     // Round 0 writes six keys, in several shards. Each later round resumes the watch from the last event id, reads one
     // change, and drops the stream. No change may be missed or repeated.
@@ -273,7 +260,9 @@ fn a_watch_resumes_at_another_node_without_a_gap(any: &Balancer) {
     }
 }
 
-fn a_watch_that_cannot_be_resumed_is_refused(any: &Balancer) {
+#[test]
+fn a_watch_that_cannot_be_resumed_is_refused() {
+    let (_cluster, any) = &one_node();
     let line = "GET /v1/cache/-/watch?prefix=resumed/\nLast-Event-ID:";
     any.fails(422, "bad-message", &format!("{line} 17"), "");
     let of_another_cluster = format!("{line} 0000000000000001:0:1_1_1_");
@@ -283,10 +272,24 @@ fn a_watch_that_cannot_be_resumed_is_refused(any: &Balancer) {
     assert!(ended.starts_with("event: problem\n") && id_of(&ended).is_empty(), "{ended}");
 }
 
-/// Writes enough keys for two pages, pipelined over 10 connections at a time, and then lists them.
-fn a_scan_gives_every_key_over_its_pages(any: &Balancer) {
-    const KEYS: usize = 1_800;
-    for first in (0..KEYS).step_by(100) {
+#[test]
+fn a_scan_gives_every_key_over_its_pages() {
+    let (_cluster, any) = &one_node();
+    put_many(any);
+    let (mut keys, mut pages, mut from) = (BTreeSet::new(), 0, Some(String::new()));
+    while let Some(cursor) = from {
+        let page = any.is(200, &format!("GET /v1/cache?prefix=many{cursor}"), "").json();
+        keys.extend(
+            page["lines"].as_array().into_iter().flatten().map(|line| line["key"].to_string()),
+        );
+        (pages, from) = (pages + 1, page["next"].as_str().map(|next| format!("&cursor={next}")));
+    }
+    assert_eq!((keys.len(), pages), (MANY, 2));
+}
+
+/// Writes [`MANY`] keys, pipelined over 10 connections at a time.
+fn put_many(any: &Balancer) {
+    for first in (0..MANY).step_by(100) {
         let mut many: Vec<_> = (0..10).map(|_| any.connect()).collect();
         for line in first..first + 100 {
             many[line % 10]
@@ -296,13 +299,4 @@ fn a_scan_gives_every_key_over_its_pages(any: &Balancer) {
         (0..100)
             .for_each(|line| assert_eq!(many[line % 10].answer().expect("it answers").status, 200));
     }
-    let (mut keys, mut pages, mut from) = (BTreeSet::new(), 0, Some(String::new()));
-    while let Some(cursor) = from {
-        let page = any.is(200, &format!("GET /v1/cache?prefix=many{cursor}"), "").json();
-        keys.extend(
-            page["lines"].as_array().into_iter().flatten().map(|line| line["key"].to_string()),
-        );
-        (pages, from) = (pages + 1, page["next"].as_str().map(|next| format!("&cursor={next}")));
-    }
-    assert_eq!((keys.len(), pages), (KEYS, 2));
 }

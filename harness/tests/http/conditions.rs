@@ -1,19 +1,14 @@
 //! Tests of HTTP requests with preconditions and fencing tokens.
 
-use super::Balancer;
+use super::{one_node, three_nodes};
 use serde_json::Value;
 
 /// The name of every lock, queue and key in `no_operation_ignores_a_false_condition`, percent-encoded.
 const NAME: &str = "%7Bwalk%7D";
 
-pub fn follow_rfc_9110(any: &Balancer) {
-    if_match_takes_a_star_or_a_list(any);
-    if_none_match_takes_a_star_or_a_list(any);
-    only_one_of_several_writers_matches_a_list(any);
-    a_current_fence_is_accepted_by_reads_and_by_its_own_release(any);
-}
-
-fn if_match_takes_a_star_or_a_list(any: &Balancer) {
+#[test]
+fn if_match_takes_a_star_or_a_list() {
+    let (_cluster, any) = &one_node();
     let line = |method: &str, tags: &str| format!("{method} /v1/cache/matched\nIf-Match: {tags}");
     for tags in ["*", "\"1\"", "\"1\", \"2\""] {
         any.fails(412, "key-unknown", &line("PUT", tags), "x");
@@ -34,7 +29,9 @@ fn if_match_takes_a_star_or_a_list(any: &Balancer) {
     any.is(204, &line("DELETE", "*"), "");
 }
 
-fn if_none_match_takes_a_star_or_a_list(any: &Balancer) {
+#[test]
+fn if_none_match_takes_a_star_or_a_list() {
+    let (_cluster, any) = &one_node();
     let line =
         |method: &str, tags: &str| format!("{method} /v1/cache/unmatched\nIf-None-Match: {tags}");
     any.fails(404, "key-unknown", &line("DELETE", "*"), "");
@@ -46,7 +43,9 @@ fn if_none_match_takes_a_star_or_a_list(any: &Balancer) {
     any.is(204, &line("DELETE", "\"0\""), "");
 }
 
-fn only_one_of_several_writers_matches_a_list(any: &Balancer) {
+#[test]
+fn only_one_of_several_writers_matches_a_list() {
+    let (_cluster, any) = &three_nodes();
     let version = any.is(200, "PUT /v1/cache/raced", "first").text("/version");
     let line =
         format!("PUT /v1/cache/raced\nIf-Match: \"0\", \"{version}\"\nContent-Type: text/plain");
@@ -56,7 +55,9 @@ fn only_one_of_several_writers_matches_a_list(any: &Balancer) {
     assert_eq!(statuses, [200, 412, 412, 412, 412, 412]);
 }
 
-fn a_current_fence_is_accepted_by_reads_and_by_its_own_release(any: &Balancer) {
+#[test]
+fn a_current_fence_is_accepted_by_reads_and_by_its_own_release() {
+    let (_cluster, any) = &one_node();
     let grant = any.is(200, "POST /v1/locks/fenced", "");
     let guard = format!("\nTercet-Lock: fenced\nTercet-Fence: {}", grant.text("/fence"));
     any.is(200, "PUT /v1/cache/fenced", "x");
@@ -71,7 +72,9 @@ fn a_current_fence_is_accepted_by_reads_and_by_its_own_release(any: &Balancer) {
 
 /// Sends a failing `If-Match`, a failing `If-None-Match` and a stale fencing token to every operation, and checks that
 /// none succeeds. The operations come from the OpenAPI document, so new routes are covered automatically.
-pub fn no_operation_ignores_a_false_condition(any: &Balancer) {
+#[test]
+fn no_operation_ignores_a_false_condition() {
+    let (_cluster, any) = three_nodes();
     let version = any.is(200, &format!("PUT /v1/cache/{NAME}"), "1").text("/version");
     any.is(200, &format!("PUT /v1/queues/{NAME}"), r#"{"partitions": 1}"#);
     any.is(200, &format!("PUT /v1/queues/{NAME}/subscriptions/audit"), "{}");

@@ -1,23 +1,51 @@
 //! Tests of locks and sessions over HTTP.
 
-use super::{Balancer, event};
+use super::{Balancer, event, start};
+use fixture::Setup;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub fn check_guarantees(any: &Balancer) {
-    a_lock_is_acquired_renewed_and_released_at_different_nodes(any);
-    a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any);
-    a_caller_that_waits_longer_than_its_ttl_still_gets_the_lock(any);
-    a_caller_that_hangs_up_leaves_the_wait_queue(any);
-    a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any);
-    a_repeated_acquire_is_tried_again_and_has_the_lease_that_it_is_told(any);
-    a_closed_session_frees_its_locks_and_is_not_renewed(any);
-    the_younger_transaction_of_a_cycle_is_refused(any);
-    one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any);
-    a_refusal_names_the_holder(any);
-    a_minimum_hold_time_keeps_a_released_lock_closed(any);
-    a_watch_reports_each_new_leader(any);
-    a_capped_wait_is_accepted_and_reported(any);
+/// Makes two tests of each claim. Below feature level 15, the gateway implements locks in another way.
+macro_rules! at_both_levels {
+    ($($claim:ident: $setup:expr,)*) => {$(
+        mod $claim {
+            use super::*;
+
+            #[test]
+            fn at_the_newest_level() {
+                let (_cluster, any) = start($setup);
+                $claim(&any);
+            }
+
+            #[test]
+            fn at_level_14() {
+                let (_cluster, any) = start($setup.level_max(14));
+                $claim(&any);
+            }
+        }
+    )*};
+}
+
+at_both_levels! {
+    a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before: Setup::one_node(),
+    a_caller_that_waits_longer_than_its_ttl_still_gets_the_lock: Setup::one_node(),
+    a_caller_that_hangs_up_leaves_the_wait_queue: Setup::one_node(),
+    a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it: Setup::replicated(3),
+    a_repeated_acquire_is_tried_again_and_has_the_lease_that_it_is_told: Setup::replicated(3),
+    a_closed_session_frees_its_locks_and_is_not_renewed: Setup::replicated(3),
+    the_younger_transaction_of_a_cycle_is_refused: Setup::replicated(3),
+    one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer:
+        Setup::replicated(3),
+    a_refusal_names_the_holder: Setup::one_node(),
+    a_minimum_hold_time_keeps_a_released_lock_closed: Setup::one_node(),
+    a_watch_reports_each_new_leader: Setup::one_node(),
+    a_capped_wait_is_accepted_and_reported: Setup::one_node(),
+}
+
+#[test]
+fn a_lock_is_acquired_renewed_and_released_at_different_nodes_at_level_14() {
+    let (_cluster, any) = start(Setup::replicated(3).level_max(14));
+    crate::services::http::use_a_lock(&any);
 }
 
 fn a_refusal_names_the_holder(any: &Balancer) {
@@ -65,43 +93,11 @@ pub fn waiters(any: &Balancer, name: &str, count: u32) {
     any.until(&format!("GET /v1/locks/{name}"), |answer| answer.json()["waiters"] == count);
 }
 
-fn a_lock_is_acquired_renewed_and_released_at_different_nodes(any: &Balancer) {
-    let name = "bill%2F%7B1%7D%FF";
-    let grant = any.is(200, &format!("POST /v1/locks/{name}?note=nightly+run"), "");
-    let (fence, token) = (grant.text("/fence"), grant.text("/token"));
-    assert_eq!(
-        (grant.header("tercet-fence"), &*grant.text("/name")),
-        (Some(&*fence), "bill/{1}%FF")
-    );
-    assert_eq!(
-        any.fails(409, "lock-held", &format!("POST /v1/locks/{name}"), "").text("/fence"),
-        fence
-    );
-    assert!(
-        any.is(200, &format!("GET /v1/locks/{name}"), "")
-            .text("/held/0/note")
-            .ends_with("nightly run")
-    );
-    assert_eq!(any.is(200, "GET /v1/locks?prefix=bill/", "").text("/locks/0/holder/fence"), fence);
-    any.is(204, &format!("POST /v1/locks/{name}/renew?token={token}"), "");
-    any.is(204, &format!("POST /v1/locks/{name}/release?token={token}"), "");
-
-    let next = any.is(200, &format!("POST /v1/locks/{name}"), "");
-    assert!(next.text("/fence").parse::<u64>().ok() > fence.parse().ok());
-    any.is(200, &format!("POST /v1/locks/{name}/break?reason=stuck"), "");
-    any.fails(
-        409,
-        "taken",
-        &format!("POST /v1/locks/{name}/renew?token={}", next.text("/token")),
-        "",
-    );
-}
-
 fn a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any: &Balancer) {
     let sent = Instant::now();
     let grant = any.is(200, "POST /v1/locks/lapses?ttl=2s", "");
     let held_for = Duration::from_millis(grant.json()["held_for_ms"].as_u64().expect("it says so"));
-    any.is(200, "POST /v1/locks/lapses\nPrefer: wait=30", "");
+    any.is(200, "POST /v1/locks/lapses\nPrefer: wait=55", "");
     assert!(sent.elapsed() >= held_for && held_for >= Duration::from_secs(2));
     any.fails(
         404,
@@ -112,8 +108,8 @@ fn a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any: &Balance
 }
 
 fn a_caller_that_waits_longer_than_its_ttl_still_gets_the_lock(any: &Balancer) {
-    any.is(200, "POST /v1/locks/long?lease=4s", "");
-    let grant = any.is(200, "POST /v1/locks/long?ttl=2s&wait=30s", "");
+    any.is(200, "POST /v1/locks/long?lease=8s", "");
+    let grant = any.is(200, "POST /v1/locks/long?ttl=2s&wait=55s", "");
     assert!(grant.json()["held_for_ms"].as_u64() > Some(3_000));
 }
 

@@ -1,15 +1,7 @@
 //! Acking and nacking deliveries, and reading and changing stored messages.
 
-use super::Balancer;
+use super::{Balancer, one_node, three_nodes};
 use serde_json::{Value, json};
-
-pub fn are_managed(any: &Balancer) {
-    a_batch_of_acks_lists_the_receipts_that_failed(any);
-    a_message_that_is_given_back_has_no_failure(any);
-    cancel_and_reschedule_leave_messages_in_flight_alone(any);
-    a_dead_letter_is_found_by_the_id_that_its_push_returned(any);
-    cursors_return_each_live_and_each_replayed_message_once(any);
-}
 
 /// Pushes the payloads `0..count`, each in its own group. Returns their ids.
 fn push(any: &Balancer, topic: &str, count: usize) -> Vec<String> {
@@ -40,7 +32,9 @@ fn receipts(receipts: &[String]) -> String {
     json!({ "receipts": receipts }).to_string()
 }
 
-fn a_batch_of_acks_lists_the_receipts_that_failed(any: &Balancer) {
+#[test]
+fn a_batch_of_acks_lists_the_receipts_that_failed() {
+    let (_cluster, any) = &three_nodes();
     any.is(200, "PUT /v1/queues/acked", r#"{"partitions": 4}"#);
     push(any, "acked", 260);
     let (all, line) = (pop(any, "acked", 256), "POST /v1/queues/acked/ack-batch");
@@ -53,7 +47,9 @@ fn a_batch_of_acks_lists_the_receipts_that_failed(any: &Balancer) {
     assert_eq!([&stats["ready"], &stats["in_flight"]], [0, 0]);
 }
 
-fn a_message_that_is_given_back_has_no_failure(any: &Balancer) {
+#[test]
+fn a_message_that_is_given_back_has_no_failure() {
+    let (_cluster, any) = &one_node();
     any.is(200, "PUT /v1/queues/returned", r#"{"partitions": 1, "deliveries_max": 1}"#);
     push(any, "returned", 1);
     let line = format!("POST /v1/queues/returned/give-back?receipt={}", pop(any, "returned", 1)[0]);
@@ -63,7 +59,9 @@ fn a_message_that_is_given_back_has_no_failure(any: &Balancer) {
     assert_eq!(again["messages"][0]["failures"], 0);
 }
 
-fn cancel_and_reschedule_leave_messages_in_flight_alone(any: &Balancer) {
+#[test]
+fn cancel_and_reschedule_leave_messages_in_flight_alone() {
+    let (_cluster, any) = &one_node();
     let post = |status, rest: &str| any.is(status, &format!("POST /v1/queues/later/{rest}"), "");
     any.is(200, "POST /v1/queues/later/push?tag=t", "in flight");
     pop(any, "later", 1);
@@ -80,7 +78,9 @@ fn cancel_and_reschedule_leave_messages_in_flight_alone(any: &Balancer) {
     assert_eq!(popped["messages"][0]["priority"], 7);
 }
 
-fn a_dead_letter_is_found_by_the_id_that_its_push_returned(any: &Balancer) {
+#[test]
+fn a_dead_letter_is_found_by_the_id_that_its_push_returned() {
+    let (_cluster, any) = &one_node();
     any.is(200, "PUT /v1/queues/dying", r#"{"partitions": 2}"#);
     let ids = push(any, "dying", 8);
     for receipt in pop(any, "dying", 8) {
@@ -100,7 +100,9 @@ fn a_dead_letter_is_found_by_the_id_that_its_push_returned(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/queues/dying", "").json()["dead"], 6);
 }
 
-fn cursors_return_each_live_and_each_replayed_message_once(any: &Balancer) {
+#[test]
+fn cursors_return_each_live_and_each_replayed_message_once() {
+    let (_cluster, any) = &one_node();
     let read = |list: &str| {
         let (mut ids, mut from) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = from {

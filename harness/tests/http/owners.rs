@@ -2,8 +2,8 @@
 //! the node that serves a request dies.
 
 use super::locks::waiters;
-use super::{Balancer, start};
-use std::sync::atomic::AtomicUsize;
+use super::{Balancer, one_node, start, three_nodes};
+use fixture::Setup;
 
 fn release(any: &Balancer, name: &str, token: &str) {
     any.is(204, &format!("POST /v1/locks/{name}/release?token={token}"), "");
@@ -13,19 +13,9 @@ fn holders(any: &Balancer, name: &str) -> u64 {
     any.is(200, &format!("GET /v1/locks/{name}"), "").json()["holders"].as_u64().expect("a count")
 }
 
-pub fn check_guarantees(any: &Balancer) {
-    issued_transactions_exclude_each_other_and_can_be_retried(any);
-    a_session_finds_a_grant_whose_response_was_lost(any);
-    a_polled_wait_keeps_its_place(any);
-    a_lock_is_upgraded_downgraded_and_released_with_a_value(any);
-    an_abandoned_ticket_gets_no_token_and_strands_no_lock(any);
-    a_late_copy_of_an_acquire_does_not_lock_again(any);
-    an_acquire_is_cancelled_unless_it_has_succeeded(any);
-    a_keyed_batch_is_applied_once(any);
-    bad_parameters_are_named(any);
-}
-
-fn issued_transactions_exclude_each_other_and_can_be_retried(any: &Balancer) {
+#[test]
+fn issued_transactions_exclude_each_other_and_can_be_retried() {
+    let (_cluster, any) = &three_nodes();
     let session = any.session("5m");
     let [first, second] = [(); 2].map(|()| {
         let begun = any.is(200, &format!("POST /v1/sessions/{session}/transactions"), "");
@@ -43,7 +33,9 @@ fn issued_transactions_exclude_each_other_and_can_be_retried(any: &Balancer) {
     any.fails(409, "sequence-stale", &keyed, "");
 }
 
-fn a_session_finds_a_grant_whose_response_was_lost(any: &Balancer) {
+#[test]
+fn a_session_finds_a_grant_whose_response_was_lost() {
+    let (_cluster, any) = &three_nodes();
     let session = any.session("5m");
     let acquire = |name: &str| format!("POST /v1/locks/{name}?session={session}");
     let mut tokens: Vec<_> =
@@ -62,7 +54,9 @@ fn a_session_finds_a_grant_whose_response_was_lost(any: &Balancer) {
     any.fails(404, "session-unknown", &list, "");
 }
 
-fn a_polled_wait_keeps_its_place(any: &Balancer) {
+#[test]
+fn a_polled_wait_keeps_its_place() {
+    let (_cluster, any) = &three_nodes();
     let token = any.is(200, "POST /v1/locks/polled?ttl=5m", "").text("/token");
     let poll = |key: &str| {
         format!("POST /v1/locks/polled?ttl=5m&wait=20ms&keep_place=5m\nIdempotency-Key: {key}")
@@ -83,7 +77,9 @@ fn a_polled_wait_keeps_its_place(any: &Balancer) {
     any.is(200, &poll("second"), "");
 }
 
-fn a_lock_is_upgraded_downgraded_and_released_with_a_value(any: &Balancer) {
+#[test]
+fn a_lock_is_upgraded_downgraded_and_released_with_a_value() {
+    let (_cluster, any) = &three_nodes();
     let [mine, other] =
         [(); 2].map(|()| any.is(200, "POST /v1/locks/index?shared=true&ttl=5m", "").text("/token"));
     any.fails(409, "lock-held", &format!("POST /v1/locks/index/upgrade?token={mine}"), "");
@@ -109,7 +105,9 @@ fn a_lock_is_upgraded_downgraded_and_released_with_a_value(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/locks/index", "").text("/value"), "up to 7");
 }
 
-fn an_abandoned_ticket_gets_no_token_and_strands_no_lock(any: &Balancer) {
+#[test]
+fn an_abandoned_ticket_gets_no_token_and_strands_no_lock() {
+    let (_cluster, any) = &three_nodes();
     let token = any.is(200, "POST /v1/locks/abandoned?ttl=5m", "").text("/token");
     let session = any.session("5m");
     let acquire = format!("POST /v1/locks/abandoned?session={session}");
@@ -123,14 +121,18 @@ fn an_abandoned_ticket_gets_no_token_and_strands_no_lock(any: &Balancer) {
     });
 }
 
-fn a_late_copy_of_an_acquire_does_not_lock_again(any: &Balancer) {
+#[test]
+fn a_late_copy_of_an_acquire_does_not_lock_again() {
+    let (_cluster, any) = &three_nodes();
     let keyed = format!("POST /v1/locks/stalled?session={}\nIdempotency-Key: 1", any.session("5m"));
     release(any, "stalled", &any.is(200, &keyed, "").text("/token"));
     any.fails(409, "sequence-stale", &keyed, "");
     assert_eq!(holders(any, "stalled"), 0);
 }
 
-fn an_acquire_is_cancelled_unless_it_has_succeeded(any: &Balancer) {
+#[test]
+fn an_acquire_is_cancelled_unless_it_has_succeeded() {
+    let (_cluster, any) = &three_nodes();
     any.is(422, "POST /v1/locks/ticket/cancel", "");
     for owner in ["ttl=5m".into(), format!("session={}", any.session("5m"))] {
         let line = |action: &str, key: &str| {
@@ -150,7 +152,9 @@ fn an_acquire_is_cancelled_unless_it_has_succeeded(any: &Balancer) {
     }
 }
 
-fn a_keyed_batch_is_applied_once(any: &Balancer) {
+#[test]
+fn a_keyed_batch_is_applied_once() {
+    let (_cluster, any) = &three_nodes();
     let writes = r#"{"writes": [{"op": "increment", "key": "{once}a"}, {"op": "increment", "key": "{once}b"}]}"#;
     for key in [1, 1, 2, 1] {
         any.is(204, &format!("POST /v1/cache/-/batch\nIdempotency-Key: {key}"), writes);
@@ -158,7 +162,9 @@ fn a_keyed_batch_is_applied_once(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/cache/%7Bonce%7Db", "").body, b"2");
 }
 
-fn bad_parameters_are_named(any: &Balancer) {
+#[test]
+fn bad_parameters_are_named() {
+    let (_cluster, any) = &one_node();
     let zero = format!("transaction=0&session={}", any.session("5m"));
     for query in [
         "keep_place=1s",
@@ -176,8 +182,8 @@ fn bad_parameters_are_named(any: &Balancer) {
 
 #[test]
 fn a_wait_ends_with_its_gateway_unless_it_keeps_its_place() {
-    let (mut cluster, any) = start("http-waits", &[]);
-    let first = Balancer { ports: any.ports[..1].to_vec(), turn: AtomicUsize::new(0) };
+    let (mut cluster, any) = start(Setup::failover(3));
+    let first = any.node(1);
     let token = any.is(200, "POST /v1/locks/report?ttl=5m", "").text("/token");
     let _plain =
         first.begin(&format!("POST /v1/locks/report?wait=50s&session={}", any.session("5m")));
@@ -197,8 +203,7 @@ fn a_wait_ends_with_its_gateway_unless_it_keeps_its_place() {
 
 #[test]
 fn what_was_issued_below_level_15_works_there_and_after_the_upgrade() {
-    let (mut cluster, any) = super::start_at_level("http-level", 14, &["--level-max", "14"]);
-    super::locks::check_guarantees(&any);
+    let (mut cluster, any) = start(Setup::failover(3).level_max(14));
     any.fails(503, "level-too-low", "POST /v1/locks/new?keep_place=1s\nIdempotency-Key: 1", "");
     let session = any.session("10m");
     let acquires = [
@@ -218,7 +223,7 @@ fn what_was_issued_below_level_15_works_there_and_after_the_upgrade() {
         cluster.restart(node, &["--level-max", "15"]).expect("it starts");
         cluster.wait_leaders().expect("all shards have leaders");
     }
-    super::await_level(&any, 15);
+    cluster.await_level(15);
     assert_eq!(any.is(200, once, "").text("/value"), "1");
     any.is(204, &format!("POST /v1/queues/old/extend?receipt={receipt}&visibility=5m"), "");
     for (line, [token, _]) in acquires.iter().zip(tokens) {

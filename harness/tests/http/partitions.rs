@@ -1,26 +1,10 @@
 //! Tests of pops and keyed pushes on topics with several partitions.
 
-use super::{Balancer, TIMEOUT, start_at_level};
+use super::{Balancer, one_node, start, three_nodes};
+use fixture::Setup;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Instant;
 use wire::queues::partition;
-
-pub fn are_one_queue(any: &Balancer) {
-    a_pop_fills_its_batch_with_the_most_urgent_messages_of_all_partitions(any);
-    equal_partitions_take_turns(any);
-    an_urgent_message_that_waits_for_its_group_starves_no_partition(any);
-    a_suspect_is_delivered_alone_and_in_its_turn(any);
-    a_batch_from_several_partitions_has_at_most_1_mib(any);
-    a_node_follows_a_topic_that_changed_through_another(any);
-    a_keyed_batch_keeps_its_order_and_its_ids_when_the_topic_grows(any);
-    a_retry_of_a_coalesced_push_queues_nothing(any);
-}
-
-/// Returns a balancer that uses only the node with this index.
-fn node(any: &Balancer, index: usize) -> Balancer {
-    Balancer { ports: vec![any.ports[index]], turn: 0.into() }
-}
 
 fn configure(any: &Balancer, topic: &str, partitions: u32) {
     let policy = json!({ "partitions": partitions }).to_string();
@@ -61,7 +45,9 @@ fn partitions(messages: &[Value]) -> BTreeSet<u32> {
     messages.iter().map(|it| id(it).expect("it has an id").partition).collect()
 }
 
-fn a_pop_fills_its_batch_with_the_most_urgent_messages_of_all_partitions(any: &Balancer) {
+#[test]
+fn a_pop_fills_its_batch_with_the_most_urgent_messages_of_all_partitions() {
+    let (_cluster, any) = &one_node();
     configure(any, "urgent", 8);
     let mut drafts = spread(8, 3, 200);
     for (at, priority) in [(2, 5), (11, 1), (12, 9), (23, 3)] {
@@ -74,39 +60,44 @@ fn a_pop_fills_its_batch_with_the_most_urgent_messages_of_all_partitions(any: &B
     any.is(204, "POST /v1/queues/urgent/pop", "");
 }
 
-fn equal_partitions_take_turns(any: &Balancer) {
+#[test]
+fn equal_partitions_take_turns() {
+    let (_cluster, any) = &one_node();
     configure(any, "equal", 6);
     push(any, "equal", "", &spread(6, 6, 128));
-    let one = node(any, 0);
-    let popped: Vec<_> = (0..6).flat_map(|_| pop(&one, "equal", "")).collect();
+    let popped: Vec<_> = (0..6).flat_map(|_| pop(any, "equal", "")).collect();
     assert_eq!(partitions(&popped).len(), 6);
 }
 
-fn an_urgent_message_that_waits_for_its_group_starves_no_partition(any: &Balancer) {
+#[test]
+fn an_urgent_message_that_waits_for_its_group_starves_no_partition() {
+    let (_cluster, any) = &one_node();
     configure(any, "blocked", 2);
     let urgent = json!({ "payload": "", "group": keys(0, 2).next(), "priority": 0 });
     push(any, "blocked", "", &[urgent.clone(), urgent]);
     assert_eq!(each(&pop(any, "blocked", ""), "priority"), [0]);
     push(any, "blocked", "", &spread(2, 4, 128));
-    let one = node(any, 0);
-    let popped: Vec<_> = (0..2).flat_map(|_| pop(&one, "blocked", "")).collect();
+    let popped: Vec<_> = (0..2).flat_map(|_| pop(any, "blocked", "")).collect();
     assert_eq!(partitions(&popped).len(), 2);
 }
 
-fn a_suspect_is_delivered_alone_and_in_its_turn(any: &Balancer) {
+#[test]
+fn a_suspect_is_delivered_alone_and_in_its_turn() {
+    let (_cluster, any) = &one_node();
     configure(any, "suspect", 2);
     push(any, "suspect", "", &[json!({ "payload": "poison" })]);
     pop(any, "suspect", "visibility=1ms");
     any.until("GET /v1/queues/suspect", |it| it.json()["ready"] == 1);
     push(any, "suspect", "", &spread(2, 10, 128));
-    let one = node(any, 0);
-    let mut batches = [0, 1].map(|_| each(&pop(&one, "suspect", "max=4"), "payload"));
+    let mut batches = [0, 1].map(|_| each(&pop(any, "suspect", "max=4"), "payload"));
     batches.sort_by_key(Vec::len);
     assert_eq!(batches[0], ["poison"]);
     assert_eq!(batches[1].len(), 4);
 }
 
-fn a_batch_from_several_partitions_has_at_most_1_mib(any: &Balancer) {
+#[test]
+fn a_batch_from_several_partitions_has_at_most_1_mib() {
+    let (_cluster, any) = &one_node();
     configure(any, "large", 4);
     let mut drafts = spread(4, 1, 128);
     drafts[0]["priority"] = 0.into();
@@ -116,8 +107,11 @@ fn a_batch_from_several_partitions_has_at_most_1_mib(any: &Balancer) {
     assert_eq!(each(&pop(any, "large", "max=4&wait=50s"), "failures"), [0]);
 }
 
-fn a_node_follows_a_topic_that_changed_through_another(any: &Balancer) {
-    let (stale, other) = (node(any, 0), node(any, 1));
+#[test]
+fn a_node_follows_a_topic_that_changed_through_another() {
+    let (_cluster, any) = &three_nodes();
+    let stale = any.node(1);
+    let other = any.node(2);
     let last = |count| [json!({ "payload": "", "dedup": keys(count - 1, count).next() })];
     for count in [2, 5] {
         stale.is(204, "POST /v1/queues/changing/pop", "");
@@ -139,7 +133,9 @@ fn a_node_follows_a_topic_that_changed_through_another(any: &Balancer) {
     assert_eq!(pop(&other, "changing", "max=9").len(), 2);
 }
 
-fn a_keyed_batch_keeps_its_order_and_its_ids_when_the_topic_grows(any: &Balancer) {
+#[test]
+fn a_keyed_batch_keeps_its_order_and_its_ids_when_the_topic_grows() {
+    let (_cluster, any) = &three_nodes();
     let drafts: Vec<_> = (0..10).map(|it| json!({ "payload": it.to_string() })).collect();
     let push = |key: u32| push(any, "keyed", &format!("\nIdempotency-Key: {key}"), &drafts);
     let push_new = |key| {
@@ -159,7 +155,9 @@ fn a_keyed_batch_keeps_its_order_and_its_ids_when_the_topic_grows(any: &Balancer
     any.is(204, "POST /v1/queues/keyed/pop", "");
 }
 
-fn a_retry_of_a_coalesced_push_queues_nothing(any: &Balancer) {
+#[test]
+fn a_retry_of_a_coalesced_push_queues_nothing() {
+    let (_cluster, any) = &three_nodes();
     let line = "POST /v1/queues/coalesced/push?group=g&unique=coalesce\nIdempotency-Key:";
     let push = |key| any.is(200, &format!("{line} {key}"), "x").json();
     let (_, coalesced) = (push("a"), push("b"));
@@ -171,7 +169,7 @@ fn a_retry_of_a_coalesced_push_queues_nothing(any: &Balancer) {
 
 #[test]
 fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
-    let (mut cluster, any) = start_at_level("http-keyed-upgrade", 14, &["--level-max", "14"]);
+    let (mut cluster, any) = start(Setup::failover(3).level_max(14));
     let drafts = vec![json!({ "payload": "" }); 20];
     let push = |topic, key: u32| push(&any, topic, &format!("\nIdempotency-Key: {key}"), &drafts);
     ["old", "new"].into_iter().for_each(|topic| configure(&any, topic, 8));
@@ -184,10 +182,10 @@ fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
     }
     // Wait until every shard is at feature level 15. From that level on, a batch with an `Idempotency-Key` goes to a
     // single partition, so the loop detects the level by pushing until 20 batches in a row do so.
-    let (until, mut keys) = (Instant::now() + TIMEOUT, 0..);
-    while !keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1) {
-        assert!(Instant::now() < until, "the level does not rise");
-    }
+    let mut keys = 0..;
+    wait::until("every shard is at level 15", || {
+        keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1)
+    });
     assert_eq!(each(&push("old", 0), "id"), each(&before, "id"));
     assert_eq!(any.is(200, "GET /v1/queues/old", "").json()["ready"], 20);
 }

@@ -1,29 +1,14 @@
 //! Tests of queues and topics over HTTP.
 
-use super::Balancer;
+use super::{one_node, three_nodes};
 use client::topic::{Policy, Quota};
-use harness::cluster::Cluster;
 
 const JSON: &str = "\nContent-Type: application/json";
 
-pub fn check_guarantees(any: &Balancer) {
-    a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any);
-    a_repeated_push_queues_nothing_more(any);
-    a_poll_that_hangs_up_takes_nothing(any);
-    messages_go_back_when_their_session_ends(any);
-    a_receipt_gives_no_power_over_the_node_s_session(any);
-    a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any);
-    a_full_queue_says_when_to_come_again(any);
-    a_schedule_pushes_until_it_is_deleted(any);
-    a_json_job_is_queued_as_its_refusal_advises(any);
-    a_plain_queue_that_gains_a_policy_stays_in_order(any);
-    a_list_of_queues_continues_at_its_cursor(any);
-    a_list_of_schedules_continues_at_its_cursor(any);
-}
-
-pub fn a_new_topic_takes_the_policy_of_its_namespace(cluster: &Cluster, any: &Balancer) {
-    let client = client::Client::connect(cluster.addresses().iter().map(ToString::to_string))
-        .expect("it connects");
+#[test]
+fn a_new_topic_takes_the_policy_of_its_namespace() {
+    let (cluster, any) = one_node();
+    let client = cluster.client();
     let policy = Policy { partitions: 2, deliveries_max: 3, ..Policy::DEFAULT };
     client
         .topics()
@@ -41,7 +26,9 @@ pub fn a_new_topic_takes_the_policy_of_its_namespace(cluster: &Cluster, any: &Ba
     }
 }
 
-fn a_plain_queue_that_gains_a_policy_stays_in_order(any: &Balancer) {
+#[test]
+fn a_plain_queue_that_gains_a_policy_stays_in_order() {
+    let (_cluster, any) = &one_node();
     for (name, body) in [("fifo", r#"{"deliveries_max": 5}"#), ("unchanged", "{}")] {
         let push = |payload| any.is(200, &format!("POST /v1/queues/{name}/push"), payload);
         push("1");
@@ -56,7 +43,9 @@ fn a_plain_queue_that_gains_a_policy_stays_in_order(any: &Balancer) {
     }
 }
 
-fn a_json_job_is_queued_as_its_refusal_advises(any: &Balancer) {
+#[test]
+fn a_json_job_is_queued_as_its_refusal_advises() {
+    let (_cluster, any) = &one_node();
     let (job, advice) = (r#"{"task": "mail"}"#, "Content-Type: application/octet-stream");
     let refused = any.is(400, &format!("POST /v1/queues/json/push{JSON}"), job);
     assert!(refused.text("/detail").ends_with(advice));
@@ -65,7 +54,9 @@ fn a_json_job_is_queued_as_its_refusal_advises(any: &Balancer) {
 }
 
 /// Creates 1,003 queues, which is 3 more than fit on one page, and then lists them.
-fn a_list_of_queues_continues_at_its_cursor(any: &Balancer) {
+#[test]
+fn a_list_of_queues_continues_at_its_cursor() {
+    let (_cluster, any) = &one_node();
     let mut many: Vec<_> = (0..20).map(|_| any.connect()).collect();
     for queue in 0..1_003 {
         let line = format!("POST /v1/queues/listed%25{queue:04}/push");
@@ -80,7 +71,9 @@ fn a_list_of_queues_continues_at_its_cursor(any: &Balancer) {
     assert_eq!((last["queues"].as_array().map(Vec::len), last["next"].is_null()), (Some(3), true));
 }
 
-fn a_list_of_schedules_continues_at_its_cursor(any: &Balancer) {
+#[test]
+fn a_list_of_schedules_continues_at_its_cursor() {
+    let (_cluster, any) = &one_node();
     let at = "/v1/queues/yearly/schedules";
     for label in ["c", "a", "b"] {
         any.is(204, &format!("PUT {at}/{label}"), r#"{"when": "0 0 1 1 *", "payload": ""}"#);
@@ -91,26 +84,9 @@ fn a_list_of_schedules_continues_at_its_cursor(any: &Balancer) {
     assert_eq!((&*last.text("/schedules/0/label"), last.json()["next"].is_null()), ("c", true));
 }
 
-fn a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any: &Balancer) {
-    any.is(204, "POST /v1/queues/mail/pop", "");
-    let mut poll = any.begin("POST /v1/queues/mail/pop\nPrefer: wait=50");
-    any.until("GET /v1/queues/mail", |answer| answer.json()["waiters"] == 1);
-    let draft =
-        r#"{"messages": [{"payload": "/wA=", "encoding": "base64", "headers": {"to": "eve"}}]}"#;
-    let id = any
-        .is(200, &format!("POST /v1/queues/mail/push?priority=3{JSON}"), draft)
-        .text("/messages/0/id");
-    let popped = poll.answer().expect("it is answered");
-    let printed = ["id", "payload", "encoding", "headers/to"]
-        .map(|it| popped.text(&format!("/messages/0/{it}")));
-    assert_eq!(printed, [&*id, "/wA=", "base64", "eve"]);
-    assert_eq!(popped.json()["messages"][0]["priority"], 3);
-    let ack = format!("POST /v1/queues/mail/ack?receipt={}", popped.text("/messages/0/receipt"));
-    any.is(204, &ack, "");
-    any.fails(404, "message-unknown", &ack, "");
-}
-
-fn a_repeated_push_queues_nothing_more(any: &Balancer) {
+#[test]
+fn a_repeated_push_queues_nothing_more() {
+    let (_cluster, any) = &three_nodes();
     let push = |key: u32| {
         any.is(200, &format!("POST /v1/queues/once/push\nIdempotency-Key: {key}"), "pay")
     };
@@ -123,7 +99,9 @@ fn a_repeated_push_queues_nothing_more(any: &Balancer) {
     assert_eq!(any.is(200, "GET /v1/queues/once", "").json()["ready"], 2);
 }
 
-fn a_poll_that_hangs_up_takes_nothing(any: &Balancer) {
+#[test]
+fn a_poll_that_hangs_up_takes_nothing() {
+    let (_cluster, any) = &one_node();
     let poll = any.begin("POST /v1/queues/left/pop?wait=50s");
     any.until("GET /v1/queues/left", |answer| answer.json()["waiters"] == 1);
     drop(poll);
@@ -135,7 +113,9 @@ fn a_poll_that_hangs_up_takes_nothing(any: &Balancer) {
     );
 }
 
-fn messages_go_back_when_their_session_ends(any: &Balancer) {
+#[test]
+fn messages_go_back_when_their_session_ends() {
+    let (_cluster, any) = &three_nodes();
     let session = any.session("5m");
     any.is(200, "POST /v1/queues/held/push", "work");
     any.is(200, &format!("POST /v1/queues/held/pop?visibility=1h&session={session}"), "");
@@ -147,14 +127,18 @@ fn messages_go_back_when_their_session_ends(any: &Balancer) {
     );
 }
 
-fn a_receipt_gives_no_power_over_the_node_s_session(any: &Balancer) {
+#[test]
+fn a_receipt_gives_no_power_over_the_node_s_session() {
+    let (_cluster, any) = &three_nodes();
     any.is(200, "POST /v1/queues/safe/push", "work");
     let receipt = any.is(200, "POST /v1/queues/safe/pop", "").text("/messages/0/receipt");
     any.fails(404, "session-unknown", &format!("DELETE /v1/sessions/{}", &receipt[..32]), "");
     any.is(204, &format!("POST /v1/queues/safe/ack?receipt={receipt}"), "");
 }
 
-fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any: &Balancer) {
+#[test]
+fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven() {
+    let (_cluster, any) = &one_node();
     let policy = any.is(
         200,
         "PUT /v1/queues/jobs",
@@ -189,14 +173,18 @@ fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any: &Balance
     assert!(any.is(200, "GET /v1/queues/jobs", "").json()["policy"].is_null());
 }
 
-fn a_full_queue_says_when_to_come_again(any: &Balancer) {
+#[test]
+fn a_full_queue_says_when_to_come_again() {
+    let (_cluster, any) = &one_node();
     any.is(200, "PUT /v1/queues/small", r#"{"partitions": 1, "messages_max": "1"}"#);
     any.is(200, "POST /v1/queues/small/push", "one");
     let full = any.fails(429, "queue-full", "POST /v1/queues/small/push", "two");
     assert_eq!(full.header("retry-after"), Some("1"));
 }
 
-fn a_schedule_pushes_until_it_is_deleted(any: &Balancer) {
+#[test]
+fn a_schedule_pushes_until_it_is_deleted() {
+    let (_cluster, any) = &one_node();
     let at = "/v1/queues/ticks/schedules/often";
     any.fails(
         422,

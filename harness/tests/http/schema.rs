@@ -2,7 +2,7 @@
 //! test.
 
 use super::{Balancer, bad, start};
-use harness::cluster::Cluster;
+use fixture::{Nodes, Setup};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 #[ignore = "make api-test runs it: it needs schemathesis"]
 fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
     let examples = std::env::var("TERCET_EXAMPLES").expect("make api-test says how many");
-    let (mut cluster, any) = start("http-schema", &[]);
+    let (mut cluster, any) = start(Setup::failover(3));
     // Run schemathesis's coverage phase only once, because it would send the same requests to every node.
     run(
         &mut cluster,
@@ -37,7 +37,7 @@ fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
         (0..5).any(|_| run(&mut cluster, 3, &examples, &flags, Faults::Kills) > 0),
         "no leader was killed"
     );
-    bad::mangled_requests_end_no_node(
+    bad::send_mangled_requests(
         &Balancer::of(&cluster),
         100 * examples.parse::<u64>().expect("a number"),
     );
@@ -51,7 +51,7 @@ enum Faults {
 }
 
 /// Runs schemathesis against one node. Returns the number of leaders killed meanwhile.
-fn run(cluster: &mut Cluster, node: u32, examples: &str, flags: &[&str], faults: Faults) -> u32 {
+fn run(cluster: &mut Nodes, node: u32, examples: &str, flags: &[&str], faults: Faults) -> u32 {
     let mut run = schemathesis(cluster, node, examples, flags);
     let (mut kill_at, mut kills) = (Instant::now() + KILL_EVERY / 2, 0);
     let status = loop {
@@ -69,7 +69,7 @@ fn run(cluster: &mut Cluster, node: u32, examples: &str, flags: &[&str], faults:
     kills
 }
 
-fn schemathesis(cluster: &Cluster, node: u32, examples: &str, flags: &[&str]) -> Child {
+fn schemathesis(cluster: &Nodes, node: u32, examples: &str, flags: &[&str]) -> Child {
     let program = std::env::var("TERCET_SCHEMATHESIS").expect("make api-test says where it is");
     let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http");
     let document = format!("http://{}/openapi.json", cluster.nodes()[node as usize - 1].http);
@@ -91,7 +91,7 @@ fn schemathesis(cluster: &Cluster, node: u32, examples: &str, flags: &[&str]) ->
 }
 
 /// Kills and restarts a node that leads a shard, sparing the node `asked`. Returns false if no other node leads one.
-fn kill_a_leader(cluster: &mut Cluster, asked: u32) -> bool {
+fn kill_a_leader(cluster: &mut Nodes, asked: u32) -> bool {
     let leader = (0..3).filter_map(|shard| cluster.leader_of(shard)).find(|node| *node != asked);
     leader.is_some_and(|leader| {
         cluster.kill(leader).expect("it ends");

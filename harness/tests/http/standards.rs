@@ -1,19 +1,14 @@
 //! Tests the standard HTTP behaviour that generic tools and generated clients rely on.
 
-use super::{Balancer, TIMEOUT};
+use super::one_node;
 use serde_json::json;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
+use wait::TIMEOUT;
 
-pub fn are_followed(any: &Balancer) {
-    a_half_closed_request_is_answered(any);
-    a_partial_or_compressed_body_is_not_stored(any);
-    message_headers_come_back_as_they_were_sent(any);
-    a_holder_is_shown_by_its_address(any);
-    the_first_documented_media_type_of_a_key_is_the_default(any);
-}
-
-fn a_half_closed_request_is_answered(any: &Balancer) {
+#[test]
+fn a_half_closed_request_is_answered() {
+    let (_cluster, any) = &one_node();
     let value = "x".repeat(500_000);
     let put = format!("PUT /v1/cache/half HTTP/1.1\r\nContent-Length: 500000\r\n\r\n{value}");
     let [stored, read] = [&put, "GET /v1/cache/half HTTP/1.1\r\n\r\n"].map(|request| {
@@ -27,14 +22,18 @@ fn a_half_closed_request_is_answered(any: &Balancer) {
     assert!(read.ends_with(&value));
 }
 
-fn a_partial_or_compressed_body_is_not_stored(any: &Balancer) {
+#[test]
+fn a_partial_or_compressed_body_is_not_stored() {
+    let (_cluster, any) = &one_node();
     any.is(200, "PUT /v1/cache/whole\nContent-Encoding: identity", "whole");
     any.fails(400, "bad-message", "PUT /v1/cache/whole\nContent-Range: bytes 0-0/5", "W");
     any.fails(415, "bad-message", "PUT /v1/cache/whole\nContent-Encoding: gzip", "packed");
     assert_eq!(any.is(200, "GET /v1/cache/whole", "").body, b"whole");
 }
 
-fn message_headers_come_back_as_they_were_sent(any: &Balancer) {
+#[test]
+fn message_headers_come_back_as_they_were_sent() {
+    let (_cluster, any) = &one_node();
     let headers = json!({ "baggage": "user=a%20b", "100%": "two\nlines" });
     let body = json!({ "messages": [{ "payload": "job", "headers": headers }] }).to_string();
     any.is(200, "POST /v1/queues/hop/push\nContent-Type: application/json", &body);
@@ -42,17 +41,22 @@ fn message_headers_come_back_as_they_were_sent(any: &Balancer) {
     assert_eq!(popped["messages"][0]["headers"], headers);
 }
 
-fn a_holder_is_shown_by_its_address(any: &Balancer) {
+#[test]
+fn a_holder_is_shown_by_its_address() {
+    let (_cluster, any) = &one_node();
     any.is(200, "POST /v1/locks/whose?ttl=5m&note=report", "");
     let shown = any.is(200, "GET /v1/locks/whose", "").json().to_string();
     assert!(shown.contains("\"127.0.0.1 - http report\""), "{shown}");
 }
 
-fn the_first_documented_media_type_of_a_key_is_the_default(any: &Balancer) {
+#[test]
+fn the_first_documented_media_type_of_a_key_is_the_default() {
+    let (_cluster, any) = &one_node();
     let document =
         String::from_utf8(any.is(200, "GET /openapi.json", "").body).expect("it is text");
     let path = ["\"operationId\": \"get\"", "\"200\"", "\"content\"", "\""];
     let content = path.iter().fold(&*document, |rest, it| rest.split_once(it).expect(it).1);
+    any.is(200, "PUT /v1/cache/whole", "whole");
     let read = any.is(200, "GET /v1/cache/whole\nAccept: */*", "");
     assert_eq!(content.split('"').next(), read.header("content-type"));
 }

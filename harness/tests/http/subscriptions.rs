@@ -1,9 +1,11 @@
 //! Tests of subscriptions over HTTP.
 
-use super::Balancer;
+use super::one_node;
 use serde_json::json;
 
-pub fn each_get_a_copy(any: &Balancer) {
+#[test]
+fn each_subscription_gets_a_copy_of_the_messages_that_match_its_filter() {
+    let (_cluster, any) = one_node();
     let (topic, audit) = ("/v1/queues/fan", "/v1/queues/fan/subscriptions/audit");
     any.is(200, &format!("PUT {topic}"), r#"{"partitions": 2}"#);
     any.is(400, &format!("PUT {audit}"), r#"{"filter": ["type"]}"#);

@@ -1,20 +1,17 @@
 //! Tests the number of a node's gateway threads, and the limits that the threads share.
 
-use super::TIMEOUT;
-use crate::common::three_nodes;
+use fixture::{Nodes, Setup};
 use harness::cluster::http::Http;
-use harness::cluster::{Cluster, ClusterConfig};
+use wait::TIMEOUT;
 
 const CORES: usize = 2;
 
-fn start(test: &str, nodes: u32) -> Cluster {
-    let config =
-        ClusterConfig { nodes, cores: CORES as u32, shards: Some(10), ..three_nodes(test) };
-    Cluster::start(config).expect("the nodes start")
+fn start(nodes: u32) -> Nodes {
+    Setup::replicated(nodes).cores(CORES as u32).shards(10).start()
 }
 
 /// Opens `count` connections to node 1. They are all open at once, so the node spreads them over its gateway threads.
-fn connect(cluster: &Cluster, count: usize) -> Vec<Http> {
+fn connect(cluster: &Nodes, count: usize) -> Vec<Http> {
     let connect = |_| Http::connect(cluster.nodes()[0].http, TIMEOUT).expect("the node listens");
     (0..count).map(connect).collect()
 }
@@ -22,7 +19,7 @@ fn connect(cluster: &Cluster, count: usize) -> Vec<Http> {
 /// Starts a cluster, makes each of node 1's gateways use every shard, and returns the sorted names of that node's
 /// threads.
 fn threads_under_load(nodes: u32) -> Vec<String> {
-    let cluster = start(&format!("http-threads-{nodes}"), nodes);
+    let cluster = start(nodes);
     for http in &mut connect(&cluster, 2 * CORES) {
         assert_eq!(http.ask("GET /v1/cache", b"").expect("the node answers").status, 200);
     }
@@ -45,7 +42,7 @@ fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluste
 
 #[test]
 fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
-    let cluster = start("http-bodies", 1);
+    let cluster = start(1);
     // Check that the limit on buffered request bodies applies to the whole node. The unfinished uploads total 80 MiB,
     // which exceeds it. Each gateway thread receives only about half of them, so nothing would be refused if each
     // thread had the limit to itself.
@@ -53,7 +50,7 @@ fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
     let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
     let mut uploads = connect(&cluster, 80);
     let mut probe = connect(&cluster, 1).remove(0);
-    let until = std::time::Instant::now() + TIMEOUT / 6;
+
     // Ignore write errors, because the node may close a refused upload's connection while it is still being sent.
     uploads.iter_mut().for_each(|http| drop(http.write(&unfinished)));
     let refused = std::thread::scope(|scope| {
@@ -62,7 +59,7 @@ fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
             let found = found.clone();
             scope.spawn(move || found.send(http.answer().ok()));
         }
-        let refused = refusals.recv_timeout(until - std::time::Instant::now());
+        let refused = refusals.recv_timeout(TIMEOUT);
         assert_eq!(probe.ask("GET /livez", b"").expect("the node answers").status, 200);
         drop(cluster);
         refused

@@ -1,11 +1,10 @@
 //! Addresses that change, host names with several addresses, and partly unreachable nodes.
 
-use super::{TIMEOUT, connect, done, log, network, rows, tercet, three_in, wait, wipe};
-use super::{wait_answer, wait_linked};
+use super::{done, network, rows, tercet, three_in, wait_answer, wait_linked, wipe};
 use crate::common::written::WrittenKeys;
-use crate::common::{program, three_nodes};
+use fixture::{Nodes, Setup, TestDir, program};
 use harness::chaos::namespaces::{Cut, Network};
-use harness::cluster::{Cluster, ClusterConfig, Home};
+use harness::cluster::Home;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Command;
@@ -19,18 +18,18 @@ const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
     let network = network(3);
-    let mut cluster = Cluster::start(three_in(&network, "moved")).expect("three nodes start");
-    let client = connect(&cluster);
+    let mut cluster = three_in(&network).start();
+    let client = cluster.client();
     let mut written_keys = WrittenKeys::put_many(&client, 20);
     let address = start_elsewhere(&network, &mut cluster, 1, 11);
-    wait("it says what to do", TIMEOUT, || {
-        log(&cluster, 1).contains(&format!("tercet cluster move-node 1 {address}"))
+    wait::until("it says what to do", || {
+        cluster.log(1).contains(&format!("tercet cluster move-node 1 {address}"))
     });
     done(&cluster, &["move-node", "1", &address]);
     wait_linked(&cluster);
 
     // Make node 1 the leader, so that the client, which connected before the move, must learn the new address to write.
-    wait("node 1 leads", TIMEOUT, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
+    wait::until("node 1 leads", || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
     written_keys.put(&client, 20, b"moved".into());
 
     // Restart node 3, whose `--peers` still has node 1's old address. Node 2 stays down, so there is a majority only if
@@ -45,8 +44,8 @@ fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients
 #[ignore = "make networks runs it: it needs root"]
 fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     let network = network(3);
-    let mut cluster = Cluster::start(three_in(&network, "all-moved")).expect("three nodes start");
-    let written_keys = WrittenKeys::put_many(&connect(&cluster), 20);
+    let mut cluster = three_in(&network).start();
+    let written_keys = WrittenKeys::put_many(&cluster.client(), 20);
     cluster.stop().expect("the nodes stop");
     let peers = [1, 2, 3].map(|node| format!("{node}={}:7400", network.ip(10 + node))).join(",");
     for node in 1..=3 {
@@ -57,7 +56,7 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     for node in cluster.nodes() {
         done(&cluster, &["move-node", &node.node.to_string(), &node.address.to_string()]);
     }
-    written_keys.assert_present(&connect(&cluster));
+    written_keys.assert_present(&cluster.client());
 }
 
 /// Each host name resolves to three addresses. The first refuses connections, the second drops all packets, and only
@@ -66,19 +65,19 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
 #[ignore = "make networks runs it: it needs root"]
 fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
     let network = network(3);
-    let hosts = Hosts::new("several");
+    let hosts = Hosts::new();
     // The system resolver sorts a name's addresses by the longest prefix in common with the caller's address, which
     // could put the working address before the silent one. The two differ only in the last bit, so they tie and keep
     // their order.
     hosts.write(|node| {
         vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
     });
-    let mut config = hosts.named(&network);
-    for (node, home) in (1..).zip(&mut config.homes) {
+    let mut setup = hosts.named(&network);
+    for (node, home) in (1..).zip(&mut setup.config.homes) {
         home.ip = network.ip(10 * node);
         network.readdress(node.into(), home.ip).expect("the machine gets another address");
     }
-    let cluster = Cluster::start(config).expect("three nodes start");
+    let cluster = setup.start();
     wait_linked(&cluster);
     hosts.put(&cluster);
 }
@@ -87,9 +86,9 @@ fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
 #[ignore = "make networks runs it: it needs root"]
 fn a_name_that_leads_elsewhere_is_followed_without_a_command() {
     let network = network(3);
-    let hosts = Hosts::new("renamed");
+    let hosts = Hosts::new();
     hosts.write(|node| vec![network.ip(node)]);
-    let mut cluster = Cluster::start(hosts.named(&network)).expect("three nodes start");
+    let mut cluster = hosts.named(&network).start();
     wait_linked(&cluster);
     cluster.kill(1).expect("a node dies");
     readdress(&network, &mut cluster, 1, 11);
@@ -103,7 +102,7 @@ fn a_name_that_leads_elsewhere_is_followed_without_a_command() {
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
     let mut network = network(4);
-    let mut cluster = Cluster::start(three_in(&network, "unreached")).expect("three nodes start");
+    let mut cluster = three_in(&network).start();
     network.cut([Cut { from: 2, to: 4 }].into()).expect("packets are dropped");
     cluster.spawn_at(network.homes().remove(3)).expect("a fourth starts");
     wait_answer(&cluster, 4, "/readyz", 503, "waiting to be added");
@@ -122,14 +121,14 @@ fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
 
 #[test]
 fn a_node_is_moved_only_to_where_it_is_itself() {
-    let mut cluster = Cluster::start(three_nodes("not-moved")).expect("three nodes start");
+    let mut cluster = Setup::failover(3).start();
     let [second, third] = [1, 2].map(|at| cluster.nodes()[at].address.to_string());
     let (status, printed) = tercet(&cluster, &["move-node", "2", &third]);
     assert!(status == 1 && printed.contains("not node 2"), "{printed}");
 
     let by_name = third.replace("127.0.0.1", "localhost");
     done(&cluster, &["move-node", "3", &by_name]);
-    wait("node 1 knows it", TIMEOUT, || {
+    wait::until("node 1 knows it", || {
         rows(&cluster, 1, "members")[2]["address"] == by_name.as_str()
     });
 
@@ -145,24 +144,25 @@ fn a_node_is_moved_only_to_where_it_is_itself() {
 #[ignore = "make networks runs it: it needs root"]
 fn initial_members_with_other_core_counts_form_one_cluster() {
     let network = network(3);
-    let config = ClusterConfig { shards: None, ..three_in(&network, "cores") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let mut setup = three_in(&network);
+    setup.config.shards = None;
+    let mut cluster = setup.start();
     wipe(&mut cluster);
     for (node, cores) in [(1, "2"), (2, "4"), (3, "1")] {
         cluster.spawn(node, &["--cores", cores]).expect("a node starts");
     }
     for node in 1..=3 {
         cluster.wait_ready(node).expect("it serves");
-        wait("it has the first one's engines", TIMEOUT, || {
+        wait::until("it has the first one's engines", || {
             rows(&cluster, node, "journals").len() == 2
         });
     }
-    let client = connect(&cluster);
+    let client = cluster.client();
     WrittenKeys::put_many(&client, 20).assert_present(&client);
 }
 
 /// Restarts a node at the IP address whose last byte is `host`. Returns the node's new client address.
-fn start_elsewhere(network: &Network, cluster: &mut Cluster, node: u32, host: u8) -> String {
+fn start_elsewhere(network: &Network, cluster: &mut Nodes, node: u32, host: u8) -> String {
     cluster.stop_node(node).expect("a node stops");
     readdress(network, cluster, node, host);
     let address = cluster.nodes()[node as usize - 1].address.to_string();
@@ -170,23 +170,21 @@ fn start_elsewhere(network: &Network, cluster: &mut Cluster, node: u32, host: u8
     address
 }
 
-fn readdress(network: &Network, cluster: &mut Cluster, node: u32, host: u8) {
+fn readdress(network: &Network, cluster: &mut Nodes, node: u32, host: u8) {
     network.readdress(node, network.ip(host)).expect("the machine gets another address");
     cluster.readdress(node, network.ip(host));
 }
 
 /// A replacement `/etc/hosts` for a test's programs.
 struct Hosts {
-    test: &'static str,
     file: PathBuf,
+    _dir: TestDir,
 }
 
 impl Hosts {
-    fn new(test: &'static str) -> Hosts {
-        Hosts {
-            test,
-            file: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{test}.hosts")),
-        }
+    fn new() -> Hosts {
+        let dir = TestDir::create();
+        Hosts { file: dir.join("hosts"), _dir: dir }
     }
 
     /// Sets the addresses to which each node's name resolves.
@@ -203,15 +201,14 @@ impl Hosts {
     }
 
     /// Returns the configuration of three nodes that know each other only by host name.
-    fn named(&self, network: &Network) -> ClusterConfig {
-        let mut config = three_in(network, self.test);
-        config.homes.iter_mut().for_each(|Home { enter, .. }| enter.extend(self.enter()));
-        config.flags.extend(["--peers", NAMED].map(String::from));
-        config
+    fn named(&self, network: &Network) -> Setup {
+        let mut setup = three_in(network);
+        setup.config.homes.iter_mut().for_each(|Home { enter, .. }| enter.extend(self.enter()));
+        setup.flags(&["--peers", NAMED])
     }
 
     /// Writes through a client that knows the nodes only by name.
-    fn put(&self, cluster: &Cluster) {
+    fn put(&self, cluster: &Nodes) {
         let [first, rest @ ..] = self.enter();
         let mut command = Command::new(first);
         command.args(rest).arg(program("tercet"));

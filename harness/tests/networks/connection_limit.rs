@@ -1,10 +1,10 @@
 //! Tests a node that receives more client connections than it has file descriptors.
 
-use super::{TIMEOUT, links, log, wait, wait_answer};
-use crate::common::three_nodes;
+use super::{links, wait_answer};
+use fixture::Setup;
 use harness::cluster::ask::Ask;
-use harness::cluster::{Cluster, ClusterConfig};
 use std::net::TcpStream;
+use wait::TIMEOUT;
 
 /// Each node's limit on open files.
 const FILES_MAX: u64 = 400;
@@ -12,8 +12,9 @@ const FILES_MAX: u64 = 400;
 /// The test exhausts the connections of node 1, because both other nodes must connect to that node.
 #[test]
 fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logged_once() {
-    let config = ClusterConfig { files_max: Some(FILES_MAX), ..three_nodes("seats") };
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let mut setup = Setup::failover(3);
+    setup.config.files_max = Some(FILES_MAX);
+    let mut cluster = setup.start();
     let first = cluster.addresses()[0];
     let admitted = Vec::from_iter(
         (0..FILES_MAX).filter_map(|_| Ask::connect(first, 0, [0; 16], TIMEOUT).ok()),
@@ -30,12 +31,12 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
     );
 
     cluster.kill(3).expect("a node dies");
-    wait("its link is gone", TIMEOUT, || !links(&cluster, 1).contains(&3));
+    wait::until("its link is gone", || !links(&cluster, 1).contains(&3));
     cluster.spawn(3, &[]).expect("it starts");
-    wait("its link is back", TIMEOUT, || links(&cluster, 1).contains(&3));
+    wait::until("its link is back", || links(&cluster, 1).contains(&3));
     wait_answer(&cluster, 1, "/livez", 200, "");
     wait_answer(&cluster, 1, "/readyz", 503, "no free client connections");
-    let log = log(&cluster, 1);
+    let log = cluster.log(1);
     assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
     // Allow one warning that an accept failed. The node closes connections beyond its limit, but the kernel may accept
     // a whole burst first, and so use up the node's file descriptors.

@@ -1,11 +1,10 @@
 //! Three voting zones close together, and a non-voting node in a distant region.
 
-use super::{TIMEOUT, connect, done, log, network, rows, three_in, wait};
-use crate::common::servers;
+use super::{done, network, rows, three_in};
 use crate::common::written::WrittenKeys;
 use client::{Config, Freshness};
+use fixture::{Nodes, servers};
 use harness::chaos::namespaces::{Impairment, Link};
-use harness::cluster::{Cluster, ClusterConfig};
 use std::time::{Duration, Instant};
 
 const FAR: u32 = 4;
@@ -19,9 +18,10 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 #[ignore = "make networks runs it: it needs root"]
 fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     let mut network = network(FAR);
-    let config = three_in(&network, "regions");
-    let mut cluster =
-        Cluster::start(ClusterConfig { nodes: FAR, homes: network.homes(), ..config }).unwrap();
+    let mut setup = three_in(&network);
+    setup.config.nodes = FAR;
+    setup.config.homes = network.homes();
+    let mut cluster = setup.start();
     for (node, flags) in (1..).zip(["--zone a", "--zone b", "--zone c", "--zone far --non-voting"])
     {
         cluster.stop_node(node).unwrap();
@@ -29,9 +29,9 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     }
     network.impair_node(FAR, WAY).expect("the way is long");
     done(&cluster, &["config", "set", "leader-zone", "a"]);
-    wait("the distant node observes the shard", TIMEOUT, || is_observed(&cluster));
+    wait::until("the distant node observes the shard", || is_observed(&cluster));
 
-    let (client, mut written_keys) = (connect(&cluster), WrittenKeys::default());
+    let (client, mut written_keys) = (cluster.client(), WrittenKeys::default());
     let mut write = |value: &str| median(|| written_keys.put(&client, 0, value.into()));
     let writes = write("old");
     assert!(writes < ROUND_TRIP / 2, "a write took {writes:?}");
@@ -54,7 +54,7 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
         "a write takes {writes:?}; in the region a linearizable read takes {current:?}, a bounded one {bounded:?}"
     );
     assert!(current >= ROUND_TRIP && bounded < ROUND_TRIP / 2, "{current:?}, {bounded:?}");
-    let advises = |node| log(&cluster, node).contains("Start every node with");
+    let advises = |node| cluster.log(node).contains("Start every node with");
     assert!(!advises(FAR), "the distance needs no longer election timeout");
 
     // Writes must continue with only nodes 1 and 2. The distant node `FAR` is a learner, so the shard has three voters,
@@ -66,7 +66,7 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
 }
 
 /// Returns true if node 1 leads the shard, which has three voters and an up-to-date learner in the distant region.
-fn is_observed(cluster: &Cluster) -> bool {
+fn is_observed(cluster: &Nodes) -> bool {
     rows(cluster, 1, "groups").iter().filter(|group| group["group"] == 1).any(|group| {
         let list = |key: &str| group[key].as_array().cloned().unwrap_or_default();
         let votes = Vec::from_iter(list("members").iter().map(|it| it["standing"] == "voter"));

@@ -1,8 +1,8 @@
 //! Node starts and stops, as seen by clients and probes on other hosts.
 
-use super::{TIMEOUT, network, three_in, wait, wait_answer, wipe};
+use super::{network, three_in, wait_answer, wipe};
+use fixture::Nodes;
 use harness::chaos::namespaces::Cut;
-use harness::cluster::{Cluster, ClusterConfig};
 use harness::crowds::Figure;
 use harness::crowds::restarts::{RestartLimits, restarts};
 use std::io::Read;
@@ -29,10 +29,8 @@ sys.stdin.read()
 #[ignore = "make networks runs it: it needs root"]
 fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {
     let network = network(3);
-    let mut config = ClusterConfig { shards: Some(3), ..three_in(&network, "rolling") };
     let timeouts = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"];
-    config.flags.extend(timeouts.map(String::from));
-    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let mut cluster = three_in(&network).shards(3).flags(&timeouts).start();
     let limits = RestartLimits { deadline: Duration::from_secs(10), gap_ms: 2_500.0 };
     let figures = restarts(&mut cluster, limits).expect("they are restarted");
     assert!(figures.iter().all(Figure::holds), "{figures:#?}");
@@ -42,7 +40,7 @@ fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write(
 #[ignore = "make networks runs it: it needs root"]
 fn an_initial_member_is_live_before_bootstrap_and_names_the_missing_nodes() {
     let network = network(3);
-    let mut cluster = Cluster::start(three_in(&network, "unborn")).expect("three nodes start");
+    let mut cluster = three_in(&network).start();
     wipe(&mut cluster);
     // Start each node once the previous one is live, as an ordered StatefulSet does.
     for node in 1..=2 {
@@ -57,7 +55,7 @@ fn an_initial_member_is_live_before_bootstrap_and_names_the_missing_nodes() {
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_lives_while_it_waits_to_be_added_and_names_the_command() {
     let network = network(4);
-    let mut cluster = Cluster::start(three_in(&network, "waiting")).expect("three nodes start");
+    let mut cluster = three_in(&network).start();
     cluster.spawn_at(network.homes().remove(3)).expect("a fourth starts");
     assert_lives_and_lacks(&cluster, 4, &format!("add-node {}", cluster.addresses()[3]));
 }
@@ -66,7 +64,7 @@ fn a_node_lives_while_it_waits_to_be_added_and_names_the_command() {
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
     let mut network = network(3);
-    let cluster = Cluster::start(three_in(&network, "cut-off")).expect("three nodes start");
+    let cluster = three_in(&network).start();
     network.cut([1, 2].map(|from| Cut { from, to: 3 }).into()).expect("packets are dropped");
     assert_lives_and_lacks(
         &cluster,
@@ -83,7 +81,7 @@ fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_is_live_while_it_reads_its_wal_and_says_so() {
     let network = network(3);
-    let mut cluster = Cluster::start(three_in(&network, "replay")).expect("three nodes start");
+    let mut cluster = three_in(&network).start();
     cluster.stop_node(3).expect("a node stops");
     let mut command = Command::new("python3");
     command.args(["-c", LEASE]).arg(&cluster.nodes()[2].data_dir);
@@ -93,7 +91,7 @@ fn a_node_is_live_while_it_reads_its_wal_and_says_so() {
     cluster.spawn(3, &[]).expect("it starts");
     let is_held_up =
         |lease: &str| lease.contains("BREAKING") && lease.contains(&format!(" {} ", holder.id()));
-    wait("it waits for a file", TIMEOUT, || {
+    wait::until("it waits for a file", || {
         std::fs::read_to_string("/proc/locks").expect("the kernel tells").lines().any(is_held_up)
     });
     assert_lives_and_lacks(&cluster, 3, "it reads its write-ahead logs");
@@ -103,7 +101,7 @@ fn a_node_is_live_while_it_reads_its_wal_and_says_so() {
 }
 
 #[track_caller]
-fn assert_lives_and_lacks(cluster: &Cluster, node: u32, what: &str) {
+fn assert_lives_and_lacks(cluster: &Nodes, node: u32, what: &str) {
     wait_answer(cluster, node, "/readyz", 503, what);
     wait_answer(cluster, node, "/livez", 200, "");
 }

@@ -2,7 +2,7 @@
 //! and over which connection.
 
 use super::proxy::{Kind, Proxy};
-use super::until;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,7 +13,7 @@ type Seen = Arc<Mutex<Vec<(String, SocketAddr)>>>;
 
 /// Starts three mock nodes behind a proxy. The first `unready` nodes fail `/readyz`. All run until the test process
 /// exits.
-fn start(kind: Kind, test: &str, unready: usize) -> (Proxy, Seen) {
+fn start(kind: Kind, unready: usize) -> (Proxy, Seen) {
     let seen = Seen::default();
     let nodes = [0, 1, 2].map(|node| {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
@@ -26,7 +26,7 @@ fn start(kind: Kind, test: &str, unready: usize) -> (Proxy, Seen) {
         });
         address
     });
-    (Proxy::start(kind, &format!("{test}-{}", kind.program()), &nodes), seen)
+    (Proxy::start(kind, &nodes), seen)
 }
 
 /// Serves requests that have no body. A request for `/dies` closes the connection without a response.
@@ -50,7 +50,7 @@ fn serve(mut stream: &TcpStream, is_ready: bool, seen: &Seen) -> Option<()> {
 #[test]
 fn a_write_that_may_have_been_applied_is_not_resent() {
     for kind in [Kind::Nginx, Kind::Haproxy] {
-        let (proxy, seen) = start(kind, "proxy-resend", 0);
+        let (proxy, seen) = start(kind, 0);
         for line in ["POST /dies", "PUT /dies", "DELETE /dies"] {
             let answer = proxy.connect().ask(line, b"").expect("the proxy answers");
             let seen = std::mem::take(&mut *seen.lock().expect("no panic"));
@@ -63,7 +63,7 @@ fn a_write_that_may_have_been_applied_is_not_resent() {
 fn connections_to_nodes_are_reused() {
     const REQUESTS: usize = 30;
     for kind in [Kind::Nginx, Kind::Haproxy] {
-        let (proxy, seen) = start(kind, "proxy-reuse", 0);
+        let (proxy, seen) = start(kind, 0);
         let mut http = proxy.connect();
         for _ in 0..REQUESTS {
             assert_eq!(http.ask("PUT /key", b"").expect("the proxy answers").status, 200);
@@ -76,7 +76,7 @@ fn connections_to_nodes_are_reused() {
 
 #[test]
 fn haproxy_stops_using_nodes_that_are_not_ready() {
-    let (proxy, _) = start(Kind::Haproxy, "proxy-ready", 2);
+    let (proxy, _) = start(Kind::Haproxy, 2);
     let is_served = || proxy.connect().ask("GET /key", b"").is_ok_and(|it| it.status == 200);
-    until(&proxy, "GET /key", b"", |_| (0..6).all(|_| is_served()));
+    wait::until("six requests in a row are served", || (0..6).all(|_| is_served()));
 }

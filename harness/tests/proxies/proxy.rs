@@ -1,7 +1,7 @@
 //! Runs a proxy with its configuration file from `deploy/proxy`, changing only the addresses in that file.
 
-use super::{ROOT, TIMEOUT};
-use crate::common::program;
+use super::ROOT;
+use fixture::{TestDir, program};
 use harness::cluster::http::Http;
 use harness::cluster::launch::Launch;
 use harness::cluster::reserve;
@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Child;
-use std::time::{Duration, Instant};
+use wait::TIMEOUT;
 
 /// The addresses that the tests replace in the `deploy/proxy` files: the proxy's listen address, then those of the
 /// three nodes.
@@ -54,16 +54,13 @@ impl Kind {
 pub struct Proxy {
     pub address: SocketAddr,
     child: Child,
-    dir: PathBuf,
+    dir: TestDir,
     _reserved: Vec<OwnedFd>,
 }
 
 impl Proxy {
-    pub fn start(kind: Kind, test: &str, nodes: &[SocketAddr]) -> Proxy {
-        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
-        // Remove any directory left by a killed run. There is usually none, so ignore errors.
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).expect("the directory is made");
+    pub fn start(kind: Kind, nodes: &[SocketAddr]) -> Proxy {
+        let dir = TestDir::create();
         let write = |name: &str, text: &str| {
             fs::write(dir.join(name), text).expect("the file is written");
             dir.join(name).display().to_string()
@@ -86,12 +83,14 @@ impl Proxy {
             Launch { program: kind.path(), arguments, log: dir.join("log"), cpus: Vec::new() };
         let child = launch.start(Some(&program("tercet-bench"))).expect("the proxy starts");
         let mut proxy = Proxy { address, child, dir, _reserved: reserved };
-        let deadline = Instant::now() + TIMEOUT;
-        while TcpStream::connect(address).is_err() {
-            let ended = proxy.child.try_wait().expect("it is our child");
-            assert!(ended.is_none() && Instant::now() < deadline, "{kind:?} does not listen");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait::until_ok(&format!("{kind:?} listens"), || {
+            assert_eq!(
+                proxy.child.try_wait().expect("it is our child"),
+                None,
+                "{kind:?} has ended"
+            );
+            TcpStream::connect(address)
+        });
         proxy
     }
 
@@ -106,7 +105,6 @@ impl Drop for Proxy {
         let _ = self.child.wait();
         // Print the proxy's log. The test runner shows it only if the test fails.
         println!("{}", fs::read_to_string(self.dir.join("log")).unwrap_or_default());
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests the audit log's records, and that no output contains a secret.
 
-use super::secure::{Secure, hash, printed, tercet, until};
-use crate::common::program;
+use super::secure::{Secure, hash, printed, tercet};
+use fixture::{Setup, program};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;
@@ -9,6 +9,13 @@ use wire::auth::{Permission, Quota, Verb};
 
 /// The number of denied requests that the test sends. The audit log must record only a sample of them.
 const DENIALS: usize = 300;
+
+/// Starts three nodes that append to one audit log.
+fn start() -> Secure {
+    let setup = Setup::replicated(3);
+    let flag = format!("--audit-log={}", setup.dir().join("audit.jsonl").display());
+    Secure::start(setup.flags(&[&flag]))
+}
 
 /// Returns the text of the audit log, to which all nodes append.
 fn audit_log(secure: &Secure) -> String {
@@ -27,10 +34,12 @@ fn await_record(secure: &Secure, [principal, action, object, outcome]: [&str; 4]
     };
     let is_there =
         || audit_log(secure).split_inclusive('\n').filter(|it| it.ends_with('\n')).any(matches);
-    until(&format!("the audit log has {principal}: {action} {object}: {outcome}"), is_there);
+    wait::until(&format!("the audit log has {principal}: {action} {object}: {outcome}"), is_there);
 }
 
-pub fn records_what_matters(secure: &Secure) {
+#[test]
+fn changes_backups_and_a_sample_of_denials_are_recorded() {
+    let secure = &start();
     let rights =
         [Permission::new(Verb::LockForce, "audit/"), Permission::new(Verb::ClusterBackup, "")];
     let operator = secure.principal("operator", &rights, Quota::default());
@@ -61,8 +70,8 @@ pub fn records_what_matters(secure: &Secure) {
     for _ in 0..DENIALS {
         client.cache().get("audit/denied").wait().expect_err("the operator may not read");
     }
-    // Retry, because only a sample of denials is logged, and other tests cause denials too.
-    until("a denial is recorded", || {
+    // Retry, because only a sample of denials is logged.
+    wait::until("a denial is recorded", || {
         client.cache().get("audit/denied").wait().is_err()
             && audit_log(secure).contains("audit/denied")
     });
@@ -70,7 +79,20 @@ pub fn records_what_matters(secure: &Secure) {
     assert!(audit_log(secure).matches("audit/denied").count() < DENIALS / 2);
 }
 
-pub fn no_secret_is_shown(secure: &Secure) {
+#[test]
+fn no_secret_is_shown() {
+    let secure = &start();
+    // Create, use and revoke tokens, so that the outputs below have had the occasion to show one.
+    let tenant = secure.tenant("app");
+    secure.client(&tenant).cache().put("app/key", "x").wait().expect("it is allowed");
+    secure.is(403, &tenant, "GET /v1/cache/other/key", "");
+    let login = "POST /console/login\nContent-Type: application/x-www-form-urlencoded";
+    secure.is(303, &tenant.with_token(""), login, &format!("token={}", secure.admin().token()));
+    let rotated = secure.add_token("app", 0);
+    secure.revoke(&tenant);
+    secure.is(401, &tenant, "GET /v1/cache/app/key", "");
+    await_record(secure, ["admin", "change policy", "app", "done"]);
+
     let (admin, unknown) = (secure.admin(), secure.admin().with_token(&tls::new_token()));
     let file = &secure.cluster.secret().expect("the cluster is secure").file;
     let mut check = Command::new(program("tercetd"));
@@ -100,10 +122,10 @@ pub fn no_secret_is_shown(secure: &Secure) {
     for line in ["GET /status", "GET /metrics", "GET /v1/cluster", "GET /console/node"] {
         outputs.push((line, body(admin, line)));
     }
-    outputs.extend((1..=3).map(|node| ("a node's log", secure.log(node))));
+    outputs.extend((1..=3).map(|node| ("a node's log", secure.cluster.log(node))));
 
-    let mut secrets = secure.tokens.lock().expect("no test has failed").clone();
-    secrets.extend([admin, &unknown].map(|it| it.token().to_owned()));
+    let mut secrets =
+        Vec::from([admin, &unknown, &tenant, &rotated].map(|it| it.token().to_owned()));
     let pem = fs::read_to_string(file).expect("the node secret is readable");
     let key = pem.lines().skip_while(|line| !line.contains("BEGIN PRIVATE KEY")).nth(1);
     secrets.push(key.expect("the node secret has a key").into());

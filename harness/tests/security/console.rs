@@ -1,6 +1,7 @@
 //! The console's login, and the protection of its cookie against requests from other sites.
 
-use super::secure::{Secure, until};
+use super::secure::Secure;
+use fixture::Setup;
 use harness::cluster::http::Answer;
 use wire::auth::{Permission, Quota, Verb};
 
@@ -8,7 +9,9 @@ use wire::auth::{Permission, Quota, Verb};
 const OWN: &str = "Origin: https://node";
 const FOREIGN: &str = "Origin: https://other.example";
 
-pub fn has_a_login(secure: &Secure) {
+#[test]
+fn a_login_gives_a_cookie_that_only_the_console_can_use_until_its_token_is_revoked() {
+    let secure = Secure::start(Setup::one_node());
     let rights = [
         Permission::new(Verb::ClusterRead, ""),
         Permission::new(Verb::CacheRead, "viewer/"),
@@ -65,5 +68,5 @@ pub fn has_a_login(secure: &Secure) {
     secure.revoke(&viewer);
     let is_refused =
         || secure.ask(browser, &format!("GET /console/cluster\n{cookie}"), "").status == 401;
-    until("the cookie of a revoked token is refused", is_refused);
+    wait::until("the cookie of a revoked token is refused", is_refused);
 }

@@ -1,8 +1,7 @@
 //! Client certificates and JWTs as credentials.
 
-use super::secure::{
-    Secure, code_of, credentials, nodes, replace, unix_ms, until, within, write_pair,
-};
+use super::secure::{Secure, code_of, credentials, replace, unix_ms, write_pair};
+use fixture::Setup;
 use harness::cluster::Credentials;
 use serde_json::{Value, json};
 use tls::testing::{Ca, JwtIssuer};
@@ -10,25 +9,20 @@ use wire::Code;
 
 const ISSUER: &str = "https://issuer.example";
 
-#[test]
-fn certificates_and_jwts_identify_principals() {
-    within(|| {
-        let (config, ca) = (nodes("security-identities", 1), Ca::generate());
-        let issuer = JwtIssuer::generate("ES256", "first");
-        replace(&config.data_dir.join("clients.pem"), ca.pem());
-        replace(&config.data_dir.join("jwks.json"), issuer.jwks());
-        let flags = [
-            "--client-ca={dir}/clients.pem",
-            "--jwt-keys={dir}/jwks.json",
-            "--jwt-issuer",
-            ISSUER,
-            "--jwt-audience=tercet",
-        ];
-        let secure = Secure::start_with(config, &flags);
-        secure.tenant("app");
-        a_certificate_names_its_principal(&secure, &ca);
-        a_jwt_names_its_principal(&secure, &issuer);
-    });
+/// Starts a node with the principal `app`, which accepts the certificates of `ca` and the JWTs of `issuer`.
+fn start(ca: &Ca, issuer: &JwtIssuer) -> Secure {
+    let setup = Setup::one_node();
+    let [clients, keys] = ["clients.pem", "jwks.json"].map(|file| setup.dir().join(file));
+    replace(&clients, ca.pem());
+    replace(&keys, issuer.jwks());
+
+    let setup = setup
+        .flags(&["--client-ca", &clients.to_string_lossy()])
+        .flags(&["--jwt-keys", &keys.to_string_lossy()])
+        .flags(&["--jwt-issuer", ISSUER, "--jwt-audience", "tercet"]);
+    let secure = Secure::start(setup);
+    secure.tenant("app");
+    secure
 }
 
 /// Checks that the credentials have exactly the rights of the principal `app`, on the client port and the HTTP port.
@@ -61,10 +55,13 @@ fn assert_withdrawn_by(secure: &Secure, credentials: &Credentials, file: &str, c
     assert_eq!(status(), 200);
     replace(&secure.dir.join(file), content);
     assert_eq!(code_of(wire.receive()), Some(Code::CredentialRevoked));
-    until("the HTTP connection is refused", || status() == 401);
+    wait::until("the HTTP connection is refused", || status() == 401);
 }
 
-fn a_certificate_names_its_principal(secure: &Secure, ca: &Ca) {
+#[test]
+fn a_certificate_names_its_principal() {
+    let ca = Ca::generate();
+    let secure = &start(&ca, &JwtIssuer::generate("ES256", "first"));
     let trust = secure.servers(&secure.admin().with_token("")).connection_string();
     let presenting = |file: &str, pair| {
         write_pair(&secure.dir, file, pair);
@@ -90,7 +87,10 @@ fn a_certificate_names_its_principal(secure: &Secure, ca: &Ca) {
     assert_withdrawn_by(secure, &app, "clients.pem", &Ca::generate().pem());
 }
 
-fn a_jwt_names_its_principal(secure: &Secure, issuer: &JwtIssuer) {
+#[test]
+fn a_jwt_names_its_principal() {
+    let issuer = &JwtIssuer::generate("ES256", "first");
+    let secure = &start(&Ca::generate(), issuer);
     let now_s = unix_ms() / 1_000;
     let signed = |issuer: &JwtIssuer, change: Option<(&str, Value)>| {
         let mut claims =
@@ -117,6 +117,6 @@ fn a_jwt_names_its_principal(secure: &Secure, issuer: &JwtIssuer) {
     let next = JwtIssuer::generate("EdDSA", "second");
     assert_refused(secure, &signed(&next, None), Code::CredentialRevoked);
     assert_withdrawn_by(secure, &signed(issuer, None), "jwks.json", next.jwks().as_bytes());
-    until("the new key is loaded", || secure.refusal(&signed(&next, None)).is_none());
+    wait::until("the new key is loaded", || secure.refusal(&signed(&next, None)).is_none());
     assert_refused(secure, &signed(issuer, None), Code::CredentialRevoked);
 }

@@ -1,43 +1,41 @@
 //! Checks that a node is treated as a peer only if the cluster's CA issued its certificate for that node's id.
 
 use super::requests::Examples;
-use super::secure::{Secure, TIMEOUT, replace, until, within};
+use super::secure::{Secure, replace};
 use super::steady::Steady;
+use fixture::Setup;
 use harness::cluster::ask::{Ask, http_status};
 use harness::cluster::{Credentials, Secret, Socket};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use tls::{Security, Settings};
+use wait::TIMEOUT;
 use wire::message::Error;
 use wire::peer::{PEER_FIRST, RollCall, RollCallReply};
 use wire::{Code, Header, Kind, catalog};
 
 #[test]
 fn a_plain_or_wrongly_signed_peer_is_refused() {
-    within(|| {
-        let mut secure = Secure::start("security-peers", 3, &[]);
-        let mut steady = Steady::begin(&secure.servers(&secure.tenant("app")), "steady");
-        no_peer_frame_is_answered_without_a_node_certificate(&secure);
-        a_certificate_must_be_the_clusters_and_for_the_senders_id(&secure);
+    let mut secure = Secure::start(Setup::failover(3));
+    let mut steady = Steady::begin(&secure.servers(&secure.tenant("app")), "steady");
 
-        let foreign = Secret::create(&secure.dir.join("foreign")).expect("it is written").file;
-        let foreign = format!("--node-secret={}", foreign.display());
-        for (flag, remedy) in [("--security=open", "--node-secret"), (&*foreign, "CA")] {
-            secure.cluster.stop_node(3).expect("the node stops");
-            let before = secure.log(3).len();
-            secure.cluster.spawn(3, &[flag]).expect("the node starts");
-            let names_remedy = |line: &str| line.contains("WARN") && line.contains(remedy);
-            until(&format!("the log names {remedy}"), || {
-                secure.log(3)[before..].lines().any(names_remedy)
-            });
-            steady.assert_goes_on();
-            let ready = http_status(secure.cluster.nodes()[2].http, "/readyz", TIMEOUT);
-            assert_eq!(ready.expect("it answers"), 503, "{flag}");
-        }
-        secure.restart(3, &[]);
-        steady.end();
-    });
+    let foreign = Secret::create(&secure.dir.join("foreign")).expect("it is written").file;
+    let foreign = format!("--node-secret={}", foreign.display());
+    for (flag, remedy) in [("--security=open", "--node-secret"), (&*foreign, "CA")] {
+        secure.cluster.stop_node(3).expect("the node stops");
+        let before = secure.cluster.log(3).len();
+        secure.cluster.spawn(3, &[flag]).expect("the node starts");
+        let names_remedy = |line: &str| line.contains("WARN") && line.contains(remedy);
+        wait::until(&format!("the log names {remedy}"), || {
+            secure.cluster.log(3)[before..].lines().any(names_remedy)
+        });
+        steady.assert_goes_on();
+        let ready = http_status(secure.cluster.nodes()[2].http, "/readyz", TIMEOUT);
+        assert_eq!(ready.expect("it answers"), 503, "{flag}");
+    }
+    secure.restart(3, &[]);
+    steady.end();
 }
 
 /// Sends one frame, and returns the kind of the answer, or `None` if the node closes the connection without one.
@@ -53,7 +51,9 @@ fn answer_to(mut socket: Socket, kind: Kind, body: &[u8]) -> Option<Kind> {
     }
 }
 
-fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
+#[test]
+fn no_peer_frame_is_answered_without_a_node_certificate() {
+    let secure = Secure::start(Setup::replicated(3));
     let target = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = target.local_addr().expect("it is bound").to_string();
     let examples = Examples { caller: [1; 16], named: [1; 16], address };
@@ -72,7 +72,9 @@ fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
     assert_eq!(secure.refusal(&secure.admin().with_token("principal:1")), Some(Code::NotAllowed));
 }
 
-fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {
+#[test]
+fn a_certificate_must_be_the_clusters_and_for_the_senders_id() {
+    let secure = Secure::start(Setup::replicated(3));
     let address = secure.cluster.addresses()[0];
     let (_, welcome) =
         Ask::connect_as(address, secure.admin(), 0, [0; 16], TIMEOUT).expect("it answers");

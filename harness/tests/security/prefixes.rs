@@ -1,24 +1,16 @@
 //! Tests that a tenant needs permissions on only one prefix to use cache fills and request-reply. The client library
 //! creates auxiliary keys and queues for both, and their names must stay under that prefix.
 
-use super::secure::{Secure, TIMEOUT, everything_under, within};
+use super::secure::{Secure, everything_under};
 use client::topic::ConsumerOptions;
 use client::{Client, Error, Filled, Filler};
+use fixture::Setup;
 use std::time::Duration;
+use wait::TIMEOUT;
 use wire::Code;
 use wire::auth::{Permission, Quota, Verb};
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-#[test]
-fn fills_and_requests_need_rights_on_one_prefix_only() {
-    within(|| {
-        let secure = Secure::start("security-prefixes", 1, &[]);
-        for check in [fills, requests, own_keys, subscriptions] {
-            check(&secure).expect("the calls are allowed");
-        }
-    });
-}
 
 fn connect(secure: &Secure, name: &str, permissions: &[Permission]) -> Client {
     secure.client(&secure.principal(name, permissions, Quota::default()))
@@ -31,7 +23,9 @@ fn filler(client: &Client, key: &str) -> Result<Filler, Error> {
     }
 }
 
-fn fills(secure: &Secure) -> Result<(), Error> {
+#[test]
+fn a_fill_keeps_its_auxiliary_keys_under_the_tenants_prefix() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
     let (shop, admin) = (secure.client(&secure.tenant("shop")), secure.client(secure.admin()));
     for key in ["shop/plain", "shop/{7}/tagged"] {
         filler(&shop, key)?.keep_stale(HOUR).put("private", HOUR).wait()?;
@@ -52,7 +46,9 @@ fn fills(secure: &Secure) -> Result<(), Error> {
     Ok(())
 }
 
-fn subscriptions(secure: &Secure) -> Result<(), Error> {
+#[test]
+fn a_subscription_has_its_own_rights() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
     let orders = secure.client(&secure.tenant("store")).topic("store/orders");
     for name in ["billing", "billing2"] {
         orders.subscribe(name, Default::default()).wait()?;
@@ -81,7 +77,9 @@ fn subscriptions(secure: &Secure) -> Result<(), Error> {
     own.delete().wait()
 }
 
-fn requests(secure: &Secure) -> Result<(), Error> {
+#[test]
+fn a_reply_queue_is_under_a_prefix_that_the_requester_may_pop() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
     let (mail, admin) = (secure.client(&secure.tenant("mail")), secure.client(secure.admin()));
     let outside =
         [Permission::new(Verb::QueuePush, "mail/rpc"), Permission::new(Verb::QueuePop, "blog/")];
@@ -104,7 +102,9 @@ fn requests(secure: &Secure) -> Result<(), Error> {
     Ok(())
 }
 
-fn own_keys(secure: &Secure) -> Result<(), Error> {
+#[test]
+fn an_own_key_is_under_the_only_prefix_that_can_be_private() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
     let own_key = |name: &str, prefixes: [&str; 2]| {
         let client = connect(secure, name, &prefixes.map(everything_under).concat());
         client.cache().own_key("cached/f").wait()

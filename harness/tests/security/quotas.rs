@@ -1,6 +1,8 @@
 //! Tests that each kind of quota refuses the tenant that exceeds it with `busy`, and affects no other tenant.
 
-use super::secure::{Secure, code_of, everything_under, until, within};
+use super::secure::{Secure, code_of, everything_under};
+use super::steady::waiters;
+use fixture::Setup;
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
 use harness::load::flood;
@@ -11,47 +13,28 @@ use wire::message::{CacheGet, LockAcquire, LockMode, SessionOpen};
 use wire::{Call, Code};
 
 #[test]
-fn a_quota_limits_only_its_tenant() {
-    within(|| {
-        let secure = Secure::start("security-quotas", 1, &[]);
-        for check in [connections, requests, bytes, locks, waiters] {
-            check(&secure);
-        }
-    });
-}
-
-#[test]
 fn one_tenants_http_buffers_leave_room_for_the_others() {
-    within(|| {
-        let secure = Secure::start("security-buffers", 1, &["--memory", "256MiB"]);
-        let [greedy, other] =
-            ["greedy", "other"].map(|name| tenant(&secure, name, Quota::default()));
-        let (put, get, value) =
-            ("PUT /v1/cache/quota/key", "GET /v1/cache/quota/key", "x".repeat(900_000));
-        secure
-            .client(&greedy)
-            .cache()
-            .put("quota/large", vec![0; 500_000])
-            .wait()
-            .expect("it fits");
-        let auth = format!("HTTP/1.1\r\nAuthorization: Bearer {}", greedy.token());
-        let unfinished =
-            format!("{put} {auth}\r\nContent-Length: 600000\r\n\r\n{}", &value[..200_000]);
-        let unread = format!("GET /v1/cache/quota/large {auth}\r\n\r\n").repeat(30);
-        for (filler, line, body) in [(unfinished, put, value.as_str()), (unread, get, "")] {
-            let mut open = Vec::new();
-            until("the greedy tenant is refused", || {
-                let mut http = secure.http(1, &greedy);
-                let _refused = http.write(filler.as_bytes());
-                open.push(http);
-                secure.http(1, &greedy).ask(line, body.as_bytes()).is_ok_and(|it| it.status == 429)
-            });
-            for credentials in [&other, secure.admin()] {
-                let status = secure.ask(credentials, line, body).status;
-                assert!((200..300).contains(&status), "{line}: {status}");
-            }
+    let secure = Secure::start(Setup::one_node().flags(&["--memory", "256MiB"]));
+    let [greedy, other] = ["greedy", "other"].map(|name| tenant(&secure, name, Quota::default()));
+    let (put, get, value) =
+        ("PUT /v1/cache/quota/key", "GET /v1/cache/quota/key", "x".repeat(900_000));
+    secure.client(&greedy).cache().put("quota/large", vec![0; 500_000]).wait().expect("it fits");
+    let auth = format!("HTTP/1.1\r\nAuthorization: Bearer {}", greedy.token());
+    let unfinished = format!("{put} {auth}\r\nContent-Length: 600000\r\n\r\n{}", &value[..200_000]);
+    let unread = format!("GET /v1/cache/quota/large {auth}\r\n\r\n").repeat(30);
+    for (filler, line, body) in [(unfinished, put, value.as_str()), (unread, get, "")] {
+        let mut open = Vec::new();
+        wait::until("the greedy tenant is refused", || {
+            let mut http = secure.http(1, &greedy);
+            let _refused = http.write(filler.as_bytes());
+            open.push(http);
+            secure.http(1, &greedy).ask(line, body.as_bytes()).is_ok_and(|it| it.status == 429)
+        });
+        for credentials in [&other, secure.admin()] {
+            let status = secure.ask(credentials, line, body).status;
+            assert!((200..300).contains(&status), "{line}: {status}");
         }
-    });
+    }
 }
 
 fn tenant(secure: &Secure, name: &str, quota: Quota) -> Credentials {
@@ -75,13 +58,15 @@ fn send_acquire(ask: &mut Ask, session: [u8; 16], sequence: u64, name: &str, wai
     ask.send(LockAcquire::KIND, 0, |out| acquire.encode(out)).expect("the node reads");
 }
 
-fn connections(secure: &Secure) {
+#[test]
+fn a_quota_of_connections_limits_only_its_tenant() {
+    let secure = &Secure::start(Setup::one_node());
     let limited = tenant(secure, "connections", Quota { connections: 2, ..Quota::default() });
     let open = [(); 2].map(|()| secure.hello(1, &limited).expect("it is within the quota"));
     assert_eq!(secure.refusal(&limited), Some(Code::Busy));
     assert_eq!(secure.refusal(secure.admin()), None);
     drop(open);
-    until("a connection is accepted again", || secure.refusal(&limited).is_none());
+    wait::until("a connection is accepted again", || secure.refusal(&limited).is_none());
 
     let mut open = [(); 3].map(|()| secure.http(1, &limited));
     let answers =
@@ -89,7 +74,9 @@ fn connections(secure: &Secure) {
     assert_eq!(answers.map(|it| it.text("/title")), ["key-unknown", "key-unknown", "busy"]);
 }
 
-fn requests(secure: &Secure) {
+#[test]
+fn a_quota_of_requests_limits_only_its_tenant() {
+    let secure = &Secure::start(Setup::one_node());
     const RATE: u32 = 50;
     let limited =
         tenant(secure, "requests", Quota { requests_per_second: RATE, ..Quota::default() });
@@ -115,7 +102,9 @@ fn requests(secure: &Secure) {
     );
 }
 
-fn bytes(secure: &Secure) {
+#[test]
+fn a_quota_of_bytes_limits_only_its_tenant() {
+    let secure = &Secure::start(Setup::one_node());
     let limited = tenant(secure, "bytes", Quota { bytes_per_second: 10_000, ..Quota::default() });
     secure.is(200, secure.admin(), "PUT /v1/cache/quota/large", &"x".repeat(100_000));
     let get = |ask: &mut Ask| {
@@ -126,7 +115,9 @@ fn bytes(secure: &Secure) {
     assert_eq!([get(&mut other), get(&mut other)], [None, None]);
 }
 
-fn locks(secure: &Secure) {
+#[test]
+fn a_quota_of_locks_limits_only_its_tenant() {
+    let secure = &Secure::start(Setup::one_node());
     let limited = tenant(secure, "locks", Quota { locks: 2, ..Quota::default() });
     let mut ask = with_session(secure, &limited, [1; 16]);
     let codes = [1, 2, 3].map(|number| {
@@ -142,15 +133,15 @@ fn locks(secure: &Secure) {
     drop(admin.lock("quota/3").acquire().wait().expect("others are not limited"));
 }
 
-fn waiters(secure: &Secure) {
+#[test]
+fn a_quota_of_waiters_limits_only_its_tenant() {
+    let secure = &Secure::start(Setup::one_node());
     let limited = tenant(secure, "waiters", Quota { waiters: 1, ..Quota::default() });
     let admin = secure.client(secure.admin());
     let guard = admin.lock("quota/awaited").acquire().wait().expect("the lock is free");
     let [mut first, mut second] = [3, 4].map(|id| with_session(secure, &limited, [id; 16]));
     send_acquire(&mut first, [3; 16], 1, "quota/awaited", 60_000);
-    until("it waits", || {
-        admin.locks().show("quota/awaited").wait().is_ok_and(|it| it.waiters == 1)
-    });
+    wait::until_eq("it waits", || waiters(&admin, "quota/awaited"), 1);
     send_acquire(&mut second, [4; 16], 1, "quota/awaited", 60_000);
     assert_eq!(code_of(second.receive()), Some(Code::Busy));
     guard.release().wait().expect("the lock is released");

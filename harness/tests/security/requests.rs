@@ -6,11 +6,13 @@
 //! - another tenant, which has every verb on `b/`;
 //! - an authorized principal, which has only the verbs that [`expectation`] lists, on `a/`.
 
-use super::secure::{Secure, TIMEOUT, code_of, within};
+use super::secure::{Secure, code_of};
+use fixture::Setup;
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
 use std::collections::BTreeMap;
 use std::net::TcpListener;
+use wait::TIMEOUT;
 use wire::auth::{Permission, Quota, Verb};
 use wire::cache::ops::{Keyed, Op};
 use wire::catalog::{self, Message, Value};
@@ -274,20 +276,17 @@ fn is_admitted(message: &Message, code: Option<Code>) -> bool {
 
 #[test]
 fn every_kind_of_request_needs_the_right_credential() {
-    within(|| {
-        let secure = Secure::start("security-requests", 1, &[]);
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let mut trials = Trials {
-            other: secure.tenant("b"),
-            secure,
-            principals: BTreeMap::new(),
-            sessions: 0,
-            listener,
-        };
-        let requests: Vec<_> = catalog::all().filter(|message| message.kind.0 < 0x80).collect();
-        assert!(requests.len() > 70);
-        let mismatches: Vec<_> =
-            requests.into_iter().flat_map(|it| trials.mismatches(it)).collect();
-        assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
-    });
+    let secure = Secure::start(Setup::one_node());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let mut trials = Trials {
+        other: secure.tenant("b"),
+        secure,
+        principals: BTreeMap::new(),
+        sessions: 0,
+        listener,
+    };
+    let requests: Vec<_> = catalog::all().filter(|message| message.kind.0 < 0x80).collect();
+    assert!(requests.len() > 70);
+    let mismatches: Vec<_> = requests.into_iter().flat_map(|it| trials.mismatches(it)).collect();
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

@@ -5,7 +5,8 @@
 //! operation uses its own lock, queue or key under `alpha/`. The authorized tenant has every verb on `alpha/`, and the
 //! other tenant has every verb on `beta/`.
 
-use super::secure::{Secure, within};
+use super::secure::Secure;
+use fixture::Setup;
 use harness::cluster::Credentials;
 use harness::cluster::http::Answer;
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ enum Access {
     /// Any tenant. The response contains only that tenant's own names.
     Filtered,
     /// A principal that has this cluster permission.
-    Cluster(Verb),
+    Nodes(Verb),
 }
 
 /// An operation, who may use it, and the query and body of a valid request.
@@ -94,12 +95,12 @@ const OPERATIONS: &[Operation] = {
         ("GET /v1/cache/-/namespaces", Filtered, "", ""),
         ("GET /v1/cache/-/namespaces/{namespace}", Tenant, "", ""),
         ("DELETE /v1/cache/-/namespaces/{namespace}", Tenant, "", ""),
-        ("GET /v1/cluster", Cluster(ClusterRead), "", ""),
-        ("GET /v1/cluster/members", Cluster(ClusterRead), "", ""),
-        ("GET /v1/cluster/moves", Cluster(ClusterRead), "", ""),
-        ("GET /v1/cluster/events", Cluster(ClusterRead), "", ""),
-        ("POST /v1/cluster/moves", Cluster(ClusterAdmin), "?group=1&to=1", ""),
-        ("GET /v1/cluster/backup", Cluster(ClusterBackup), "", ""),
+        ("GET /v1/cluster", Nodes(ClusterRead), "", ""),
+        ("GET /v1/cluster/members", Nodes(ClusterRead), "", ""),
+        ("GET /v1/cluster/moves", Nodes(ClusterRead), "", ""),
+        ("GET /v1/cluster/events", Nodes(ClusterRead), "", ""),
+        ("POST /v1/cluster/moves", Nodes(ClusterAdmin), "?group=1&to=1", ""),
+        ("GET /v1/cluster/backup", Nodes(ClusterBackup), "", ""),
     ]
 };
 
@@ -109,11 +110,11 @@ const OPERATIONS: &[Operation] = {
 const PAGES: &[(&str, Access, &[&str])] = &[
     ("/livez", Access::Public, &["/livez"]),
     ("/readyz", Access::Public, &["/readyz"]),
-    ("/status", Access::Cluster(Verb::ClusterRead), &["/status"]),
-    ("/metrics", Access::Cluster(Verb::ClusterRead), &["/metrics"]),
+    ("/status", Access::Nodes(Verb::ClusterRead), &["/status"]),
+    ("/metrics", Access::Nodes(Verb::ClusterRead), &["/metrics"]),
     ("/docs", Access::Anyone, &["/docs"]),
     ("/openapi.json", Access::Anyone, &["/openapi.json"]),
-    ("/console/cluster", Access::Cluster(Verb::ClusterRead), &[
+    ("/console/cluster", Access::Nodes(Verb::ClusterRead), &[
         "/console/cluster", "/console/locks", "/console/lock?name=a", "/console/graph", "/console/queues", "/console/queue?name=a",
         "/console/cache", "/console/line?name=a", "/console/performance", "/console/node", "/console/live/cluster",
     ]),
@@ -191,10 +192,10 @@ impl Trials {
             ("in plain text", Credentials::none(), (!is_probe).then_some(400)),
             ("without a token", &nobody, unless_public(401)),
             ("with an unknown token", &unknown, unless_public(401)),
-            ("of another tenant", &self.beta, matches!(access, Tenant | Cluster(_)).then_some(403)),
+            ("of another tenant", &self.beta, matches!(access, Tenant | Nodes(_)).then_some(403)),
         ];
         match access {
-            Cluster(needed) => trials.extend(self.operators.iter().map(|(verb, operator)| {
+            Nodes(needed) => trials.extend(self.operators.iter().map(|(verb, operator)| {
                 (
                     verb.slug(),
                     operator,
@@ -231,41 +232,38 @@ impl Trials {
 
 #[test]
 fn every_http_operation_needs_the_right_credential() {
-    within(|| {
-        let secure = Secure::start("security-routes", 1, &[]);
-        let document = secure.is(200, secure.admin(), "GET /openapi.json", "").json();
-        let keys = |of: &serde_json::Value| {
-            Vec::from_iter(of.as_object().expect("it is an object").keys().cloned())
-        };
-        let methods = |path: String| {
-            keys(&document["paths"][&path])
-                .into_iter()
-                .map(move |it| format!("{} {path}", it.to_uppercase()))
-        };
-        let operations = keys(&document["paths"]).into_iter().flat_map(methods);
-        let documented: BTreeSet<String> =
-            operations.chain(keys(&document["x-other-paths"])).collect();
-        let expected = OPERATIONS.iter().map(|it| it.0).chain(PAGES.iter().map(|it| it.0));
-        let expected: BTreeSet<String> = expected.map(String::from).collect();
-        let differing: Vec<_> = documented.symmetric_difference(&expected).collect();
-        assert!(differing.is_empty(), "each route needs an expectation here: {differing:?}");
+    let secure = Secure::start(Setup::one_node());
+    let document = secure.is(200, secure.admin(), "GET /openapi.json", "").json();
+    let keys = |of: &serde_json::Value| {
+        Vec::from_iter(of.as_object().expect("it is an object").keys().cloned())
+    };
+    let methods = |path: String| {
+        keys(&document["paths"][&path])
+            .into_iter()
+            .map(move |it| format!("{} {path}", it.to_uppercase()))
+    };
+    let operations = keys(&document["paths"]).into_iter().flat_map(methods);
+    let documented: BTreeSet<String> = operations.chain(keys(&document["x-other-paths"])).collect();
+    let expected = OPERATIONS.iter().map(|it| it.0).chain(PAGES.iter().map(|it| it.0));
+    let expected: BTreeSet<String> = expected.map(String::from).collect();
+    let differing: Vec<_> = documented.symmetric_difference(&expected).collect();
+    assert!(differing.is_empty(), "each route needs an expectation here: {differing:?}");
 
-        let operators = [Verb::ClusterRead, Verb::ClusterBackup, Verb::ClusterAdmin].map(|verb| {
-            let name = verb.slug().replace(':', "-");
-            (verb, secure.principal(&name, &[Permission::new(verb, "")], Quota::default()))
-        });
-        let (alpha, beta) = (secure.tenant("alpha"), secure.tenant("beta"));
-        let mut trials = Trials { secure, alpha, beta, operators, mismatches: Vec::new() };
-        for (number, operation) in OPERATIONS.iter().enumerate() {
-            let (line, body) = trials.prepare(number, operation);
-            trials.try_all(operation.1, &line, &body);
-        }
-        for path in ["/console/login", "/console/assets/console.css"] {
-            trials.try_all(Access::Public, &format!("GET {path}"), "");
-        }
-        for (_, access, paths) in PAGES {
-            paths.iter().for_each(|path| trials.try_all(*access, &format!("GET {path}"), ""));
-        }
-        assert!(trials.mismatches.is_empty(), "{}", trials.mismatches.join("\n"));
+    let operators = [Verb::ClusterRead, Verb::ClusterBackup, Verb::ClusterAdmin].map(|verb| {
+        let name = verb.slug().replace(':', "-");
+        (verb, secure.principal(&name, &[Permission::new(verb, "")], Quota::default()))
     });
+    let (alpha, beta) = (secure.tenant("alpha"), secure.tenant("beta"));
+    let mut trials = Trials { secure, alpha, beta, operators, mismatches: Vec::new() };
+    for (number, operation) in OPERATIONS.iter().enumerate() {
+        let (line, body) = trials.prepare(number, operation);
+        trials.try_all(operation.1, &line, &body);
+    }
+    for path in ["/console/login", "/console/assets/console.css"] {
+        trials.try_all(Access::Public, &format!("GET {path}"), "");
+    }
+    for (_, access, paths) in PAGES {
+        paths.iter().for_each(|path| trials.try_all(*access, &format!("GET {path}"), ""));
+    }
+    assert!(trials.mismatches.is_empty(), "{}", trials.mismatches.join("\n"));
 }

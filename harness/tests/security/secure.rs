@@ -1,45 +1,17 @@
 //! A secure cluster for a test, and the ways in which tests talk to it.
 
-use crate::common::{program, three_nodes};
 use client::{Client, ConnectionString};
+use fixture::{Nodes, Setup, program};
 use harness::cluster::ask::{Ask, AskError};
 use harness::cluster::http::{Answer, Http};
-use harness::cluster::{Cluster, ClusterConfig, Credentials, Secret, Servers};
+use harness::cluster::{Credentials, Secret, Servers};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::Mutex;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
+use wait::TIMEOUT;
 use wire::Code;
 use wire::auth::{Permission, Quota, Token, TokenHash, Verb};
-
-/// The time limit for one wait, on a host that other tests keep busy.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit for a whole test.
-const TEST_MAX: Duration = Duration::from_secs(180);
-
-/// Runs a test on a new thread, and fails if the test exceeds its time limit.
-pub fn within(test: impl FnOnce() + Send + 'static) {
-    let (done, ended) = channel::<()>();
-    let thread = std::thread::spawn(move || {
-        let _done = done;
-        test();
-    });
-    let timed_out = ended.recv_timeout(TEST_MAX) == Err(RecvTimeoutError::Timeout);
-    assert!(!timed_out, "the test took more than {TEST_MAX:?}");
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-}
-
-/// Waits until `holds` is true.
-#[track_caller]
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !holds() {
-        assert!(since.elapsed() < TIMEOUT, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 pub fn unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_millis() as u64
@@ -95,13 +67,6 @@ pub fn tercet_ok(dir: &Path, servers: &str, line: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().into()
 }
 
-/// Returns the configuration of nodes without security, and creates their empty data directory.
-pub fn nodes(test: &str, nodes: u32) -> ClusterConfig {
-    let config = ClusterConfig { nodes, ..three_nodes(test) };
-    std::fs::create_dir_all(&config.data_dir).expect("the directory is created");
-    config
-}
-
 /// Returns the node secret's path and the admin credentials that `tercet init` has written into `dir`.
 pub fn secret_in(dir: &Path) -> Secret {
     let admin = credentials(&format!("@{}", dir.join("admin.tercet").display()));
@@ -110,33 +75,21 @@ pub fn secret_in(dir: &Path) -> Secret {
 
 /// A cluster that requires TLS and credentials, and was set up with `tercet init`.
 pub struct Secure {
-    pub cluster: Cluster,
+    pub cluster: Nodes,
     /// The directory that contains the files written by `tercet init`, and the nodes' logs.
     pub dir: PathBuf,
-    /// The tokens that were given to tenants.
-    pub tokens: Mutex<Vec<String>>,
 }
 
 impl Secure {
-    /// Starts `count` nodes with additional `flags`. In each flag, `{dir}` is replaced by [`Secure::dir`].
-    pub fn start(test: &str, count: u32, flags: &[&str]) -> Secure {
-        Secure::start_with(nodes(test, count), flags)
+    pub fn start(mut setup: Setup) -> Secure {
+        tercet_ok(setup.dir(), "", "init --dir .");
+        setup.config.secret = Some(secret_in(setup.dir()));
+        Secure::of(setup.start())
     }
 
-    pub fn start_with(config: ClusterConfig, flags: &[&str]) -> Secure {
-        let dir = config.data_dir.clone();
-        tercet_ok(&dir, "", "init --dir .");
-        let flags = flags.iter().map(|it| it.replace("{dir}", &dir.to_string_lossy())).collect();
-        let config = ClusterConfig { flags, secret: Some(secret_in(&dir)), ..config };
-        Secure::of(Cluster::start(config).expect("the nodes start"))
-    }
-
-    /// Wraps a running cluster, after waiting until all its nodes are at the newest feature level.
-    pub fn of(cluster: Cluster) -> Secure {
-        let level = engine::level::Level::NEWEST.0;
-        let has_level = |node| cluster.status(node).is_some_and(|it| it["level"] == level);
-        until("the level has risen", || cluster.nodes().iter().all(|it| has_level(it.node)));
-        Secure { dir: cluster.data_dir().to_owned(), cluster, tokens: Mutex::default() }
+    /// Wraps a running cluster.
+    pub fn of(cluster: Nodes) -> Secure {
+        Secure { dir: cluster.data_dir().to_owned(), cluster }
     }
 
     pub fn admin(&self) -> &Credentials {
@@ -149,9 +102,7 @@ impl Secure {
     }
 
     pub fn principal(&self, name: &str, permissions: &[Permission], quota: Quota) -> Credentials {
-        let added = self.cluster.add_tenant(name, permissions, quota).expect("it is added");
-        self.tokens.lock().expect("no test has failed").push(added.token().into());
-        added
+        self.cluster.add_tenant(name, permissions, quota).expect("it is added")
     }
 
     /// Gives a principal another token.
@@ -176,7 +127,12 @@ impl Secure {
 
     #[track_caller]
     pub fn client(&self, credentials: &Credentials) -> Client {
-        self.servers(credentials).config().deadline(TIMEOUT).connect().expect("a client connects")
+        self.servers(credentials)
+            .config()
+            .deadline(TIMEOUT)
+            .session_ttl(TIMEOUT)
+            .connect()
+            .expect("a client connects")
     }
 
     /// Runs `tercet` as the administrator. The command must succeed.
@@ -228,11 +184,7 @@ impl Secure {
 
     /// Returns the `security` object of a node's status.
     pub fn security(&self, node: u32) -> Value {
-        self.cluster.status(node).unwrap_or_default()["security"].take()
-    }
-
-    pub fn log(&self, node: u32) -> String {
-        std::fs::read_to_string(&self.cluster.nodes()[node as usize - 1].log).expect("it has a log")
+        self.cluster.status_of(node)["security"].take()
     }
 
     /// Stops a node gracefully, and starts it with further flags.
@@ -241,14 +193,6 @@ impl Secure {
         let stopped = self.cluster.stop_node(node).expect("the node stops");
         assert!(stopped.is_some_and(|status| status.success()), "node {node}: {stopped:?}");
         self.cluster.restart(node, flags).expect("the node starts");
-    }
-}
-
-impl Drop for Secure {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the nodes' logs are kept in {}", self.cluster.save_evidence().display());
-        }
     }
 }
 

@@ -1,13 +1,13 @@
 //! A background client that continuously uses a lock, a key and a queue. Tests run it while they change the security
 //! configuration, to check that no call fails.
 
-use super::secure::{TIMEOUT, until};
 use client::{Client, Error, LockGuard};
 use harness::cluster::Servers;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use wait::TIMEOUT;
 
 /// A background thread that calls each service in turn, using names under `app/`. It stops at the first failed call.
 pub struct Steady {
@@ -45,7 +45,7 @@ impl Steady {
     pub fn assert_goes_on(&mut self) {
         let before = self.shared.rounds.load(Ordering::Relaxed);
         let has_ended = || self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        until("the calls go on", || {
+        wait::until("the calls go on", || {
             has_ended() || self.shared.rounds.load(Ordering::Relaxed) > before + 1
         });
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
@@ -92,4 +92,10 @@ pub fn assert_held(client: &Client, guard: &LockGuard) {
 pub fn fences(client: &Client, name: impl AsRef<[u8]>) -> Vec<u64> {
     let shown = client.locks().show(name).wait().expect("the lock is shown");
     shown.held.iter().map(|holder| holder.number).collect()
+}
+
+/// Returns the number of a lock's waiters.
+#[track_caller]
+pub fn waiters(client: &Client, name: &str) -> u32 {
+    client.locks().show(name).wait().expect("the lock is shown").waiters
 }

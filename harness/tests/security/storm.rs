@@ -1,7 +1,8 @@
 //! Tests a burst of simultaneous TLS handshakes, such as follows a network outage.
 
-use super::secure::{Secure, TIMEOUT, within};
+use super::secure::Secure;
 use super::steady::{Steady, assert_held};
+use fixture::{Elections, Setup};
 use harness::cluster::Credentials;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{self, Read, Write};
@@ -9,6 +10,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 use tls::{Connector, Session, Stream, Trust};
+use wait::TIMEOUT;
 use wire::Header;
 use wire::header::{HEADER_BYTES, VERSION};
 use wire::message::{Hello, Welcome};
@@ -22,39 +24,36 @@ const TTL: Duration = Duration::from_secs(2);
 #[test]
 #[ignore = "it opens 10,000 connections; make tls-storm runs it"]
 fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
-    within(|| {
-        let most = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
-            .expect("it may be raised");
-        let mut secure = Secure::start("security-storm", 3, &[]);
-        let app = secure.tenant("app");
-        let steady = Steady::begin(&secure.servers(&app), "steady");
-        let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
-        let guard = holder.lock("app/held").acquire().wait().expect("the lock is free");
-        // In a cluster's first seconds, leadership moves to the preferred replicas. Wait for that, so that those
-        // elections are not counted below.
-        std::thread::sleep(Duration::from_secs(5));
-        let leader =
-            secure.cluster.wait_leaders().expect("it has one").leader_of(0).expect("it has one");
-        let campaigns = || [1, 2, 3].map(|node| campaigns(&secure, node));
-        let before = campaigns();
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).expect("it may be raised");
+    let mut secure = Secure::start(Setup::new(3, Elections::Default));
+    let app = secure.tenant("app");
+    let steady = Steady::begin(&secure.servers(&app), "steady");
+    let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
+    let guard = holder.lock("app/held").acquire().wait().expect("the lock is free");
+    // In a cluster's first seconds, leadership moves to the preferred replicas. Wait for that, so that those
+    // elections are not counted below.
+    std::thread::sleep(Duration::from_secs(5));
+    let leader =
+        secure.cluster.wait_leaders().expect("it has one").leader_of(0).expect("it has one");
+    let campaigns = || [1, 2, 3].map(|node| campaigns(&secure, node));
+    let before = campaigns();
 
-        let ca = std::fs::read(secure.dir.join("ca.pem")).expect("init wrote it");
-        let connector = Connector::new(Trust::CaPem(ca), None).expect("the CA is valid");
-        let (mut nodes, ready) = (secure.cluster.addresses(), Barrier::new(THREADS));
-        nodes.rotate_left(leader as usize - 1);
-        let since = Instant::now();
-        let connections: Vec<_> = std::thread::scope(|scope| {
-            let threads =
-                [(); THREADS].map(|()| scope.spawn(|| storm(&nodes, &connector, &app, &ready)));
-            threads.into_iter().flat_map(|thread| thread.join().expect("all connect")).collect()
-        });
-        println!("{} clients connected in {:?}", connections.len(), since.elapsed());
-
-        assert_held(&holder, &guard);
-        assert_eq!(campaigns(), before);
-        steady.end();
+    let ca = std::fs::read(secure.dir.join("ca.pem")).expect("init wrote it");
+    let connector = Connector::new(Trust::CaPem(ca), None).expect("the CA is valid");
+    let (mut nodes, ready) = (secure.cluster.addresses(), Barrier::new(THREADS));
+    nodes.rotate_left(leader as usize - 1);
+    let since = Instant::now();
+    let connections: Vec<_> = std::thread::scope(|scope| {
+        let threads =
+            [(); THREADS].map(|()| scope.spawn(|| storm(&nodes, &connector, &app, &ready)));
+        threads.into_iter().flat_map(|thread| thread.join().expect("all connect")).collect()
     });
+    println!("{} clients connected in {:?}", connections.len(), since.elapsed());
+
+    assert_held(&holder, &guard);
+    assert_eq!(campaigns(), before);
+    steady.end();
 }
 
 fn campaigns(secure: &Secure, node: u32) -> f64 {
@@ -80,15 +79,13 @@ fn storm(
     let sessions: Vec<_> = (0..CLIENTS / THREADS).map(|_| session()).collect();
     ready.wait();
     let begun: Vec<_> = sessions.into_iter().map(|session| begin(nodes[0], session)).collect();
-    let finish = |mut begun: io::Result<Stream<TcpStream>>| {
-        let (since, mut next) = (Instant::now(), nodes.iter().cycle());
-        loop {
-            match begun.and_then(|stream| greet(stream, app)) {
-                Ok(stream) => return stream,
-                Err(why) => assert!(since.elapsed() < TIMEOUT, "a client cannot connect: {why}"),
-            }
-            begun = begin(*next.next().expect("there are nodes"), session());
-        }
+    let finish = |begun: io::Result<Stream<TcpStream>>| {
+        let mut next = nodes.iter().cycle();
+        let mut begun = Some(begun);
+        wait::until_ok("a client connects", || {
+            let again = || begin(*next.next().expect("there are nodes"), session());
+            begun.take().unwrap_or_else(again).and_then(|stream| greet(stream, app))
+        })
     };
     begun.into_iter().map(finish).collect()
 }

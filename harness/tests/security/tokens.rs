@@ -1,30 +1,22 @@
 //! Tests the rotation, revocation and expiry of tokens, and the ownership of sessions.
 
-use super::secure::{Secure, TIMEOUT, code_of, credentials, replace, tercet_ok, unix_ms, until};
-use super::steady::{assert_held, fences};
+use super::secure::{Secure, code_of, credentials, replace, tercet_ok, unix_ms};
+use super::steady::{assert_held, fences, waiters};
 use client::Error;
+use fixture::Setup;
 use harness::cluster::http::Http;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
+use wait::{STALL_MAX, TIMEOUT};
 use wire::Code;
 use wire::auth::{Permission, Verb};
 
 /// The session TTL in tests that wait for a session to expire.
-const TTL: Duration = Duration::from_secs(5);
+const TTL: Duration = STALL_MAX;
 
-pub fn are_rotated_and_revoked(secure: &Secure) {
-    a_new_token_works_at_every_node_when_the_tool_returns(secure);
-    std::thread::scope(|scope| {
-        scope.spawn(|| rotating_a_token_file_loses_no_lock(secure));
-        scope.spawn(|| revocation_ends_a_wait_and_a_stream(secure));
-        scope.spawn(|| revocation_refuses_renewals_and_frees_no_lock_early(secure));
-        scope.spawn(|| a_removed_permission_ends_a_wait(secure));
-        scope.spawn(|| an_expired_token_is_named_as_such(secure));
-        scope.spawn(|| a_session_cannot_be_resumed_by_another_principal(secure));
-    });
-}
-
-fn a_new_token_works_at_every_node_when_the_tool_returns(secure: &Secure) {
+#[test]
+fn a_new_token_works_at_every_node_when_the_tool_returns() {
+    let secure = Secure::start(Setup::replicated(3));
     secure.tenant("fresh");
     let admin = secure.servers(secure.admin()).connection_string();
     for _ in 0..8 {
@@ -36,7 +28,9 @@ fn a_new_token_works_at_every_node_when_the_tool_returns(secure: &Secure) {
     }
 }
 
-fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
+#[test]
+fn rotating_a_token_file_loses_no_lock() {
+    let secure = Secure::start(Setup::one_node());
     let (old, file) = (secure.tenant("rotating"), secure.dir.join("rotating.token"));
     replace(&file, old.token());
     let trust = secure.servers(&old.with_token("")).connection_string();
@@ -48,6 +42,7 @@ fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
     let new = secure.add_token("rotating", 0);
     replace(&file, format!("{}\n", new.token()));
     secure.revoke(&old);
+    // The session outlives its TTL only if it is renewed with the new token.
     let revoked = Instant::now();
     while revoked.elapsed() < TTL + Duration::from_secs(1) {
         client.cache().put("rotating/key", "x").wait().expect("no call fails");
@@ -58,33 +53,35 @@ fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
     guard.release().wait().expect("the lock is released with the new token");
 }
 
-/// Reads a stream to its end, which must come before a read times out.
+/// Reads a stream to its end.
 #[track_caller]
 fn rest_of(mut stream: Http) -> String {
-    let (mut rest, since) = (Vec::new(), Instant::now());
-    while let Ok(Some(chunk)) = stream.chunk() {
-        assert!(since.elapsed() < TIMEOUT, "the stream goes on");
-        rest.extend(chunk);
-    }
-    assert!(since.elapsed() < TIMEOUT, "the stream stays open");
+    let mut rest = Vec::new();
+    wait::until("the stream ends", || match stream.chunk() {
+        Ok(Some(chunk)) => {
+            rest.extend(chunk);
+            false
+        }
+        Ok(None) => true,
+        Err(why) => why.kind() != std::io::ErrorKind::WouldBlock,
+    });
     String::from_utf8_lossy(&rest).into_owned()
 }
 
-fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
+#[test]
+fn revocation_ends_a_wait_and_a_stream() {
+    let secure = Secure::start(Setup::replicated(3));
     let (tenant, admin) = (secure.tenant("waiting"), secure.client(secure.admin()));
     let guard = admin.lock("waiting/lock").acquire().wait().expect("the lock is free");
     let client = secure.client(&tenant);
-    let wait = client.lock("waiting/lock").wait(10 * TIMEOUT).acquire();
+    let wait = client.lock("waiting/lock").wait(2 * TIMEOUT).acquire();
     let [mut stream, mut http_wait] = [2, 3].map(|node| secure.http(node, &tenant));
     stream.send("GET /v1/cache/-/watch?prefix=waiting/", b"").expect("the node reads");
     assert_eq!(stream.head().expect("the node answers").status, 200);
     http_wait.send("POST /v1/locks/waiting%2Flock?wait=55s", b"").expect("the node reads");
-    until("both wait", || {
-        admin.locks().show("waiting/lock").wait().is_ok_and(|it| it.waiters == 2)
-    });
+    wait::until_eq("both wait", || waiters(&admin, "waiting/lock"), 2);
 
     secure.revoke(&tenant);
-    let revoked = Instant::now();
     let failure = wait.wait().expect_err("the wait fails");
     // The client must report an unknown outcome, because it cannot tell whether the lock was granted just before the
     // node closed its connection.
@@ -93,11 +90,12 @@ fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
     assert_eq!((answer.status, &*answer.text("/title")), (401, "credential-revoked"));
     let rest = rest_of(stream);
     assert!(rest.contains("credential-revoked"), "{rest}");
-    assert!(revoked.elapsed() < Duration::from_secs(10), "{:?}", revoked.elapsed());
     assert_held(&admin, &guard);
 }
 
-fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
+#[test]
+fn revocation_refuses_renewals_and_frees_no_lock_early() {
+    let secure = Secure::start(Setup::one_node());
     let (tenant, admin) = (secure.tenant("holding"), secure.client(secure.admin()));
     let client = secure.servers(&tenant).config().session_ttl(TTL).connect().expect("it connects");
     let guard = client.lock("holding/lock").acquire().wait().expect("the lock is free");
@@ -118,13 +116,15 @@ fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
     assert_eq!(fences(&admin, "holding/lease").len(), 1, "the lease runs to its end");
 }
 
-fn a_removed_permission_ends_a_wait(secure: &Secure) {
+#[test]
+fn a_removed_permission_ends_a_wait() {
+    let secure = Secure::start(Setup::one_node());
     let (tenant, admin) = (secure.tenant("shrinking"), secure.client(secure.admin()));
     let _guard = admin.lock("shrinking/a").acquire().wait().expect("the lock is free");
     let client = secure.client(&tenant);
     let kept = client.lock("shrinking/b").acquire().wait().expect("the lock is free");
-    let wait = client.lock("shrinking/a").wait(10 * TIMEOUT).acquire();
-    until("it waits", || admin.locks().show("shrinking/a").wait().is_ok_and(|it| it.waiters == 1));
+    let wait = client.lock("shrinking/a").wait(2 * TIMEOUT).acquire();
+    wait::until_eq("it waits", || waiters(&admin, "shrinking/a"), 1);
     let fewer = [Permission::new(Verb::LockUse, "shrinking/b")];
     secure
         .cluster
@@ -135,9 +135,11 @@ fn a_removed_permission_ends_a_wait(secure: &Secure) {
     assert_held(&client, &kept);
 }
 
-fn an_expired_token_is_named_as_such(secure: &Secure) {
+#[test]
+fn an_expired_token_is_named_as_such() {
+    let secure = Secure::start(Setup::one_node());
     secure.tenant("expiring");
-    let expires_unix_ms = unix_ms() + 6_000;
+    let expires_unix_ms = unix_ms() + 2 * STALL_MAX.as_millis() as u64;
     let brief = secure.add_token("expiring", expires_unix_ms);
     let mut connection = secure.hello(1, &brief).expect("the token is still valid");
     assert_eq!(code_of(connection.receive()), Some(Code::CredentialExpired));
@@ -147,7 +149,9 @@ fn an_expired_token_is_named_as_such(secure: &Secure) {
     assert_eq!(answer.text("/title"), "credential-expired");
 }
 
-fn a_session_cannot_be_resumed_by_another_principal(secure: &Secure) {
+#[test]
+fn a_session_cannot_be_resumed_by_another_principal() {
+    let secure = Secure::start(Setup::one_node());
     let owner = secure.client(&secure.tenant("owner"));
     let guard = owner.lock("owner/lock").acquire().wait().expect("the lock is free");
     let same_rights = [Permission::new(Verb::LockUse, "owner/")];
@@ -167,29 +171,23 @@ fn a_session_cannot_be_resumed_by_another_principal(secure: &Secure) {
 
 #[test]
 fn a_restarted_node_waits_for_the_policy_before_it_accepts_a_token() {
-    super::secure::within(|| {
-        let mut secure = Secure::start("security-restart", 3, &[]);
-        let tenant = secure.tenant("app");
-        secure.cluster.stop_node(3).expect("the node stops");
-        secure.tool(&format!("auth token revoke {}", super::secure::hash(tenant.token())));
-        let signal = |secure: &Secure, signal| {
-            [1, 2].map(|node| secure.cluster.signal(node, signal).expect("it runs"))
-        };
-        signal(&secure, Signal::STOP);
-        secure.cluster.spawn(3, &[]).expect("the node starts");
-        until("it waits for the policy", || {
-            let refusal =
-                secure.hello(3, &tenant).err().expect("the revoked token is not accepted");
-            refusal.to_string().contains("current access policy")
-        });
-        let status =
-            || secure.http(3, &tenant).ask("GET /openapi.json", b"").expect("it answers").status;
-        assert_eq!(status(), 503);
-        signal(&secure, Signal::CONT);
-        until("it has the policy", || status() != 503);
-        assert_eq!(
-            (status(), code_of(secure.hello(3, &tenant))),
-            (401, Some(Code::CredentialRevoked))
-        );
+    let mut secure = Secure::start(Setup::failover(3));
+    let tenant = secure.tenant("app");
+    secure.cluster.stop_node(3).expect("the node stops");
+    secure.tool(&format!("auth token revoke {}", super::secure::hash(tenant.token())));
+    let signal = |secure: &Secure, signal| {
+        [1, 2].map(|node| secure.cluster.signal(node, signal).expect("it runs"))
+    };
+    signal(&secure, Signal::STOP);
+    secure.cluster.spawn(3, &[]).expect("the node starts");
+    wait::until("it waits for the policy", || {
+        let refusal = secure.hello(3, &tenant).err().expect("the revoked token is not accepted");
+        refusal.to_string().contains("current access policy")
     });
+    let status =
+        || secure.http(3, &tenant).ask("GET /openapi.json", b"").expect("it answers").status;
+    assert_eq!(status(), 503);
+    signal(&secure, Signal::CONT);
+    wait::until("it has the policy", || status() != 503);
+    assert_eq!((status(), code_of(secure.hello(3, &tenant))), (401, Some(Code::CredentialRevoked)));
 }

@@ -48,3 +48,6 @@ pub const MESSAGES_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(PERCENTILES_OVER.as_secs() < HISTORY_MAX.as_secs());
 const _: () = assert!(ROWS_MAX < LIST_ROWS_MAX);
+
+// An open page shows a change of the cluster within 2 s.
+const _: () = assert!(OVERVIEW_EVERY.as_millis() + PAGE_EVERY.as_millis() < 2_000);
