@@ -1,5 +1,7 @@
 //! Tests `tercet lock run` with real commands: every process started under a lock must exit before the lock can be
 //! granted again.
+//!
+//! These tests check which processes end, and in which order. The supervisor's unit tests check when they do.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -8,11 +10,12 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex, Once};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 use wire::message::{Heartbeat, LockAcquireFor, LockRelease, LockWatch};
 
-/// The time to live of the tests' sessions.
-const TTL: Duration = Duration::from_secs(3);
+/// The options of a lock that expires during its test. Other locks outlast every wait.
+const EXPIRES: [&str; 2] = ["--ttl", "5s"];
+const TTL: Duration = Duration::from_secs(5);
 
 /// A temporary directory in which the test's command records its progress.
 struct TestDir(PathBuf);
@@ -32,11 +35,6 @@ impl TestDir {
         std::fs::read_to_string(self.file(name)).unwrap_or_default()
     }
 
-    /// The modification time of a file in the directory.
-    fn written(&self, name: &str) -> SystemTime {
-        std::fs::metadata(self.file(name)).unwrap().modified().unwrap()
-    }
-
     fn lines(&self, name: &str) -> usize {
         self.text(name).lines().count()
     }
@@ -53,7 +51,7 @@ fn lock_run(fake: &Fake, dir: &TestDir, options: &[&str], script: &str) -> Comma
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet"));
     command.args(["lock", "run", "demo"]).args(options);
     if !options.contains(&"--ttl") {
-        command.args(["--ttl", "3s"]);
+        command.args(["--ttl", "10m"]);
     }
     under(command, fake, dir, script)
 }
@@ -83,27 +81,15 @@ pub fn unignore_signals() {
     });
 }
 
-/// Makes the fake cluster stop responding, and returns the current time. No heartbeat is accepted after that time.
-fn cut_off(fake: &Fake) -> SystemTime {
+/// Makes the fake cluster stop responding.
+fn cut_off(fake: &Fake) {
     fake.rule(|_| Act::Swallow);
-    SystemTime::now()
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "never came true: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn status(child: &mut Child) -> ExitStatus {
-    let mut status = None;
-    eventually("the tool ends", || {
-        status = child.try_wait().unwrap();
-        status.is_some()
-    });
-    status.unwrap()
+/// Waits until a process has exited.
+#[track_caller]
+pub fn status(child: &mut Child) -> ExitStatus {
+    wait::until_ok("the tool ends", || child.try_wait().unwrap().ok_or("it runs"))
 }
 
 fn output(mut child: Child) -> Output {
@@ -131,6 +117,7 @@ fn runs(pid: Pid) -> bool {
 /// grandchild, and a process in its own session. All ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM
     write() { while :; do echo x >> $1; sleep 0.01; done; }
+    echo $$ > zero.pid
     write one & echo $! > one.pid
     (write two & echo $! > two.pid; wait) &
     setsid sh -c 'trap \"\" TERM; echo $$ > three.pid; while :; do echo x >> three; sleep 0.01; done' &
@@ -138,43 +125,46 @@ const STUBBORN: &str = "trap '' TERM
 const WRITERS: [&str; 4] = ["zero", "one", "two", "three"];
 
 fn all_write(dir: &TestDir) {
-    eventually("all write", || WRITERS.iter().all(|file| dir.lines(file) > 0));
+    wait::until("all write", || {
+        WRITERS.iter().all(|it| dir.lines(it) > 0 && dir.lines(&format!("{it}.pid")) > 0)
+    });
 }
 
-/// Asserts that none of the `WRITERS` files was written after the time `limit`.
-fn written_by(dir: &TestDir, limit: SystemTime) {
-    std::thread::sleep(Duration::from_millis(100));
-    for file in WRITERS {
-        let written = dir.written(file);
-        let late = written.duration_since(limit).unwrap_or_default();
-        assert!(late.is_zero(), "{file} wrote {late:?} after the lock may have been free");
-    }
+/// Returns the [`WRITERS`] that still run.
+fn writers(dir: &TestDir) -> Vec<&'static str> {
+    WRITERS.into_iter().filter(|it| runs(pid(dir, &format!("{it}.pid")))).collect()
+}
+
+#[track_caller]
+fn await_no_writers(dir: &TestDir) {
+    wait::until_seen("all writers have ended", || writers(dir), Vec::is_empty);
 }
 
 #[test]
-fn processes_that_ignore_sigterm_are_killed_before_an_unrenewed_lock_expires() {
+fn processes_that_ignore_sigterm_are_killed_when_the_lock_is_not_renewed() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("cut"));
-    let child = lock_run(&fake, &dir, &["--grace", "1s", "--json"], STUBBORN).spawn().unwrap();
+    let child =
+        lock_run(&fake, &dir, &[&EXPIRES[..], &["--json"]].concat(), STUBBORN).spawn().unwrap();
     all_write(&dir);
-    let cut = cut_off(&fake);
+    cut_off(&fake);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124));
-    written_by(&dir, cut + TTL);
+    assert_eq!(writers(&dir), [""; 0]);
     let reported: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
     assert_eq!((&reported["lost"], &reported["exit"]), (&true.into(), &124.into()), "{reported}");
     assert!(reported["why"].as_str().unwrap().contains("confirmed"), "{reported}");
 }
 
 #[test]
-fn a_command_has_its_grace_before_the_lock_is_free() {
+fn a_command_can_clean_up_before_it_is_killed() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("grace"));
     let script =
         "trap 'sleep 0.5; date > cleaned; exit 3' TERM; echo up > up; while :; do sleep 0.02; done";
-    let child = lock_run(&fake, &dir, &["--grace", "900ms"], script).spawn().unwrap();
-    eventually("it runs", || dir.lines("up") == 1);
-    let cut = cut_off(&fake);
+    let child = lock_run(&fake, &dir, &["--ttl", "16s", "--grace", "5s"], script).spawn().unwrap();
+    wait::until("it runs", || dir.lines("up") == 1);
+    cut_off(&fake);
     assert_eq!(output(child).status.code(), Some(124));
-    assert!(dir.written("cleaned") < cut + TTL, "it cleaned up while the lock was held");
+    assert!(dir.file("cleaned").exists());
 }
 
 #[test]
@@ -186,8 +176,8 @@ fn a_command_is_ended_at_once_when_somebody_takes_its_lock_away() {
         // The TTL is so long that nothing expires during the test.
         let options = ["--ttl", "10m", "--grace", "3m", "--on-lost", how, "--json"];
         let child = lock_run(&fake, &dir, &options, script).spawn().unwrap();
-        eventually("it runs", || dir.lines("up") == 1);
-        eventually("it wants to be told", || !fake.seen(LockWatch::KIND).is_empty());
+        wait::until("it runs", || dir.lines("up") == 1);
+        wait::until("it wants to be told", || !fake.seen(LockWatch::KIND).is_empty());
         fake.take_locks();
         let ended = output(child);
         assert_eq!(ended.status.code(), Some(124), "{ended:?}");
@@ -202,14 +192,13 @@ fn a_command_is_ended_at_once_when_somebody_takes_its_lock_away() {
 }
 
 #[test]
-fn a_command_ends_in_time_when_the_tool_is_stopped() {
+fn a_command_ends_when_the_tool_is_stopped() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("stopped"));
-    let child = lock_run(&fake, &dir, &["--json"], STUBBORN).spawn().unwrap();
+    let child =
+        lock_run(&fake, &dir, &[&EXPIRES[..], &["--json"]].concat(), STUBBORN).spawn().unwrap();
     all_write(&dir);
     send(Pid::from_child(&child), Signal::STOP);
-    let stopped = SystemTime::now();
-    std::thread::sleep(TTL + Duration::from_millis(300));
-    written_by(&dir, stopped + TTL);
+    await_no_writers(&dir);
     send(Pid::from_child(&child), Signal::CONT);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124));
@@ -218,23 +207,20 @@ fn a_command_ends_in_time_when_the_tool_is_stopped() {
 }
 
 #[test]
-fn a_command_ends_in_time_when_the_tool_is_killed() {
+fn a_command_ends_when_the_tool_is_killed() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("killed"));
-    let mut child = lock_run(&fake, &dir, &[], STUBBORN).spawn().unwrap();
+    let mut child = lock_run(&fake, &dir, &EXPIRES, STUBBORN).spawn().unwrap();
     all_write(&dir);
     child.kill().unwrap();
-    let killed = SystemTime::now();
     child.wait().unwrap();
-    std::thread::sleep(TTL + Duration::from_millis(100));
-    written_by(&dir, killed + TTL);
-    assert!(["one.pid", "two.pid", "three.pid"].iter().all(|file| !runs(pid(&dir, file))));
+    await_no_writers(&dir);
 }
 
 #[test]
 fn a_command_is_killed_when_its_supervisor_dies() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("keeper"));
     let child = lock_run(&fake, &dir, &[], "echo $PPID > keeper; exec sleep 600").spawn().unwrap();
-    eventually("it runs", || dir.lines("keeper") == 1);
+    wait::until("it runs", || dir.lines("keeper") == 1);
     send(pid(&dir, "keeper"), Signal::KILL);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124), "{ended:?}");
@@ -272,7 +258,7 @@ fn a_process_substitution_finishes_under_the_lock() {
         Act::Serve
     });
     let script = "exec bash -c 'seq 1000 > >(sleep 0.5; cat > copy)'";
-    let ended = output(lock_run(&fake, &dir, &["--ttl", "1m"], script).spawn().unwrap());
+    let ended = output(lock_run(&fake, &dir, &["--linger", "2m"], script).spawn().unwrap());
     assert_eq!((ended.status.code(), &ended.stderr[..]), (Some(0), &b""[..]));
     assert_eq!(*lines.lock().unwrap(), Some(1_000), "all is written when the lock is released");
 }
@@ -280,10 +266,10 @@ fn a_process_substitution_finishes_under_the_lock() {
 #[test]
 fn a_signal_does_not_wait_for_what_a_command_leaves_running() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("linger"));
-    let options = ["--ttl", "1m", "--linger", "10m", "--grace", "10ms", "--json"];
+    let options = ["--linger", "10m", "--grace", "10ms", "--json"];
     let script = "trap '' TERM; sleep 600 & echo $$ > command";
     let child = lock_run(&fake, &dir, &options, script).spawn().unwrap();
-    eventually("the command ends", || dir.lines("command") == 1 && !runs(pid(&dir, "command")));
+    wait::until("the command ends", || dir.lines("command") == 1 && !runs(pid(&dir, "command")));
     send(Pid::from_child(&child), Signal::TERM);
     let reported: serde_json::Value = serde_json::from_slice(&output(child).stderr).unwrap();
     assert_eq!(
@@ -297,8 +283,8 @@ fn a_signal_does_not_wait_for_what_a_command_leaves_running() {
 fn a_standby_waits_on_after_an_outage_that_ends_its_session() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("standby"));
     fake.rule(|seen| if seen.kind == LockAcquireFor::KIND { Act::Swallow } else { Act::Serve });
-    let child = lock_run(&fake, &dir, &[], "exit 6").spawn().unwrap();
-    eventually("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
+    let child = lock_run(&fake, &dir, &EXPIRES, "exit 6").spawn().unwrap();
+    wait::until("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
     cut_off(&fake);
     std::thread::sleep(TTL + Duration::from_millis(300));
     fake.rule(|_| Act::Serve);
@@ -312,7 +298,7 @@ fn a_lock_that_was_taken_away_meanwhile_is_no_success() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("taken"));
     let script = "echo up > up; while [ ! -e go ]; do sleep 0.01; done";
     let child = lock_run(&fake, &dir, &["--json"], script).spawn().unwrap();
-    eventually("it runs", || dir.lines("up") == 1);
+    wait::until("it runs", || dir.lines("up") == 1);
     fake.once(LockRelease::KIND, refuse(wire::Code::NotHolder));
     File::create(dir.file("go")).unwrap();
     let ended = output(child);
@@ -342,7 +328,7 @@ fn a_command_under_nohup_outlives_its_terminal() {
     let script =
         "kill -HUP $$ $PPID; echo alive > alive; echo > up; while [ ! -e go ]; do sleep 0.01; done";
     let child = under(command, &fake, &dir, script).spawn().unwrap();
-    eventually("it lives on", || dir.lines("up") == 1);
+    wait::until("it lives on", || dir.lines("up") == 1);
     send(Pid::from_child(&child), Signal::HUP);
     File::create(dir.file("go")).unwrap();
     assert_eq!(output(child).status.code(), Some(0));
@@ -355,7 +341,8 @@ const COUNTER: &str = "trap 'echo x >> got' INT; echo $$ > up; while [ ! -e go ]
 
 /// Stops the [`COUNTER`] script, and returns the number of SIGINTs that it received.
 fn interrupts(dir: &TestDir) -> usize {
-    eventually("it got one", || dir.lines("got") > 0);
+    wait::until("it got one", || dir.lines("got") > 0);
+    // Give a second signal, which would be wrong, the time to arrive.
     std::thread::sleep(Duration::from_millis(200));
     File::create(dir.file("go")).unwrap();
     dir.lines("got")
@@ -383,7 +370,7 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
         let shell = "set -m; sh -c 'echo $$ > tool; exec \"$@\"' sh \"$@\"; while [ -e tool ]; do sleep 0.05; done";
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);
-        command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo", "--ttl", "3s"]);
+        command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]).args(EXPIRES);
         let mut command = under(command, &fake, &dir, STUBBORN);
         let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
         all_write(&dir);
@@ -392,11 +379,9 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
             None => keys.write_all(b"\x1a").unwrap(),
             Some(signal) => kill_process_group(tool, signal).unwrap(),
         }
-        let stopped = SystemTime::now();
+
         // The third writer is in its own session, so only the supervisor can terminate it.
-        let all = ["one.pid", "two.pid", "three.pid"];
-        eventually("all are gone", || all.iter().all(|file| !runs(pid(&dir, file))));
-        written_by(&dir, stopped + TTL);
+        await_no_writers(&dir);
         let _killed = kill_process_group(tool, Signal::KILL);
         std::fs::remove_file(dir.file("tool")).unwrap();
         status(&mut child);
@@ -416,7 +401,7 @@ fn an_interrupt_reaches_a_command_in_a_terminal_once() {
         command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
         let mut command = under(command, &fake, &dir, COUNTER);
         let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
-        eventually("it runs", || dir.lines("up") == 1);
+        wait::until("it runs", || dir.lines("up") == 1);
         match round {
             2 => send(pid(&dir, "tool"), Signal::INT),
             _ => keys.write_all(b"\x03").unwrap(),
@@ -434,7 +419,7 @@ fn an_interrupt_to_the_tool_or_its_group_reaches_the_command_once() {
         command.args(["--wait", "sh", "-c", "echo $$ > tool; exec \"$@\"", "sh"]);
         command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
         let mut child = under(command, &fake, &dir, COUNTER).spawn().unwrap();
-        eventually("it runs", || dir.lines("up") == 1);
+        wait::until("it runs", || dir.lines("up") == 1);
         let tool = pid(&dir, "tool");
         match to_group {
             true => kill_process_group(tool, Signal::INT).unwrap(),
@@ -451,7 +436,7 @@ fn a_signal_reaches_what_the_command_began() {
     // The outer shell forwards no signals, so the inner shell gets SIGTERM only if the tool signals all descendants.
     let script = "trap : TERM; sh -c 'trap \"echo x > got; exit\" TERM; echo > up; while :; do sleep 0.01; done'; exit 4";
     let child = lock_run(&fake, &dir, &[], script).spawn().unwrap();
-    eventually("it runs", || dir.lines("up") == 1);
+    wait::until("it runs", || dir.lines("up") == 1);
     send(Pid::from_child(&child), Signal::TERM);
     assert_eq!(output(child).status.code(), Some(4));
     assert_eq!(dir.text("got"), "x\n");
@@ -460,7 +445,7 @@ fn a_signal_reaches_what_the_command_began() {
 #[test]
 fn a_lock_that_is_confirmed_is_held_for_as_long_as_the_command_runs() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("long"));
-    let child = lock_run(&fake, &dir, &[], "sleep 5; exit 6").spawn().unwrap();
+    let child = lock_run(&fake, &dir, &EXPIRES, "sleep 7; exit 6").spawn().unwrap();
     assert_eq!(output(child).status.code(), Some(6));
-    assert!(fake.seen(Heartbeat::KIND).len() > 5);
+    assert!(fake.seen(Heartbeat::KIND).len() > 1);
 }

@@ -265,10 +265,15 @@ fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &Lock
     // Read the clock before the remaining time, so that a suspension between the two can only make the deadline
     // earlier.
     let now = Moment::now();
-    match guard.remaining() {
-        Duration::ZERO => supervisor.hold_until(Moment::PAST),
+    supervisor.hold_until(deadline(now, guard.remaining(), options.ttl));
+}
+
+/// Returns the time by which the command must be killed, if its lock is held for `remaining` from `now`.
+fn deadline(now: Moment, remaining: Duration, ttl: Duration) -> Moment {
+    match remaining {
+        Duration::ZERO => Moment::PAST,
         // Subtract a margin, so that the kill completes before the lock can expire.
-        remaining => supervisor.hold_until(now.after(remaining).before(options.ttl / 20)),
+        remaining => now.after(remaining).before(ttl / 20),
     }
 }
 
@@ -318,4 +323,16 @@ fn ended_by(signal: i32) -> ExitCode {
 
 fn status_of(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(exit::FAILED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_killed_5_percent_of_the_ttl_before_its_lock_can_expire() {
+        let deadline = |remaining| deadline(Moment(5_000), remaining, Duration::from_nanos(1_000));
+        assert_eq!(deadline(Duration::from_nanos(600)), Moment(5_550));
+        assert_eq!(deadline(Duration::ZERO), Moment::PAST);
+    }
 }

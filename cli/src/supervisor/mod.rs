@@ -2,7 +2,7 @@
 //! The tool starts it as the hidden command `tercet lock supervise`.
 //!
 //! `handle` is the tool's interface to the supervisor. `messages` is the protocol between the two processes.
-//! `process_tree` finds and signals the command's descendants.
+//! `process_tree` finds and signals the command's descendants. `terms` computes when they are signalled.
 //!
 //! # How it works
 //! The tool sends a deadline until which the lock or message is certain to be held, and advances it after each renewal. The supervisor
@@ -19,9 +19,11 @@
 mod handle;
 mod messages;
 pub mod process_tree;
+mod terms;
 
 pub use handle::Supervisor;
 pub use messages::{Ended, Moment, Order, Outcome, Report};
+pub use terms::Terms;
 
 use crate::Done;
 use crate::args::OnLost;
@@ -54,17 +56,6 @@ pub const FORWARDED: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGU
 
 /// The job-control signals. The supervisor can receive them until it has left the command's process group.
 const STOPPING: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
-
-/// The rules for terminating a command.
-#[derive(Clone, Copy, Debug)]
-pub struct Terms {
-    /// The time from SIGTERM to SIGKILL.
-    pub grace: Duration,
-    pub on_lost: OnLost,
-    /// The time for which descendants may outlive the command before they are terminated. With `None`, they are left
-    /// running if the command exits normally, and terminated at once if a signal kills it.
-    pub linger: Option<Duration>,
-}
 
 enum Event {
     Order(Order),
@@ -205,38 +196,26 @@ impl Supervised {
 
     /// Sends SIGTERM or SIGKILL if either is due. Returns the time until the next check.
     fn enforce_deadline(&mut self, now: Moment) -> Result<Duration, Failure> {
-        let Terms { grace, on_lost, linger } = self.terms;
-        let term_at = match on_lost {
-            OnLost::Term => self.until.before(grace),
-            OnLost::Kill => self.until,
-            OnLost::Warn => Moment::NEVER,
-        };
+        let term_at = self.terms.term_at(self.until);
         if now >= term_at {
             self.lost |= self.ended.is_none() || self.ending.is_none();
             self.begin_end(now)?;
         }
-        let lingers =
-            self.ended.map_or(Moment::NEVER, |(_, at)| at.after(linger.unwrap_or_default()));
+        let lingers = self
+            .ended
+            .map_or(Moment::NEVER, |(_, at)| at.after(self.terms.linger.unwrap_or_default()));
         if now >= lingers && self.ending.is_none() {
             self.leftovers_ended = true;
             self.begin_end(now)?;
         }
         let Some(since) = self.ending else { return Ok(term_at.min(lingers).since(now)) };
-        let kill_at = self.kill_at(since);
+        let kill_at = self.terms.kill_at(self.until, since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
         // The kill is repeated, because a process may have forked just before it was killed.
         process_tree::signal_all(Signal::KILL)?;
         Ok(KILL_EVERY)
-    }
-
-    /// Returns the time at which to send SIGKILL, given that termination began at `since`.
-    fn kill_at(&self, since: Moment) -> Moment {
-        match self.terms.on_lost {
-            OnLost::Term | OnLost::Kill => self.until.min(since.after(self.terms.grace)),
-            OnLost::Warn => since.after(self.terms.grace),
-        }
     }
 
     /// Begins termination by sending SIGTERM to all descendants. Later calls do nothing.
@@ -248,7 +227,7 @@ impl Supervised {
             return Ok(());
         }
         self.ending = Some(now);
-        if now < self.kill_at(now) {
+        if now < self.terms.kill_at(self.until, now) {
             process_tree::signal_all(Signal::TERM)?;
             // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the grace period.
             process_tree::signal_all(Signal::CONT)?;
