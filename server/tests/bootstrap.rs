@@ -1,26 +1,27 @@
 //! Tests that real nodes never serve a second cluster after they lose their disks, or return after a restore.
 
-use crate::server::{TIMEOUT, TestDir, free, tercetd};
+use crate::process::{Node, free, tercetd};
 use client::{Client, Code};
+use fixture::{Elections, TestDir, program};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
+use wait::TIMEOUT;
 
 /// Three hosts, for the nodes 1 to 3.
 struct Hosts {
-    place: TestDir,
+    nodes: [Option<Node>; 3],
     listens: [SocketAddr; 3],
     https: [SocketAddr; 3],
-    children: [Option<Child>; 3],
+    place: TestDir,
 }
 
 impl Hosts {
-    fn new(name: &str) -> Hosts {
+    fn new() -> Hosts {
         Hosts {
-            place: TestDir::new(name),
+            place: TestDir::create(),
             listens: free(),
             https: free(),
-            children: [None, None, None],
+            nodes: [None, None, None],
         }
     }
 
@@ -29,11 +30,11 @@ impl Hosts {
     }
 
     fn path(&self, name: impl ToString) -> String {
-        self.place.0.join(name.to_string()).to_str().unwrap().to_owned()
+        self.place.join(name.to_string()).to_str().unwrap().to_owned()
     }
 
     fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(self.path(format!("{node}.log"))).unwrap()
+        self.nodes[node - 1].as_ref().unwrap().log()
     }
 
     fn command(&self, node: usize, subcommand: &[&str]) -> Command {
@@ -41,7 +42,7 @@ impl Hosts {
         command.args(["--node", &node.to_string(), "--data-dir", &self.path(node)]);
         command.args(["--listen", &self.at(node), "--http", &self.https[node - 1].to_string()]);
         command.args(["--pin", "none", "--segment-size", "17MiB", "--wal", "mapped"]);
-        command.args(["--election-timeout-min-ms", "600", "--election-timeout-max-ms", "1200"]);
+        command.args(Elections::Failover.flags());
         command
     }
 
@@ -52,9 +53,13 @@ impl Hosts {
         if !peers.is_empty() {
             command.args(["--peers", &self.peers(peers)]);
         }
-        let log = std::fs::File::create(self.path(format!("{node}.log"))).unwrap();
-        self.kill(node);
-        self.children[node - 1] = Some(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        self.spawn(node, command);
+    }
+
+    fn spawn(&mut self, host: usize, command: Command) {
+        self.kill(host);
+        let dir = self.place.join(host.to_string());
+        self.nodes[host - 1] = Some(Node::spawn(command, &dir, self.https[host - 1]));
     }
 
     fn peers(&self, nodes: &[usize]) -> String {
@@ -63,11 +68,7 @@ impl Hosts {
     }
 
     fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.children[node - 1].take() {
-            // The process may have exited already.
-            let _ = child.kill();
-            child.wait().unwrap();
-        }
+        self.nodes[node - 1] = None;
     }
 
     fn wipe(&mut self, node: usize) {
@@ -82,16 +83,9 @@ impl Hosts {
 
     /// Waits until a node has exited with the error `number`, and returns the output line with that error.
     fn await_exit(&mut self, node: usize, number: &str) -> String {
-        let until = Instant::now() + TIMEOUT;
-        let status = loop {
-            match self.children[node - 1].as_mut().unwrap().try_wait().unwrap() {
-                Some(status) => break status,
-                None => assert!(Instant::now() < until, "it runs on: {}", self.log(node)),
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        };
+        let code = self.nodes[node - 1].as_mut().unwrap().await_exit();
         let log = self.log(node);
-        assert_eq!(status.code(), Some(73), "{log}");
+        assert_eq!(code, Some(73), "{log}");
         let line = log.lines().find(|line| line.starts_with(&format!("tercetd: {number} ")));
         line.unwrap_or_else(|| panic!("{log}")).to_owned()
     }
@@ -99,30 +93,21 @@ impl Hosts {
     /// Runs `tercet cluster` against these nodes.
     fn tool(&self, nodes: &[usize], arguments: &[&str]) -> Output {
         let servers: Vec<_> = nodes.iter().map(|node| self.at(*node)).collect();
-        let tool = std::path::Path::new(env!("CARGO_BIN_EXE_tercetd")).with_file_name("tercet");
-        let mut command = Command::new(tool);
+        let mut command = Command::new(program("tercet"));
         command.args(["--servers", &servers.join(","), "cluster"]).args(arguments).output().unwrap()
     }
 
     /// Runs `tercet cluster` until it succeeds, because a new cluster may have no leader yet. Returns the command's
     /// standard error.
     fn tool_succeeds(&self, nodes: &[usize], arguments: &[&str]) -> String {
-        let (until, mut printed) = (Instant::now() + TIMEOUT, String::new());
-        loop {
+        let mut printed = String::new();
+        let run = || {
             let output = self.tool(nodes, arguments);
             printed.push_str(&String::from_utf8_lossy(&output.stderr));
-            if output.status.success() {
-                return printed;
-            }
-            assert!(Instant::now() < until, "{arguments:?}: {printed}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    }
-}
-
-impl Drop for Hosts {
-    fn drop(&mut self) {
-        (1..=3).for_each(|node| self.kill(node));
+            output
+        };
+        wait::until_seen(&format!("{arguments:?} succeeds"), run, |it| it.status.success());
+        printed
     }
 }
 
@@ -131,7 +116,7 @@ impl Drop for Hosts {
 /// the higher ID opens each link, and the wiped node 3 knows no peer to connect to.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
-    let mut hosts = Hosts::new("wiped");
+    let mut hosts = Hosts::new();
     hosts.start(3, &[], 1);
     hosts.await_serving(3);
     for node in [1, 2] {
@@ -170,7 +155,7 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
 
 #[test]
 fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
-    let mut hosts = Hosts::new("superseded");
+    let mut hosts = Hosts::new();
     (1..=3).for_each(|node| hosts.start(node, &[1, 2, 3], 1));
     let backup = hosts.path("backup");
     hosts.tool_succeeds(&[1, 2, 3], &["backup", &backup]);
@@ -185,16 +170,15 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
         // A node of the old cluster must stop with E137 once it learns from node 1 that a restore has replaced that
         // cluster. The old node probes its peers only once, at startup, and on a stalled host node 1 may not answer in
         // time. So restart the old node until it stops.
-        let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
-        let until = Instant::now() + TIMEOUT;
         hosts.start(node, &[1, 2, 3], 1);
-        while !is_stopped(&hosts) {
-            assert!(Instant::now() < until, "{}", hosts.log(node));
-            if hosts.log(node).contains(" serving") {
+        let log = || {
+            let log = hosts.log(node);
+            if log.contains(" serving") && !log.contains("tercetd: E137 ") {
                 hosts.start(node, &[1, 2, 3], 1);
             }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            log
+        };
+        wait::until_seen("the old node stops", log, |log| log.contains("tercetd: E137 "));
         hosts.await_exit(node, "E137");
     }
     hosts.await_serving(1);
@@ -208,7 +192,7 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
 
 #[test]
 fn the_library_and_the_tool_refuse_addresses_of_two_clusters() {
-    let mut hosts = Hosts::new("two-clusters");
+    let mut hosts = Hosts::new();
     [1, 2].into_iter().for_each(|node| hosts.start(node, &[], 1));
     [1, 2].into_iter().for_each(|node| hosts.await_serving(node));
     let refused = Client::connect([hosts.at(1), hosts.at(2), hosts.at(3)]).err().unwrap();
@@ -220,14 +204,14 @@ fn the_library_and_the_tool_refuse_addresses_of_two_clusters() {
 
 #[test]
 fn a_node_whose_id_is_128_from_a_members_is_not_added() {
-    let mut hosts = Hosts::new("colliding-id");
+    let mut hosts = Hosts::new();
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     let (at, dir, http) = (hosts.at(2), hosts.path(2), hosts.https[1].to_string());
     let peers = format!("1={},129={at}", hosts.at(1));
     let mut command = tercetd(&["--node", "129", "--peers", &peers, "--listen", &at]);
     command.args(["--data-dir", &dir, "--http", &http, "--wal", "mapped", "--cores", "1"]);
-    hosts.children[1] = Some(command.stderr(Stdio::null()).spawn().unwrap());
+    hosts.spawn(2, command);
     hosts.tool_succeeds(&[1], &["status"]);
     for arguments in [&["add-node", &at][..], &["replace-node", "1", &at]] {
         let refused = hosts.tool(&[1], arguments);

@@ -1,12 +1,13 @@
 //! Tests of the features that the container image, the systemd unit and the packages rely on: layered settings, the
 //! health check, `sd_notify` and man pages. The Kubernetes manifest and its rollout script are tested here too.
 
-use crate::server::{Node, TIMEOUT, TestDir, free, tercetd};
+use crate::process::{Node, free, tercetd};
+use fixture::{Elections, TestDir};
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Command, Output};
-use std::time::Instant;
+use wait::TIMEOUT;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const SMALL: [&str; 6] = ["--cores", "1", "--pin", "none", "--segment-size", "20MiB"];
@@ -17,15 +18,15 @@ struct Manager(UnixDatagram);
 impl Manager {
     /// Receives notifications up to and including the first that contains `words`.
     fn hear_until(&self, words: &str) -> String {
-        let (mut heard, until) = (String::new(), Instant::now() + TIMEOUT);
+        let mut heard = String::new();
         self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
-        while !heard.contains(words) {
+        let receive = || {
             let mut datagram = [0; 4096];
             let length = self.0.recv(&mut datagram).unwrap_or_else(|e| panic!("{e}: {heard}"));
             heard += str::from_utf8(&datagram[..length]).unwrap();
-            assert!(Instant::now() < until, "no {words} in: {heard}");
-        }
-        heard
+            heard.clone()
+        };
+        wait::until_seen(&format!("systemd hears {words}"), receive, |heard| heard.contains(words))
     }
 }
 
@@ -37,14 +38,15 @@ fn printed(command: &mut Command) -> String {
 
 #[test]
 fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
-    let place = TestDir::new("notify");
+    let place = TestDir::create();
     let name = format!("tercet-notify-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
     let manager = Manager(UnixDatagram::bind_addr(&address).unwrap());
     let [first, second, http, other_http] = free();
-    let (peers, dir) = (format!("1={first},2={second}"), place.0.join("1"));
+    let (peers, dir) = (format!("1={first},2={second}"), place.join("1"));
     let mut command = tercetd(&["--peers", &peers, "--data-dir", dir.to_str().unwrap()]);
     command.args(["--listen", &first.to_string(), "--http", &http.to_string()]).args(SMALL);
+    command.args(Elections::Failover.flags());
     command.env("NOTIFY_SOCKET", format!("@{name}")).env("WATCHDOG_USEC", "400000");
     let node = Node::spawn(command, &dir, http);
 
@@ -52,7 +54,7 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
     assert!(alone.lines().all(|line| line.starts_with("STATUS=")), "{alone}");
 
     let more = ["--node", "2", "--peers", &peers, "--cores", "1"];
-    let other = Node::start(&place.0.join("2"), second, other_http, &more);
+    let other = Node::start(&place.join("2"), second, other_http, &more);
     assert!(manager.hear_until("READY=1").ends_with("STATUS=ready\nREADY=1\nWATCHDOG=1\n"));
 
     drop(other);
@@ -68,9 +70,9 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
 
 #[test]
 fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
-    let place = TestDir::new("health");
+    let place = TestDir::create();
     let [listen, other, http, other_http] = free();
-    let (file, peers) = (place.0.join("tercet.toml"), format!("1={listen},2={other}"));
+    let (file, peers) = (place.join("tercet.toml"), format!("1={listen},2={other}"));
     fs::write(&file, format!("http = \"{http}\"")).unwrap();
     let check = || {
         let ended = tercetd(&["--check-ready"]).env("TERCET_CONFIG", &file).output().unwrap();
@@ -79,24 +81,20 @@ fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
     let (code, printed) = check();
     assert!(code == Some(1) && printed.contains(&format!("{http} is not ready")), "{printed}");
 
-    let mut node = Node::start(&place.0.join("1"), listen, http, &["--peers", &peers]);
+    let mut node = Node::start(&place.join("1"), listen, http, &["--peers", &peers]);
     node.wait_unready("waiting for node 2");
     let (code, printed) = check();
     assert!(code == Some(1) && printed.contains("waiting for node 2"), "{printed}");
 
     let more = ["--node", "2", "--peers", &peers];
-    let _other = Node::start(&place.0.join("2"), other, other_http, &more);
-    let until = Instant::now() + TIMEOUT;
-    while check().0 != Some(0) {
-        assert!(Instant::now() < until, "{}", check().1);
-        node.wait_for("/readyz");
-    }
+    let _other = Node::start(&place.join("2"), other, other_http, &more);
+    wait::until_seen("the check succeeds", check, |(code, _)| *code == Some(0));
 }
 
 #[test]
 fn a_mounted_file_goes_before_the_image_and_leaves_what_it_does_not_name() {
-    let place = TestDir::new("layers");
-    let mounted = place.0.join("tercet.toml");
+    let place = TestDir::create();
+    let mounted = place.join("tercet.toml");
     fs::write(&mounted, "http = \"0.0.0.0:9000\"\nadvertise = \"a:7400\"\nlog = \"debug\"")
         .unwrap();
     let mut command = tercetd(&["--check-config"]);
@@ -136,10 +134,10 @@ fn the_server_takes_the_files_that_come_with_it() {
 
 #[test]
 fn the_manual_and_the_completions_know_the_settings() {
-    let place = TestDir::new("manual");
-    printed(tercetd(&["man"]).arg(place.0.join("man1")));
+    let place = TestDir::create();
+    printed(tercetd(&["man"]).arg(place.join("man1")));
     for page in ["man1/tercetd.1", "man1/tercetd-restore.1"] {
-        assert!(fs::read_to_string(place.0.join(page)).unwrap().contains("TERCET_DATA_DIR"));
+        assert!(fs::read_to_string(place.join(page)).unwrap().contains("TERCET_DATA_DIR"));
     }
     let script = printed(&mut tercetd(&["completions", "bash"]));
     let asks =
@@ -196,17 +194,17 @@ esac
 
 /// Runs `rollout.sh`, and returns its exit code and the pods that it evicted. Each pod is given as
 /// `REVISION,READY,DELETED`, and `status` is the exit code of `tercet cluster status`.
-fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
-    let place = TestDir::new(name);
+fn rollout(pods: &[&str], status: u8) -> (Option<i32>, String) {
+    let place = TestDir::create();
     let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
-    fs::write(place.0.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
+    fs::write(place.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
     // Let a shell write the mock `kubectl`. If this process wrote the file, a child forked by a concurrent test could
     // inherit the descriptor. Executing a file that is still open for writing fails with ETXTBSY.
     let write = ["-c", "printf %s \"$0\" >kubectl && chmod +x kubectl", KUBECTL];
-    printed(Command::new("sh").args(write).current_dir(&place.0));
+    printed(Command::new("sh").args(write).current_dir(&*place));
     let ended = Command::new(format!("{ROOT}/deploy/kubernetes/rollout.sh"))
-        .current_dir(&place.0)
-        .env("PATH", format!("{}:{}", place.0.display(), std::env::var("PATH").unwrap()))
+        .current_dir(&*place)
+        .env("PATH", format!("{}:{}", place.display(), std::env::var("PATH").unwrap()))
         .envs([("PATIENCE", "0"), ("STATUS", &status.to_string())])
         .output()
         .unwrap();
@@ -217,14 +215,14 @@ fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
 
 #[test]
 fn a_rollout_replaces_every_outdated_pod_of_a_healthy_cluster() {
-    assert_eq!(rollout("rollout", &["old,True,"; 3], 0), (Some(0), "321".into()));
-    assert_eq!(rollout("rollout", &["new,True,"; 3], 0), (Some(0), String::new()));
+    assert_eq!(rollout(&["old,True,"; 3], 0), (Some(0), "321".into()));
+    assert_eq!(rollout(&["new,True,"; 3], 0), (Some(0), String::new()));
 }
 
 #[test]
 fn a_rollout_replaces_a_broken_pod_first() {
     let pods = ["old,True,", "old,False,", "old,True,"];
-    assert_eq!(rollout("broken", &pods, 0), (Some(0), "231".into()));
+    assert_eq!(rollout(&pods, 0), (Some(0), "231".into()));
 }
 
 #[test]
@@ -237,6 +235,6 @@ fn a_rollout_evicts_no_pod_while_another_is_down_or_behind() {
         (&["old,True,", "old,False,"], 0),
         (&["old,True,"; 3], 8),
     ] {
-        assert_eq!(rollout("held", pods, status), (Some(1), String::new()), "{pods:?}");
+        assert_eq!(rollout(pods, status), (Some(1), String::new()), "{pods:?}");
     }
 }

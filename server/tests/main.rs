@@ -6,6 +6,7 @@ mod bootstrap;
 mod deploy;
 mod docs;
 mod input;
-mod restart;
+mod memory;
+mod process;
 mod security;
 mod server;

@@ -1,12 +1,14 @@
 //! Tests the HTTP port of a node that requires security: the gateway's rights, the console's login and the audit log.
 
-use crate::server::{Node, TestDir, free, tercetd};
+use crate::process::{Node, free, tercetd};
 use client::auth::{Policy, Token, TokenHash};
+use fixture::TestDir;
 use serde_json::Value;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tls::testing::Cluster;
+use wait::TIMEOUT;
 
 struct Secure {
     process: Node,
@@ -17,12 +19,12 @@ struct Secure {
 }
 
 impl Secure {
-    fn start(name: &str) -> Secure {
-        let (place, cluster, [listen, http]) = (TestDir::new(name), Cluster::generate(), free());
-        let (secret, audit) = (cluster.settings(true).node_secret, place.0.join("audit"));
+    fn start() -> Secure {
+        let (place, cluster, [listen, http]) = (TestDir::create(), Cluster::generate(), free());
+        let (secret, audit) = (cluster.settings(true).node_secret, place.join("audit"));
         let (secret, audit) = (secret.to_str().unwrap(), audit.to_str().unwrap());
         let flags = ["--cores", "1", "--node-secret", secret, "--audit-log", audit];
-        let mut node = Node::start(&place.0.join("data"), listen, http, &flags);
+        let mut node = Node::start(&place.join("data"), listen, http, &flags);
         node.wait_for("/readyz");
         Secure { process: node, cluster, place, listen, http }
     }
@@ -38,10 +40,11 @@ impl Secure {
         };
         auth.update(update).unwrap();
         let version = auth.policy().unwrap().version;
-        eventually(|| {
+        let enforced = || {
             let (_, status) = self.call(&self.cluster.token, "GET /status", "");
-            json(&status)["security"]["policy_version"] == version
-        });
+            json(&status)["security"]["policy_version"].take()
+        };
+        wait::until_eq("the node has the policy", enforced, version);
     }
 
     /// Adds a principal with a role of the same name, and returns its token.
@@ -61,7 +64,7 @@ impl Secure {
     /// CRLF.
     fn send(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         let socket = TcpStream::connect(self.http).unwrap();
-        socket.set_read_timeout(Some(crate::server::TIMEOUT)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut stream =
             tls::Stream::new(self.cluster.connector().connect("node").unwrap(), socket);
         let head = format!("{line} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}");
@@ -78,20 +81,11 @@ impl Secure {
 
     /// Waits for an audit record with this principal, action and outcome.
     fn await_audit(&self, expected: [&str; 3]) {
-        eventually(|| {
-            let text = std::fs::read_to_string(self.place.0.join("audit")).unwrap();
+        let read = || std::fs::read_to_string(self.place.join("audit")).unwrap();
+        wait::until_seen(&format!("the audit log has {expected:?}"), read, |text| {
             let mut records = text.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
             records.any(|it| [&it["principal"], &it["action"], &it["outcome"]] == expected)
         });
-    }
-}
-
-#[track_caller]
-fn eventually(is_done: impl Fn() -> bool) {
-    let until = Instant::now() + crate::server::TIMEOUT;
-    while !is_done() {
-        assert!(Instant::now() < until, "it never happened");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -107,7 +101,7 @@ fn expect(status: u16, (got, answer): (u16, String)) -> String {
 
 #[test]
 fn the_gateway_acts_with_its_callers_rights_and_shares_no_cached_entry() {
-    let node = Secure::start("gateway-rights");
+    let node = Secure::start();
     let a =
         node.add("a", &["cache:read=a/", "cache:write=a/", "queue:push=a-", "queue:inspect=a-"]);
     let b = node.add("b", &["cache:read=b/", "queue:push=b-", "queue:inspect=b-"]);
@@ -134,7 +128,7 @@ fn the_gateway_acts_with_its_callers_rights_and_shares_no_cached_entry() {
 
 #[test]
 fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
-    let node = Secure::start("gateway-replaced");
+    let node = Secure::start();
     let kept = ["lock:use", "queue:push", "queue:pop"];
     let token = node.add("a", &[&kept[..], &["cache:read"]].concat());
     let call = |line: &str| node.call(&token, line, "");
@@ -145,7 +139,7 @@ fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
     node.change(|policy| policy.set_role("a", kept.map(|it| it.parse().unwrap()).to_vec()));
     expect(403, call("GET /v1/cache/key"));
     // The change of rights made the node replace this principal's gateway (its internal client). The old gateway closes
-    // in the background. Wait for that, then check that the popped message and the lock are still held.
+    // in the background, which no event reveals. Give it time to release the message and the lock, which would be wrong.
     std::thread::sleep(Duration::from_millis(500));
     expect(204, call(&format!("POST /v1/queues/q/ack?receipt={receipt}")));
     expect(204, call(&format!("POST /v1/locks/l/release?token={lock}")));
@@ -153,7 +147,7 @@ fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
 
 #[test]
 fn the_console_takes_a_login_and_the_audit_log_names_no_token() {
-    let node = Secure::start("console-login");
+    let node = Secure::start();
     let (viewer, tenant) =
         (node.add("viewer", &["cluster:read", "cache:write"]), node.add("tenant", &[]));
     let form = expect(401, node.send("GET /console/cluster", "accept: text/html\r\n", ""));
@@ -184,22 +178,22 @@ fn the_console_takes_a_login_and_the_audit_log_names_no_token() {
     node.await_audit(["viewer", "log in", "done"]);
     node.await_audit(["viewer", "log out", "done"]);
     let files =
-        ["audit", "data.log"].map(|it| std::fs::read_to_string(node.place.0.join(it)).unwrap());
+        ["audit", "data.log"].map(|it| std::fs::read_to_string(node.place.join(it)).unwrap());
     let seen = files.concat() + &page + &node.call(&viewer, "GET /status", "").1;
     assert!([&viewer, &tenant, &node.cluster.token].iter().all(|token| !seen.contains(*token)));
 }
 
 #[test]
 fn a_secured_directory_is_opened_only_by_an_explicit_mode() {
-    let node = Secure::start("fail-closed");
+    let node = Secure::start();
     node.add("app", &[]);
     let Secure { process, place, listen, http, .. } = node;
     assert_eq!(process.stop(), Some(0));
-    let (dir, marker) = (place.0.join("data"), place.0.join("data/SECURITY"));
+    let (dir, marker) = (place.join("data"), place.join("data/SECURITY"));
     let assert_refused = |why: &str| {
         let mut node = Node::start(&dir, listen, http, &["--cores", "1"]);
-        eventually(|| std::fs::read_to_string(place.0.join("data.log")).unwrap().contains(why));
-        assert_eq!(node.child.wait().unwrap().code(), Some(78));
+        assert_eq!(node.await_exit(), Some(78));
+        assert!(node.log().contains(why), "{}", node.log());
     };
     assert_eq!(std::fs::read_to_string(&marker).unwrap(), "required\n");
     assert_refused("last used with a node secret");
@@ -217,7 +211,7 @@ fn a_secured_directory_is_opened_only_by_an_explicit_mode() {
 
 #[test]
 fn the_health_check_needs_no_credential() {
-    let node = Secure::start("secure-health");
+    let node = Secure::start();
     let checked = tercetd(&["--check-ready", "--http", &node.http.to_string()]).output().unwrap();
     assert!(checked.status.success(), "{checked:?}");
 }

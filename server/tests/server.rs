@@ -1,143 +1,13 @@
 //! End-to-end tests of the server binary, on loopback.
 
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+use crate::process::{Node, free, tercetd};
+use fixture::{Setup, TestDir};
+use wait::TIMEOUT;
+
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
-
-/// The timeout for every wait in these tests.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A temporary directory that is removed on drop.
-pub struct TestDir(pub PathBuf);
-
-impl TestDir {
-    pub fn new(name: &str) -> TestDir {
-        let name = format!("tercetd-{name}-{}", std::process::id());
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        TestDir(path)
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        // A leftover directory is harmless.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// Reserves `N` loopback ports for the lifetime of this process, by binding sockets that are never closed. The kernel
-/// will not pick these ports for another socket. A node can still bind them explicitly, because the reserving sockets
-/// have `SO_REUSEADDR` and do not listen.
-pub fn free<const N: usize>() -> [SocketAddr; N] {
-    std::array::from_fn(|_| {
-        let (inet, stream) = (AddressFamily::INET, SocketType::STREAM);
-        let socket = net::socket_with(inet, stream, SocketFlags::CLOEXEC, None).unwrap();
-        net::sockopt::set_socket_reuseaddr(&socket, true).unwrap();
-        net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
-        let address = net::getsockname(&socket).unwrap();
-        std::mem::forget(socket);
-        SocketAddr::try_from(address).unwrap()
-    })
-}
-
-pub fn tercetd(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tercetd"));
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command
-}
-
-/// A running node, which is killed on drop.
-pub struct Node {
-    pub child: Child,
-    http: SocketAddr,
-    /// The node's log file.
-    log: PathBuf,
-}
-
-impl Node {
-    pub fn start(data_dir: &Path, listen: SocketAddr, http: SocketAddr, more: &[&str]) -> Node {
-        let (listen, at) = (listen.to_string(), http.to_string());
-        let dir = data_dir.to_str().unwrap();
-        let mut command = tercetd(&["--data-dir", dir, "--listen", &listen, "--http", &at]);
-        command.args(["--pin", "none", "--segment-size", "20MiB"]).args(more);
-        Node::spawn(command, data_dir, http)
-    }
-
-    /// Starts a node that logs to a file beside its data directory.
-    pub fn spawn(mut command: Command, data_dir: &Path, http: SocketAddr) -> Node {
-        let log = data_dir.with_extension("log");
-        let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
-        command.stdout(Stdio::null()).stderr(file);
-        Node { child: command.spawn().unwrap(), http, log }
-    }
-
-    /// Starts a node whose log goes to `stderr`.
-    pub fn logging_to(stderr: impl Into<Stdio>, mut command: Command, http: SocketAddr) -> Node {
-        let child = command.stdout(Stdio::null()).stderr(stderr).spawn().unwrap();
-        Node { child, http, log: PathBuf::from("/dev/null") }
-    }
-
-    /// Polls an HTTP path until it responds with 200, and returns the body.
-    pub fn wait_for(&mut self, path: &str) -> String {
-        self.wait_until(path, 200, "")
-    }
-
-    pub fn wait_unready(&mut self, why: &str) {
-        self.wait_until("/readyz", 503, why);
-    }
-
-    fn wait_until(&mut self, path: &str, status: u16, says: &str) -> String {
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            if let Ok(answer) = get(self.http, path)
-                && answer.starts_with(&format!("HTTP/1.1 {status} "))
-                && answer.contains(says)
-            {
-                return answer.split_once("\r\n\r\n").unwrap().1.to_owned();
-            }
-            let log = || std::fs::read_to_string(&self.log).unwrap();
-            assert_eq!(self.child.try_wait().unwrap(), None, "the node ended: {}", log());
-            assert!(
-                Instant::now() < until,
-                "{path} was never answered with {status} {says}: {}",
-                log()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-
-    fn status(&mut self) -> serde_json::Value {
-        serde_json::from_str(&self.wait_for("/status")).unwrap()
-    }
-
-    /// Sends SIGTERM to the node, waits for it to exit, and returns its exit code.
-    pub fn stop(mut self) -> Option<i32> {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        self.child.wait().unwrap().code()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn get(to: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 
 /// Encodes a `Hello` frame with request ID 1.
 fn hello() -> Vec<u8> {
@@ -158,7 +28,7 @@ fn hello() -> Vec<u8> {
 
 /// Sends a `Hello` and one request over the wire protocol, and returns the reply to that request.
 fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>) {
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2)).unwrap();
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut out = hello();
     wire::frame(&mut out, &wire::Header::new(kind, 2), |b| b.extend_from_slice(body));
@@ -186,8 +56,8 @@ fn refusal(arguments: &[&str]) -> (String, Option<i32>) {
 
 #[test]
 fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_fewer_cores() {
-    let place = TestDir::new("single");
-    let dir = place.0.join("data");
+    let place = TestDir::create();
+    let dir = place.join("data");
     let [listen, http, other] = free();
     let mut node = Node::start(&dir, listen, http, &["--cores", "2", "--shards", "4"]);
     assert_eq!(node.wait_for("/readyz"), "ready\n");
@@ -226,16 +96,13 @@ fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_few
 #[test]
 fn a_status_frame_is_answered_with_the_document_of_get_status() {
     use wire::message::{Status, StatusReply};
-    let place = TestDir::new("status");
-    let [listen, http] = free();
-    let more = ["--cores", "2", "--shards", "4", "--wal", "direct"];
-    let mut node = Node::start(&place.0.join("data"), listen, http, &more);
-    node.wait_for("/readyz");
+    let node = Setup::one_node().cores(2).shards(4).flags(&["--wal", "direct"]).start();
+    let listen = node.addresses()[0];
     let (header, body) = ask(listen, Status::KIND, &[0; 4]);
     assert_eq!(header.kind, StatusReply::KIND);
     let framed = StatusReply::decode(&body).unwrap().json;
     let framed: serde_json::Value = serde_json::from_slice(framed).unwrap();
-    let fetched = node.status();
+    let fetched = node.status_of(1);
     let keys = |document: &serde_json::Value| {
         document.as_object().unwrap().keys().cloned().collect::<Vec<_>>()
     };
@@ -244,12 +111,11 @@ fn a_status_frame_is_answered_with_the_document_of_get_status() {
         assert_eq!(framed[same], fetched[same], "{same}");
     }
     assert_eq!(framed["groups"].as_array().unwrap().len(), 5);
-    assert_eq!(node.stop(), Some(0));
 }
 
 #[test]
 fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
-    let place = TestDir::new("three");
+    let place = TestDir::create();
     let listens: [SocketAddr; 3] = free();
     let https: [SocketAddr; 3] = free();
     let peers: Vec<_> = (1..).zip(&listens).map(|(id, at)| format!("{id}={at}")).collect();
@@ -257,7 +123,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
     let start = |at: usize| {
         let id = (at + 1).to_string();
         let more = ["--node", &id, "--peers", &peers, "--cores", "1", "--shards", "3"];
-        Node::start(&place.0.join(&id), listens[at], https[at], &more)
+        Node::start(&place.join(&id), listens[at], https[at], &more)
     };
     // Start the nodes as an ordered Kubernetes StatefulSet does: nodes 2 and 3 only after node 1 answers `/livez`.
     let mut nodes = vec![start(0)];
@@ -280,7 +146,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
     assert_eq!(nodes[2].status()["cluster"], clusters[0]);
 
     drop(nodes.pop());
-    std::fs::remove_dir_all(place.0.join("3")).unwrap();
+    std::fs::remove_dir_all(place.join("3")).unwrap();
     nodes.push(start(2));
     nodes[2].wait_for("/livez");
     nodes[2].wait_unready("tercet cluster replace-node 3");
@@ -291,12 +157,12 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
 
 #[test]
 fn an_invalid_start_is_refused_in_one_line() {
-    let place = TestDir::new("refused");
-    let file = place.0.join("file");
+    let place = TestDir::create();
+    let file = place.join("file");
     std::fs::write(&file, "unknown-key = 1\n").unwrap();
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let held = held.local_addr().unwrap().to_string();
-    let dir = place.0.join("data");
+    let dir = place.join("data");
     let (file, dir) = (file.to_str().unwrap(), dir.to_str().unwrap());
     for (arguments, says, code) in [
         (vec!["--config", file], "E141 ", 78),
@@ -324,9 +190,9 @@ fn start_limited(limit: &str, data_dir: &Path, listen: SocketAddr, http: SocketA
 
 #[test]
 fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
-    let place = TestDir::new("files");
+    let place = TestDir::create();
     let [listen, http] = free();
-    let dir = place.0.join("data");
+    let dir = place.join("data");
     let mut node = Node::spawn(start_limited("-n 400", &dir, listen, http), &dir, http);
     node.wait_for("/readyz");
     let open = || std::fs::read_dir(format!("/proc/{}/fd", node.child.id())).unwrap().count();
@@ -335,7 +201,7 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
     let mut clients = Vec::new();
     let mut refused = 0;
     for _ in 0..500 {
-        let mut stream = TcpStream::connect_timeout(&listen, Duration::from_secs(2)).unwrap();
+        let mut stream = TcpStream::connect_timeout(&listen, TIMEOUT).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&hello).unwrap();
         let mut answer = [0; wire::HEADER_BYTES];
@@ -354,9 +220,9 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
 
 #[test]
 fn a_node_that_may_open_hardly_any_files_says_so_and_does_not_start() {
-    let place = TestDir::new("no-files");
+    let place = TestDir::create();
     let [listen, http] = free();
-    let mut command = start_limited("-n 140", &place.0.join("data"), listen, http);
+    let mut command = start_limited("-n 140", &place.join("data"), listen, http);
     let Output { status, stderr, .. } = command.stdout(Stdio::piped()).output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
     let line = text.lines().find(|line| line.starts_with("tercetd: ")).unwrap_or_default();
@@ -366,9 +232,9 @@ fn a_node_that_may_open_hardly_any_files_says_so_and_does_not_start() {
 
 #[test]
 fn with_little_locked_memory_auto_serves_on_epoll_and_uring_is_refused() {
-    let place = TestDir::new("memlock");
+    let place = TestDir::create();
     let [listen, http] = free();
-    let dir = place.0.join("data");
+    let dir = place.join("data");
     let start = |io| {
         let mut command = start_limited("-l 64", &dir, listen, http);
         command.args(["--io", io]);

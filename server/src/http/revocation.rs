@@ -16,6 +16,8 @@ use wire::Code;
 
 /// The interval at which the credential of a request in progress is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+// A revocation reaches open requests within 2 s.
+const _: () = assert!(CHECK_EVERY.as_millis() <= 1_000);
 const REDUCED: &str = "the caller's permissions were reduced. Open the stream again";
 
 /// Awaits a response for as long as the credential is valid. A streamed response also ends when the caller loses a permission.

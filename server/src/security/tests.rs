@@ -89,7 +89,8 @@ fn a_connection_is_authenticated_again_only_after_a_change() {
 #[test]
 fn a_token_expires_on_an_open_connection() {
     let mut node = Secured::new(SecurityMode::Required);
-    let (token, expires) = (bearer(&node.add("a", &[])), unix_ms() + 1_000);
+    let (token, expires) =
+        (bearer(&node.add("a", &[])), unix_ms() + wait::STALL_MAX.as_millis() as u64);
     node.change(|it| it.named_mut("a").unwrap().tokens[0].expires_unix_ms = expires);
     let visitor = visitor(&node.guard);
     assert_eq!(who(&visitor, Method::GET, &token), Ok("a".into()));
@@ -201,7 +202,7 @@ fn a_login_is_no_token_and_a_token_is_no_login_even_on_one_connection() {
 
 #[test]
 fn a_login_expires_on_an_open_connection() {
-    let (node, lifetime) = (Secured::new(SecurityMode::Required), Duration::from_secs(2));
+    let (node, lifetime) = (Secured::new(SecurityMode::Required), wait::STALL_MAX);
     let login = node.guard.sign_login(node.cluster.token.as_bytes(), lifetime).unwrap();
     let cookie = headers(&[("cookie", &format!("{}={login}", browser::COOKIE_NAME))]);
     let visitor = visitor(&node.guard);

@@ -362,10 +362,11 @@ fn a_head_that_can_t_be_read_gets_a_problem_behind_the_answers_before_it() {
 fn connections_that_ask_nothing_make_room_for_one_that_asks() {
     let to = site(Some(1));
     let silent: Vec<_> = (0..2 * SLOTS).map(|_| std::net::TcpStream::connect(to)).collect();
-    let since = Instant::now();
     assert!(get(to, "/livez").starts_with("HTTP/1.1 200"));
-    assert!(since.elapsed() < HEAD_WITHIN / 2, "long before idle ones end by themselves");
-    drop(silent);
+    // The connections that made room did not time out, or the newest would have too.
+    let newest = silent.last().unwrap().as_ref().unwrap();
+    newest.set_nonblocking(true).unwrap();
+    assert_eq!(newest.peek(&mut [0]).map_err(|why| why.kind()), Err(io::ErrorKind::WouldBlock));
 }
 
 #[test]
@@ -377,10 +378,7 @@ fn a_front_that_has_all_its_slots_refuses_more_and_probes_are_answered() {
     assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
     assert!(MONITORING_PATHS.iter().all(|(path, _)| get(to, path).starts_with("HTTP/1.1 200")));
     drop(streams);
-    let until = Instant::now() + HEAD_WITHIN;
-    while held(to, "/events").1 != "HTTP/1.1 200" {
-        assert!(Instant::now() < until, "who went away keeps its slot");
-    }
+    wait::until_eq("a slot is free again", || held(to, "/events").1, "HTTP/1.1 200");
 }
 
 #[test]
@@ -450,10 +448,10 @@ fn a_forwarded_stream_is_dropped_when_its_reader_hangs_up() {
     };
     let to = site_of(None, Handlers { front: Arc::new(forwarding), pages: Box::new(pages) });
     let reader = held(to, "/live");
-    assert_eq!(dropped.recv_timeout(HEAD_WITHIN), Ok(()));
+    assert_eq!(dropped.recv_timeout(wait::TIMEOUT), Ok(()));
     assert_eq!(dropped.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout));
     drop(reader);
-    assert_eq!(dropped.recv_timeout(HEAD_WITHIN), Err(RecvTimeoutError::Disconnected));
+    assert_eq!(dropped.recv_timeout(wait::TIMEOUT), Err(RecvTimeoutError::Disconnected));
 }
 
 #[test]

@@ -4,13 +4,14 @@ use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
 use engine::secret::Secret;
 use engine::time::Elapsed;
+use fixture::TestDir;
 use node::storage::snapshots;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use wire::Call;
 use wire::message::{CachePut, Expect, SessionOpen};
 
-const NAME: &str = "restart::a_state_that_is_read_back_takes_its_memory_once";
+const NAME: &str = "memory::a_state_that_is_read_back_takes_its_memory_once";
 /// The environment variable that passes the snapshot's directory to the child process.
 const READER: &str = "TERCET_TEST_READS";
 const ENTRIES: u64 = 400;
@@ -27,15 +28,13 @@ fn a_state_that_is_read_back_takes_its_memory_once() {
     if let Some(dir) = std::env::var_os(READER) {
         return read(Path::new(&dir));
     }
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("restart");
-    std::fs::create_dir_all(&dir).unwrap();
+    let dir = TestDir::create();
     snapshots::prepare(&dir).unwrap();
     snapshots::save(&dir, NAMED.0, NAMED.1, Term(1), state()).unwrap();
     // Measure in a new process, because this one has already had two copies of the state in memory.
     let mut reader = Command::new(std::env::current_exe().unwrap());
-    let output = reader.args(["--exact", NAME, "--nocapture"]).env(READER, &dir).output().unwrap();
+    let output = reader.args(["--exact", NAME, "--nocapture"]).env(READER, &*dir).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 fn read(dir: &Path) {
