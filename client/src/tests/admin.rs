@@ -1,4 +1,3 @@
-use super::eventually;
 use super::fake::{Act, Fake, refuse};
 use crate::admin::{
     JoinMode, NewNode, NodeIdentity, identify, leader_move, node_add, node_drain, node_forget,
@@ -53,7 +52,7 @@ fn a_node_is_added_drained_and_forgotten() {
     node_add(&addresses, &fourth(&addresses[3], 9), JoinMode::InPlace).unwrap();
     assert_eq!(code(node_forget(&addresses, 4)), Some(Code::NodeInUse));
     node_drain(&addresses, 4).unwrap();
-    eventually("its replicas have moved", || {
+    wait::until("its replicas have moved", || {
         let reported = crate::probe(&addresses[3]).unwrap().status.unwrap();
         reported.contains("\"groups\":[]")
     });

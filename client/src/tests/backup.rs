@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use wait::TIMEOUT;
 use wire::backup::{Parser, Part};
 use wire::message::{BackupBegin, BackupRead};
-
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The path of a file in a temporary directory. Dropping this value removes the directory.
 struct Temp(PathBuf);
@@ -183,9 +182,7 @@ fn two_backups_to_one_file_at_once_are_never_mixed() {
     let addresses = fake.addresses();
     std::thread::scope(|scope| {
         let first = scope.spawn(|| take(&addresses, &temp.0, TIMEOUT, &mut |_| ()));
-        while fake.seen(BackupRead::KIND).is_empty() {
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait::until("the first backup reads", || !fake.seen(BackupRead::KIND).is_empty());
         take(&addresses, &temp.0, TIMEOUT, &mut |_| ()).unwrap();
         let second = std::fs::read(&temp.0).unwrap();
         first.join().unwrap().unwrap();

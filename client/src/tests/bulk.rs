@@ -42,7 +42,7 @@ fn the_last_value_of_a_repeated_key_wins_although_the_first_is_retried() {
 #[test]
 fn an_unavailable_shard_fails_only_its_own_keys_and_gets_no_further_calls() {
     let (fake, keys) = (Fake::new(1, 2), keys(3_000));
-    let client = config(&fake).deadline(ms(2_000)).connect().unwrap();
+    let client = config(&fake).deadline(wait::STALL_MAX).connect().unwrap();
     fake.rule(|seen| match (seen.kind, seen.header.shard) {
         (CachePut::KIND, 1) => Act::Refuse { code: Code::Busy, retry_ms: 10_000, node: 0 },
         _ => Act::Serve,

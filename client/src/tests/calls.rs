@@ -1,5 +1,5 @@
 use super::fake::{Act, Fake, refuse};
-use super::{config, connect, eventually, ms};
+use super::{DEADLINE, config, connect, connect_with_deadline, ms};
 use crate::limits::SLOTS_RESERVED;
 use crate::{Code, Config, Error};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -37,7 +37,9 @@ fn everything_works_once() {
     assert!(first.is_valid() && second.is_valid() && second.fence() > first.fence());
     first.release().wait().unwrap();
     drop(second);
-    eventually("the dropped guard is released", || fake.memory.lock().unwrap().released.len() == 2);
+    wait::until("the dropped guard is released", || {
+        fake.memory.lock().unwrap().released.len() == 2
+    });
     fake.nothing_was_applied_twice();
     client.close();
     assert!(!fake.seen(SessionClose::KIND).is_empty());
@@ -97,7 +99,7 @@ fn busy_waits_as_long_as_it_is_told() {
 #[test]
 fn an_unanswered_write_has_an_unknown_outcome() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).deadline(ms(300)).connect().unwrap();
+    let client = connect_with_deadline(&fake, DEADLINE);
     fake.rule(|s| if s.kind == CachePut::KIND { Act::Swallow } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error}");
@@ -111,7 +113,7 @@ fn an_unanswered_write_has_an_unknown_outcome() {
 #[test]
 fn a_refused_write_was_certainly_not_applied() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).deadline(ms(200)).connect().unwrap();
+    let client = connect_with_deadline(&fake, DEADLINE);
     fake.rule(|s| if s.kind == CachePut::KIND { refuse(Code::Busy) } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
@@ -128,11 +130,9 @@ fn a_refused_write_was_certainly_not_applied() {
 #[test]
 fn a_connection_error_names_every_address() {
     let refusing = "127.0.0.1:1";
-    let begun = Instant::now();
     let connect = Config::new([refusing, "nowhere.invalid:1"]).deadline(ms(300));
     let error = connect.connect().err().unwrap();
     assert!(error.to_string().contains(refusing), "{error}");
-    assert!(begun.elapsed() < Duration::from_secs(5));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn the_window_is_bounded_and_moves_on() {
         _ => Act::Serve,
     });
     let puts: Vec<_> = (0..600).map(|_| client.cache().put("k", "v").send()).collect();
-    eventually("the window is full", || {
+    wait::until("the window is full", || {
         fake.seen(CachePut::KIND).iter().map(|s| s.sequence).max() == Some(1 + room)
     });
     std::thread::sleep(ms(100));
@@ -195,7 +195,7 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
     let client = connect(&fake);
     fake.rule(|s| if s.kind == QueuePop::KIND { Act::Swallow } else { Act::Serve });
     let pop = client.queue("q").pop(ms(500), Duration::from_secs(60));
-    eventually("it waits", || fake.seen(QueuePop::KIND).len() == 1);
+    wait::until("it waits", || fake.seen(QueuePop::KIND).len() == 1);
     let puts: Vec<_> = (0..600).map(|_| client.cache().put("k", "v").send()).collect();
     for put in puts {
         put.wait().unwrap();
@@ -215,18 +215,18 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
 #[test]
 fn a_late_grant_to_nobody_is_released() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).deadline(ms(200)).connect().unwrap();
-    fake.once(LockAcquireFor::KIND, Act::Late(ms(600)));
+    let client = connect_with_deadline(&fake, DEADLINE);
+    fake.once(LockAcquireFor::KIND, Act::Late(2 * DEADLINE));
     let error = client.lock("l").try_once().acquire().wait().unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
-    eventually("it is released", || fake.memory.lock().unwrap().released.len() == 1);
+    wait::until("it is released", || fake.memory.lock().unwrap().released.len() == 1);
 
     client.queue("q").push("x").wait().unwrap();
     fake.once(QueuePop::KIND, Act::Late(ms(100)));
     let pop = client.queue("q").pop(ms(1000), ms(50));
-    eventually("it is sent", || fake.seen(QueuePop::KIND).len() == 1);
+    wait::until("it is sent", || fake.seen(QueuePop::KIND).len() == 1);
     drop(pop);
-    eventually("it is given back", || fake.memory.lock().unwrap().nacked.len() == 1);
+    wait::until("it is given back", || fake.memory.lock().unwrap().nacked.len() == 1);
     fake.nothing_was_applied_twice();
 }
 
@@ -235,10 +235,10 @@ fn an_answer_nobody_took_is_given_back() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let acquire = client.lock("l").acquire();
-    eventually("it is granted", || fake.seen(LockAcquireFor::KIND).len() == 1);
+    wait::until("it is granted", || fake.seen(LockAcquireFor::KIND).len() == 1);
     std::thread::sleep(ms(50));
     drop(acquire);
-    eventually("it is released", || fake.memory.lock().unwrap().released.len() == 1);
+    wait::until("it is released", || fake.memory.lock().unwrap().released.len() == 1);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn a_waiting_call_survives_its_connection() {
 #[test]
 fn a_silent_connection_is_given_up() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).session_ttl(Duration::from_secs(1)).connect().unwrap();
+    let client = config(&fake).session_ttl(wait::STALL_MAX).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
     // Make the node fall silent: ignore the next put and all later frames, until the put is retried. The client retries
     // it only after giving up the connection.

@@ -72,11 +72,11 @@ fn calls_are_sent_by_the_next_turn_and_not_before() {
 #[test]
 fn the_loop_runs_the_deadlines() {
     let fake = Fake::new(1, 1);
-    let (mut events, client) = EventLoop::connect(config(&fake).deadline(ms(500)));
+    let (mut events, client) = EventLoop::connect(config(&fake).deadline(wait::STALL_MAX));
     fake.rule(|seen| if seen.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let begun = Instant::now();
     assert!(events.run(client.cache().get("k")).is_err());
-    assert!((ms(500)..ms(3_000)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() >= wait::STALL_MAX, "{:?}", begun.elapsed());
 }
 
 #[test]

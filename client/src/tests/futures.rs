@@ -1,7 +1,7 @@
 //! Tests that the library's futures do not block, even when they hold the client's last handle.
 
+use super::connect;
 use super::fake::{Act, Fake, refuse};
-use super::{connect, eventually};
 use crate::core::Phase;
 use crate::{Cache, Client};
 use std::future::Future;
@@ -18,14 +18,14 @@ fn returns_before_the_client_stops(end: impl Fn(Client)) {
     let fake = Fake::new(1, 1);
     fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });
     // Retry, because on a busy host the shutdown may time out before this thread reads the client's phase.
-    eventually("it returns first", || {
+    wait::until("it returns first", || {
         let client = connect(&fake);
         client.cache().put("k", "v").wait().unwrap();
         let shared = Arc::clone(client.handle.shared());
         let phase = || shared.with(|inner, _| inner.core.phase());
         end(client);
         let returned_in = phase();
-        eventually("the client stops", || phase() == Phase::Gone);
+        wait::until("the client stops", || phase() == Phase::Gone);
         returned_in == Phase::Leaving
     });
 }
@@ -38,7 +38,7 @@ fn last<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) -> F {
 /// Creates a future that holds the client's last handle, and polls it to completion.
 fn finish<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) {
     let (mut future, mut context) = (pin!(last(client, call)), Context::from_waker(Waker::noop()));
-    eventually("it completes", || future.as_mut().poll(&mut context).is_ready());
+    wait::until("it completes", || future.as_mut().poll(&mut context).is_ready());
 }
 
 #[test]

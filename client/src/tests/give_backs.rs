@@ -1,7 +1,7 @@
 //! Tests that releases, acks and nacks are retried for as long as the session lasts.
 
 use super::fake::{Act, Fake, refuse};
-use super::{config, connect, eventually, ms};
+use super::{DEADLINE, connect, connect_with_deadline, ms};
 use crate::{Client, Code};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use wire::message::{LockConvert, LockRelease, QueueAck, QueueNack};
 /// lock "b". A session may use only a limited window of sequence numbers after its oldest unanswered call. The upgrade
 /// is never answered, and later calls have filled the window.
 fn with_a_full_window(fake: &Fake) -> (Client, crate::LockGuard, crate::Pending<crate::LockGuard>) {
-    let client = config(fake).deadline(ms(500)).connect().unwrap();
+    let client = connect_with_deadline(fake, DEADLINE);
     let guard = client.lock("a").acquire().wait().unwrap();
     let shares = client.lock("b").shared().acquire().wait().unwrap();
     fake.rule(|seen| match seen.kind {
@@ -34,7 +34,7 @@ fn a_guard_that_is_dropped_while_the_window_is_full_is_released() {
     let (_client, guard, _waits) = with_a_full_window(&fake);
     let fence = guard.fence();
     drop(guard);
-    eventually("it is released", || fake.memory.lock().unwrap().released == [fence]);
+    wait::until("it is released", || fake.memory.lock().unwrap().released == [fence]);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_message_is_acknowledged_while_the_window_is_full() {
 fn a_release_is_retried_beyond_its_deadline() {
     for kind in [LockRelease::KIND, QueueAck::KIND, QueueNack::KIND] {
         let fake = Fake::new(1, 1);
-        let client = config(&fake).deadline(ms(200)).connect().unwrap();
+        let client = connect_with_deadline(&fake, DEADLINE);
         client.queue("q").push("x").wait().unwrap();
         let guard = client.lock("a").acquire().wait().unwrap();
         let message = client.queue("q").pop(ms(60_000), Duration::ZERO).wait().unwrap().unwrap();
@@ -64,7 +64,7 @@ fn a_release_is_retried_beyond_its_deadline() {
         assert!(error.is_outcome_unknown(), "the client goes on trying: {error}");
         fake.rule(|_| Act::Serve);
         let applied = || fake.memory.lock().unwrap().given_back();
-        eventually("it is given back", || applied() == 1);
+        wait::until("it is given back", || applied() == 1);
     }
 }
 
@@ -82,8 +82,8 @@ fn a_release_that_nobody_waits_for_is_sent() {
         _ => Act::Serve,
     });
     let release = guard.release();
-    eventually("it was refused once", || refused.load(Ordering::SeqCst));
+    wait::until("it was refused once", || refused.load(Ordering::SeqCst));
     std::thread::sleep(ms(10));
     drop(release);
-    eventually("it is released", || fake.memory.lock().unwrap().released.len() == 1);
+    wait::until("it is released", || fake.memory.lock().unwrap().released.len() == 1);
 }

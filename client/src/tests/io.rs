@@ -1,7 +1,7 @@
 //! Tests of the runtime's I/O: which thread reads a reply, and how full sockets and host names are handled.
 
 use super::fake::{Act, Fake};
-use super::{config, connect, eventually, ms};
+use super::{config, connect, connect_with_deadline, ms};
 use crate::{Config, Error, Pending};
 use std::collections::HashSet;
 use std::future::Future;
@@ -30,7 +30,7 @@ fn poll_once<T>(call: &mut Pending<T>) -> impl FnOnce() -> Thread + use<T> {
     let waker = Waker::from(Arc::clone(&woken));
     assert!(Pin::new(call).poll(&mut Context::from_waker(&waker)).is_pending());
     move || {
-        eventually("the future is woken", || woken.0.lock().unwrap().is_some());
+        wait::until("the future is woken", || woken.0.lock().unwrap().is_some());
         woken.0.lock().unwrap().take().unwrap()
     }
 }
@@ -50,7 +50,7 @@ fn a_blocked_caller_reads_the_replies_of_others() {
     delay(&fake, ms(50), ms(100));
     // Retry, because the caller cannot take over the sockets if the I/O thread happens to be reading when the wait
     // begins.
-    eventually("the caller reads", || {
+    wait::until("the caller reads", || {
         let mut get = cache.get("k");
         let woken_by = poll_once(&mut get);
         cache.put("k", "v").wait().unwrap();
@@ -73,7 +73,7 @@ fn the_io_thread_reads_again_once_the_caller_has_its_reply() {
 #[test]
 fn a_caller_that_reads_is_woken_by_its_deadline_and_by_a_close() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).deadline(ms(100)).connect().unwrap();
+    let client = connect_with_deadline(&fake, ms(100));
     fake.rule(|_| Act::Swallow);
     assert!(matches!(client.cache().get("k").wait(), Err(Error::Deadline { .. })));
 
@@ -90,7 +90,7 @@ fn a_call_is_sent_although_nobody_waits_for_it() {
     let cache = connect(&fake).cache();
     fake.rule(|seen| if seen.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let _open: Vec<_> = (0..100).map(|_| cache.get("k")).collect();
-    eventually("all are sent", || fake.seen(CacheGet::KIND).len() >= 100);
+    wait::until("all are sent", || fake.seen(CacheGet::KIND).len() >= 100);
 }
 
 #[test]

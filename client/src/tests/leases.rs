@@ -2,7 +2,7 @@
 
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
-use super::{config, eventually, ms};
+use super::{config, ms};
 use crate::runtime::clock::Moment;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ fn a_stalled_client_does_not_trust_an_expired_lease() {
     let lease = ms(600);
     let put = client.cache().put("k", "w").send();
     let acquire = client.lock("l").wait(Duration::from_secs(20)).lease(lease).acquire();
-    eventually("the lock is granted", || granted.lock().unwrap().is_some());
+    wait::until("the lock is granted", || granted.lock().unwrap().is_some());
     client.handle.shared().with(|_, _| std::thread::sleep(lease * 2));
     let guard = acquire.wait().unwrap();
     put.wait().unwrap();
@@ -76,5 +76,5 @@ fn a_resumed_session_is_trusted_once_it_is_confirmed() {
     let guard = client.lock("m").acquire().wait().unwrap();
     assert!(!guard.is_valid(), "nobody said how long the session lives");
     fake.rule(|_| Act::Serve);
-    eventually("a heartbeat is confirmed", || guard.is_valid());
+    wait::until("a heartbeat is confirmed", || guard.is_valid());
 }

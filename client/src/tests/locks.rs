@@ -1,6 +1,6 @@
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
-use super::{config, connect, eventually, ms};
+use super::{config, connect, ms};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use wire::message::{CallCancel, LockConvert, LockList, LockRelease};
@@ -80,7 +80,7 @@ fn any_lock_is_acquired_while_the_shard_of_another_one_does_not_answer() {
         let locks = [1, 0].map(|shard| client.lock(in_shard(shard)));
         let any =
             std::thread::spawn(move || crate::locks::multi::any(locks.into(), wait, 0).wait());
-        eventually("one is acquired", || any.is_finished());
+        wait::until("one is acquired", || any.is_finished());
         assert_eq!(any.join().unwrap().unwrap().name(), in_shard(0).as_bytes());
     }
 }
@@ -93,12 +93,12 @@ fn a_release_does_not_overtake_a_conversion_that_was_given_up() {
     let fence = guard.fence();
     fake.rule(|seen| if seen.kind == LockConvert::KIND { Act::Close } else { Act::Serve });
     let upgrade = guard.upgrade(Duration::from_secs(600));
-    eventually("it is sent again", || fake.seen(LockConvert::KIND).len() > 1);
+    wait::until("it is sent again", || fake.seen(LockConvert::KIND).len() > 1);
     drop(upgrade);
-    eventually("its wait is cancelled", || !fake.seen(CallCancel::KIND).is_empty());
+    wait::until("its wait is cancelled", || !fake.seen(CallCancel::KIND).is_empty());
     let sent = fake.seen(LockConvert::KIND).len();
-    eventually("it is still sent", || fake.seen(LockConvert::KIND).len() > sent);
+    wait::until("it is still sent", || fake.seen(LockConvert::KIND).len() > sent);
     assert!(fake.seen(LockRelease::KIND).is_empty());
     fake.rule(|_| Act::Serve);
-    eventually("it is released", || fake.memory.lock().unwrap().released.contains(&fence));
+    wait::until("it is released", || fake.memory.lock().unwrap().released.contains(&fence));
 }

@@ -21,25 +21,25 @@ mod sessions;
 
 use crate::{Client, Config};
 use fake::Fake;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wait::TIMEOUT;
+
+/// The deadline in tests where some calls must time out and others must not.
+const DEADLINE: Duration = Duration::from_secs(2);
 
 fn config(fake: &Fake) -> Config {
-    Config::new(fake.addresses()).deadline(Duration::from_secs(3))
+    Config::new(fake.addresses()).deadline(TIMEOUT).session_ttl(TIMEOUT)
 }
 
 fn connect(fake: &Fake) -> Client {
     config(fake).connect().unwrap()
 }
 
-fn ms(n: u64) -> Duration {
-    Duration::from_millis(n)
+/// Connects a client whose calls have a short deadline. Connecting has the same deadline, and so may fail.
+fn connect_with_deadline(fake: &Fake, deadline: Duration) -> Client {
+    wait::until_ok("a client connects", || config(fake).deadline(deadline).connect())
 }
 
-/// Waits up to five seconds for a condition.
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(5), "never came true: {what}");
-        std::thread::sleep(ms(2));
-    }
+fn ms(n: u64) -> Duration {
+    Duration::from_millis(n)
 }

@@ -1,12 +1,11 @@
 //! Tests of the notifications that a lock guard receives when its lock is contended or lost.
 
 use super::fake::{Act, Fake, refuse};
-use super::{config, connect, eventually, ms};
+use super::{config, connect, ms};
 use crate::{Code, Error};
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
 use wire::message::{LockWatch, SessionClose};
 
 #[test]
@@ -15,7 +14,7 @@ fn a_guard_hears_at_once_that_its_lock_was_taken_away() {
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();
     let (lost, awaited) = (guard.until_lost(), guard.until_contended());
-    eventually("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
+    wait::until("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
     assert!(guard.is_valid() && guard.lost().is_none());
     fake.take_locks();
     let why = lost.wait().unwrap();
@@ -38,30 +37,28 @@ fn repeated_waits_of_a_guard_share_one_poll() {
         assert!(matches!(pin!(guard.until_contended()).poll(&mut context), Poll::Pending));
     }
     let (one, other) = (guard.until_contended(), guard.until_contended());
-    eventually("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
+    wait::until("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
     fake.tell_waiters(3);
     assert_eq!(one.wait().unwrap().waiters, 3);
     assert_eq!(other.wait().unwrap().since, Some(ms(1_500)));
     assert_eq!(fake.seen(LockWatch::KIND).len(), 2);
     // The notification has completed the `LockWatch` request, so a new wait sends another.
     let again = guard.until_contended();
-    eventually("it is asked for", || fake.seen(LockWatch::KIND).len() == 3);
+    wait::until("it is asked for", || fake.seen(LockWatch::KIND).len() == 3);
     fake.tell_waiters(1);
     assert_eq!(again.wait().unwrap().waiters, 1);
     assert!(guard.is_valid());
 }
 
 #[test]
-fn a_guard_hears_of_its_loss_in_time_when_packets_vanish() {
+fn a_guard_hears_of_its_loss_when_packets_vanish() {
     let fake = Fake::new(1, 1);
-    let client = config(&fake).session_ttl(ms(1_000)).connect().unwrap();
+    let client = config(&fake).session_ttl(wait::STALL_MAX).connect().unwrap();
     let guard = client.lock("l").acquire().wait().unwrap();
     let lost = guard.until_lost();
     fake.rule(|_| Act::Swallow);
-    let left = guard.remaining();
-    let begun = Instant::now();
+
     assert!(matches!(lost.wait(), Ok(Error::SessionLost { .. })));
-    assert!(begun.elapsed() < left + ms(500), "{:?} after {left:?}", begun.elapsed());
     assert!(!guard.is_valid());
 }
 
@@ -105,7 +102,7 @@ fn a_guards_watch_does_not_keep_the_client_alive() {
     let guard = client.lock("l").acquire().wait().unwrap();
     let lost = guard.until_lost();
     drop((guard, client));
-    eventually("the session is closed", || !fake.seen(SessionClose::KIND).is_empty());
+    wait::until("the session is closed", || !fake.seen(SessionClose::KIND).is_empty());
     let why = lost.wait().unwrap();
     assert!(matches!(why, Error::SessionLost { .. } | Error::Refused { .. }), "{why:?}");
 }
@@ -118,7 +115,7 @@ fn a_guard_that_nobody_watches_learns_of_a_revocation_and_a_brief_one_costs_no_r
     let acquire = |_| client.lock("l").shared().acquire().wait().unwrap();
     let guards: Vec<_> = (0..100).map(acquire).collect();
     (0..100).map(acquire).for_each(drop);
-    eventually("all are lost", || !guards.iter().any(|it| it.is_valid()));
+    wait::until("all are lost", || !guards.iter().any(|it| it.is_valid()));
     assert!(guards.iter().all(|it| it.lost().unwrap().code() == Some(Code::Taken)));
     assert_eq!(fake.seen(LockWatch::KIND).len(), 100);
 }

@@ -7,6 +7,7 @@ mod subscriptions;
 mod replicas;
 mod seeds;
 mod splits;
+mod time;
 
 use super::*;
 use crate::limits::SLOTS_RESERVED;
@@ -93,21 +94,25 @@ impl World {
         loop {
             let event = self.core.next_event().expect("a connection is asked for");
             let Event::Connect { link, engine, .. } = event else { continue };
-            let welcome = Welcome {
-                cluster: [7; 16],
-                node: 1,
-                engine,
-                engines: 1,
-                shards: SHARDS,
-                epoch: 1,
-                credit_frames: 512,
-                credit_bytes: 1 << 20,
-                version: 1,
-            };
-            self.core.on_connected(self.now, link, &welcome);
-            self.answer_layout_follow(link);
+            self.accept(link, engine);
             return link;
         }
+    }
+
+    fn accept(&mut self, link: LinkId, engine: u32) {
+        let welcome = Welcome {
+            cluster: [7; 16],
+            node: 1,
+            engine,
+            engines: 1,
+            shards: SHARDS,
+            epoch: 1,
+            credit_frames: 512,
+            credit_bytes: 1 << 20,
+            version: 1,
+        };
+        self.core.on_connected(self.now, link, &welcome);
+        self.answer_layout_follow(link);
     }
 
     /// Answers the first frame of a new connection, in which the core asks for the shard layout.
