@@ -8,7 +8,6 @@ use engine::machine::{Machine, MachineConfig, View, new_entry_cost};
 use engine::secret::Secret;
 use engine::time::Elapsed;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 use wire::message::{CacheDelete, CachePut, Expect, SessionOpen};
 use wire::{Call, Request};
 
@@ -31,11 +30,7 @@ fn freed_memory_goes_back_while_the_thread_that_freed_it_sleeps() {
     let before = resident();
     assert!(before > BLOCKS * BLOCK, "all of it was touched: {before}");
     drop(blocks);
-    let began = Instant::now();
-    while resident() > before / 4 {
-        assert!(began.elapsed() < Duration::from_secs(30), "{} of {before} left", resident());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until_seen("the memory is returned", resident, |&it| it <= before / 4);
 }
 
 /// A state machine with one session.

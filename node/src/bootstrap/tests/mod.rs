@@ -13,7 +13,7 @@ use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::{Meta, Node, Standing, write_node};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use wire::message::Hello;
 use wire::peer::{PeerHello, RollCall};
 use wire::{Code, Header};
@@ -195,6 +195,7 @@ fn all(nodes: Vec<JoinHandle<Outcome>>) -> Vec<Manifest> {
     nodes.into_iter().map(|n| n.join().unwrap().unwrap()).collect()
 }
 
+/// Gives nodes the time to bootstrap, in tests where that would be wrong.
 fn pause() {
     std::thread::sleep(Duration::from_millis(300));
 }
@@ -524,16 +525,12 @@ fn conflicting_engine_counts_are_reported_with_both_numbers() {
     let (mut m, peers) = hosts();
     (m[1].engines, m[1].engines_asked) = (4, Some(4));
     let nodes: Vec<_> = m.iter().zip(1..).map(|(m, node)| m.start(node, &peers)).collect();
-    let since = Instant::now();
-    let text = loop {
+    let refusal = || {
         let (_, code, text) = error_reply(&m[0], &client_hello());
         assert_eq!(code, Code::NotReady.number());
-        if text.contains("E135") {
-            break text;
-        }
-        assert!(since.elapsed() < Duration::from_secs(10), "{text}");
-        pause();
+        text
     };
+    let text = wait::until_seen("the conflict is reported", refusal, |it| it.contains("E135"));
     assert!(text.contains("node 2 (it has 4 engines, this node 2)"), "{text}");
     for (host, node) in m.iter().zip(nodes) {
         assert!(matches!(host.stop(node), Err(JoinError::Stopped)));

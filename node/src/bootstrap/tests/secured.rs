@@ -4,8 +4,7 @@ use super::*;
 use crate::net::gate::QUESTION_NAME;
 use exchange::ExchangeError;
 use tls::testing::Cluster;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
+use wait::TIMEOUT;
 
 fn hello_of(node: u32, at: &Host) -> PeerHello {
     at.fresh(node).record().hello()

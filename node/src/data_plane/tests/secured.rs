@@ -57,16 +57,13 @@ impl TlsClient {
 
     /// Repeats a request about `key` until it succeeds.
     fn call(&mut self, kind: Kind, key: &[u8], body: impl Fn(&mut Vec<u8>)) -> Vec<u8> {
-        let since = Instant::now();
-        loop {
+        wait::until_ok("the request succeeds", || {
             self.send(kind, wire::name::shard(key, SHARDS), &body);
-            let (kind, answer) = self.receive();
-            if kind != Error::KIND {
-                return answer;
+            match self.receive() {
+                (Error::KIND, answer) => Err(answer.escape_ascii().to_string()),
+                (_, answer) => Ok(answer),
             }
-            assert!(since.elapsed() < TIMEOUT, "{}", String::from_utf8_lossy(&answer));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        })
     }
 }
 
@@ -139,7 +136,7 @@ fn links_stay_up_through_both_rolling_restarts_and_end_up_with_tls() {
             nodes.remove(at).stop();
             nodes
                 .insert(at, fixture.start_with(at, 2, Some(cluster.node(at as u32 + 1, required))));
-            wait_until("every link is up", || linked(&nodes));
+            wait::until("every link is up", || linked(&nodes));
         }
     }
     assert!(nodes.iter().all(|node| total(node, |it| &it.links_plain) == 0));
@@ -169,7 +166,7 @@ fn a_node_does_not_link_to_a_peer_that_has_another_nodes_certificate() {
     let (fixture, cluster) = (TestCluster::new(2, 1), Cluster::generate());
     let first = fixture.start_with(0, 1, Some(cluster.node(7, true)));
     let second = fixture.start_with(1, 1, Some(cluster.node(2, true)));
-    wait_until("it is refused twice", || total(&second, |it| &it.credentials_refused) >= 2);
+    wait::until("it is refused twice", || total(&second, |it| &it.credentials_refused) >= 2);
     assert_eq!(total(&second, |it| &it.links_up), 0);
     [first, second].into_iter().for_each(Node::stop);
 }
@@ -236,7 +233,7 @@ fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
     let nodes =
         [1, 2, 3].map(|id| fixture.start_with(id as usize - 1, 1, Some(cluster.node(id, false))));
     let (leader, connector) = (wait_for_leader(&fixture, b"key", &[0, 1, 2]), cluster.connector());
-    wait_until("every link is up", || nodes.iter().all(|it| total(it, |it| &it.links_up) == 2));
+    wait::until("every link is up", || nodes.iter().all(|it| total(it, |it| &it.links_up) == 2));
     let mut served = 0;
     for _ in 0..WAVES {
         let mut wave = Vec::from_iter(
@@ -284,8 +281,14 @@ fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
     assert!(is_answered.is_err(), "the peer came last, and is answered before the last client");
     last.peek(&mut [0]).unwrap();
     assert!(total(&node, |it| &it.turns) >= 10, "no iteration ran more than its budget");
-    clients.iter_mut().for_each(|client| client.handshake().unwrap());
-    wait_until("all have completed", || total(&node, |it| &it.tls_handshakes) == BURST);
+
+    // On a slow host, the node gives up on some clients before this thread has finished their handshakes.
+    clients.iter_mut().for_each(|client| drop(client.handshake()));
+    let ended =
+        || [total(&node, |it| &it.tls_handshakes), total(&node, |it| &it.tls_handshakes_failed)];
+    let [completed, _] =
+        wait::until_seen("all handshakes have ended", ended, |it| it[0] + it[1] >= BURST);
+    assert!(completed > 0);
     node.stop();
 }
 

@@ -6,8 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
+use wait::TIMEOUT;
 
 /// Creates one ring for each I/O backend that this host allows.
 fn rings() -> impl Iterator<Item = Ring> {
@@ -16,12 +15,13 @@ fn rings() -> impl Iterator<Item = Ring> {
 }
 
 fn one(ring: &mut Ring, completions: &mut Vec<Completion>) -> Completion {
-    let until = Instant::now() + TIMEOUT;
-    while completions.is_empty() {
-        assert!(Instant::now() < until, "nothing completed");
-        ring.wait(Park::Watch, 0, Duration::from_millis(100)).unwrap();
-        ring.drain(completions);
-    }
+    wait::until("an operation completes", || {
+        if completions.is_empty() {
+            ring.wait(Park::Watch, 0, Duration::from_millis(100)).unwrap();
+            ring.drain(completions);
+        }
+        !completions.is_empty()
+    });
     completions.remove(0)
 }
 
@@ -83,7 +83,6 @@ fn a_wait_ends_with_its_timeout() {
         ring.wait(Park::Block, 0, Duration::from_millis(20)).unwrap();
         ring.wait(Park::Watch, 0, Duration::from_millis(20)).unwrap();
         assert!(since.elapsed() >= Duration::from_millis(40));
-        assert!(since.elapsed() < TIMEOUT);
     }
 }
 

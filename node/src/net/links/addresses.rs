@@ -232,11 +232,7 @@ mod tests {
         book.follow([(NodeId(3), "127.0.0.1:9001"), (NodeId(4), "localhost:9002")].into_iter());
         assert_eq!(book.get(NodeId(2)), None);
         assert_eq!(book.get(NodeId(3)), Some("127.0.0.1:9001".parse().unwrap()));
-        let until = std::time::Instant::now() + 10 * RETRY;
-        while book.get(NodeId(4)).is_none() {
-            assert!(std::time::Instant::now() < until, "the new name is resolved");
-            thread::sleep(RETRY / 100);
-        }
+        wait::until("the new name is resolved", || book.get(NodeId(4)).is_some());
     }
 
     #[test]

@@ -161,12 +161,16 @@ fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
                 *rounds = Err(error);
             }
         }
-        // Stop if one more round of average length would exceed the limit.
-        if began.elapsed() * (round + 1) / round > TRIAL_MAX {
+        if !has_time_for_another(round, began.elapsed()) {
             break;
         }
     }
     rounds.map(|rounds| rounds.map(|rounds| median(rounds.medians)))
+}
+
+/// Returns true if one more round of average length ends within [`TRIAL_MAX`].
+fn has_time_for_another(rounds: u32, elapsed: Duration) -> bool {
+    elapsed * (rounds + 1) / rounds <= TRIAL_MAX
 }
 
 fn median(mut taken: Vec<Duration>) -> Duration {
@@ -240,6 +244,12 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_trial_stops_before_the_round_that_would_exceed_its_time() {
+        assert!(has_time_for_another(2, TRIAL_MAX * 2 / 3));
+        assert!(!has_time_for_another(2, TRIAL_MAX * 3 / 4));
+    }
 
     #[test]
     fn the_direct_writer_is_taken_unless_it_is_more_than_a_tenth_slower() {
