@@ -13,7 +13,7 @@ import pytest
 from support import PATIENT
 
 import tercet
-from harness.compat.tools.nodes import TIMEOUT, Node, build, wait_for
+from harness.compat.tools.nodes import TIMEOUT, Node, build, pause, wait_for
 
 
 def test_the_environment_names_the_default_servers(new_client, cluster, name, monkeypatch):
@@ -110,7 +110,7 @@ def test_an_unreachable_cluster_loses_locks_and_fails_calls(new_client, name):
         (node,) = cluster.cluster(1)
         client = new_client(cluster.servers, session_ttl=2, deadline=2)
         guard = client.lock(name).acquire()
-        node.process.send_signal(signal.SIGSTOP)
+        pause(node.process)
         with pytest.raises(tercet.OutcomeUnknown):
             client.cache.put(name, "unanswered")
         assert isinstance(guard.wait_lost(TIMEOUT), tercet.LockLost)

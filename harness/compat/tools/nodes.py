@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import shlex
+import signal
 import socket
 import subprocess
 import tempfile
@@ -40,6 +41,12 @@ def wait_for(what: str, look: Callable[[], T | None]) -> T:
             raise TimeoutError(f"waited {TIMEOUT} s for {what}")
         time.sleep(0.05)
     return found
+
+
+def pause(process: subprocess.Popen[bytes]) -> None:
+    """Sends SIGSTOP, and waits until every thread has stopped. Until then, a node can still answer."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOWAIT)
 
 
 class Build:

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from harness.compat.tools.nodes import wait_for
+from harness.compat.tools.nodes import pause, wait_for
 from harness.redis.cluster import LAYOUTS, running
 from harness.redis.tests.support import Raw, encode, in_parallel
 
@@ -26,7 +26,7 @@ def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
         connections = [stack.enter_context(Raw(cluster.nodes[0])) for _ in range(24)]
         assert connections[0]("SET", "key", 1) == "+OK"
         for node in cluster.nodes[1:]:
-            node.process.send_signal(signal.SIGSTOP)
+            pause(node.process)
 
         def send(n):
             # The first commands use up the requests that may be in flight. The last find a batch that has waited long.
@@ -53,7 +53,7 @@ def test_a_data_thread_answers_a_pipeline_once_in_an_outage_and_its_errors_are_t
     with running(1, layout=layout) as cluster, Raw(cluster.nodes[0]) as raw:
         raw.warm_up()
         for node in cluster.nodes[1:]:
-            node.process.send_signal(signal.SIGSTOP)
+            pause(node.process)
         replies = raw.pipeline(*[("INCR", n) for n in range(1500)], ("GET", "key"))
         assert replies[0].startswith(("-TIMEOUT", "-TRYAGAIN")) and replies[-1].startswith(SKIPPED)
         for node in cluster.nodes[1:]:
