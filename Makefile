@@ -74,9 +74,18 @@ REPORTS := $(if $(KEEP),bench-reports/$(shell date -u +%F)-$(shell git rev-parse
 NEXTEST ?= $(shell command -v cargo-nextest)
 export NEXTEST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 RUN_TESTS = $(CARGO) $(if $(NEXTEST),nextest run,test)
-# The tests that run outside programs, and those programs. The full disk also needs root or user namespaces.
-EXTERNAL_TESTS := full_disk:: monitoring:: proxies:: raw_client:: readme:: security::external::
-EXTERNAL_TOOLS := curl haproxy jq mount nginx nsenter openssl prometheus promtool python3 unshare
+# cargo's --lib ignores `test = false`, so the two large libraries that have it are left out by name.
+LIBRARY_TESTS := --lib --exclude client-core --exclude compat
+# All other targets with tests, as in --bin=tercet and --test=seeds.
+PROGRAM_TESTS = $(or $(shell $(CARGO) metadata --no-deps --format-version 1 | tr '{' '\n' \
+	| sed -nE 's/^"kind":\["(bin|test)"\].*"name":"([^"]+)".*"test":true.*/--\1=\2/p'),$(error `cargo metadata` lists no test programs))
+# `main` starts real nodes, `tool` starts the tool, and `memory` measures its own process.
+PURE_TESTS = $(LIBRARY_TESTS) $(filter-out --test=main --test=tool --test=memory,$(PROGRAM_TESTS))
+# The modules of `main` that belong to `make test` and to `make test-memory`. `make test-system` runs the others.
+QUICK_MODULES := docs:: services::
+MEMORY_MODULES := memory::
+# The outside programs that `make test-system` runs. Its test of a full disk also needs root or user namespaces.
+SYSTEM_TOOLS := curl haproxy jq mount nginx nsenter openssl prometheus promtool python3 unshare
 
 ##@ Start here
 
@@ -94,12 +103,14 @@ demo: debug-programs ## Walk through failover, a deadlock, dead letters, a near 
 	QUICK=$(QUICK) docs/demo.sh "$(TESTED)"
 
 .PHONY: test
-test: ## Run the tests that need only Rust, make and a C compiler (T=filter: by name; P=engine: one package's unit tests)
+test: ## Run the pure tests, a few dozen seeds, and each service on a real cluster (T=filter: any test by name; P=engine: one package's unit tests)
 ifneq ($(P),)
 	$(RUN_TESTS) -p $(P) --all-features --lib -- $(T)
 else ifeq ($(T),)
-	$(RUN_TESTS) $(WORKSPACE) -- $(addprefix --skip ,$(EXTERNAL_TESTS))
-	$(if $(NEXTEST),$(CARGO) test $(WORKSPACE) --exclude client-core --doc)
+	$(MAKE) test-programs
+	$(RUN_TESTS) $(WORKSPACE) $(PURE_TESTS)
+	$(RUN_TESTS) $(WORKSPACE) --test main -- $(QUICK_MODULES)
+	$(CARGO) test $(WORKSPACE) --exclude client-core --doc
 	$(CARGO) test -p wire --config profile.dev.package.wire.opt-level=0
 	$(MAKE) pure
 else
@@ -120,6 +131,11 @@ help: ## List the main targets (ALL=1: every target)
 bench-programs:
 	$(RELEASE_BUILD) --bin tercetd --bin tercet-bench
 
+# All tests, and the programs that they start. One command for all keeps the CPUs busier than one for each part.
+.PHONY: test-programs
+test-programs:
+	$(CARGO) test $(WORKSPACE) --no-run
+
 # The programs that tests start. After `make test`, they are up to date.
 .PHONY: debug-programs
 debug-programs:
@@ -128,7 +144,7 @@ debug-programs:
 ##@ Check a change
 
 .PHONY: verify
-verify: lint-rust lint-python tidy pure-proof lint-docs deny ## Check formatting, lints, tidy, purity, documentation and dependencies; writes nothing
+verify: lint-rust lint-python tidy lint-docs deny ## Check formatting, lints, tidy, documentation and dependencies; writes nothing
 
 .PHONY: fix
 fix: ## Apply formatting and clippy's fixes, and regenerate code and reference tables
@@ -138,21 +154,22 @@ fix: ## Apply formatting and clippy's fixes, and regenerate code and reference t
 	client/python/unasync.py
 	$(MAKE) docs
 
-.PHONY: test-external
-test-external: ## Run the tests that need curl, haproxy, jq, nginx, openssl, prometheus, python3 or namespaces
-	$(call need,$(EXTERNAL_TOOLS))
-	$(RUN_TESTS) $(WORKSPACE) -- $(EXTERNAL_TESTS)
+.PHONY: test-system
+test-system: test-programs ## Run the other tests on real processes (needs curl, haproxy, jq, nginx, openssl, prometheus, python3 and namespaces)
+	$(call need,$(SYSTEM_TOOLS))
+	$(RUN_TESTS) $(WORKSPACE) --test main --test tool -- $(addprefix --skip ,$(QUICK_MODULES) $(MEMORY_MODULES))
 
-# The test programs named `main` are those that start nodes.
+# Without nextest, the tests of `node` are selected by their modules, because `-p node` would build it again with other features.
 .PHONY: test-epoll
-test-epoll: debug-programs ## Repeat the tests that use io_uring with it denied, so that they fall back to epoll
-	$(call need,$(EXTERNAL_TOOLS))
-	.ci/without_io_uring.py $(RUN_TESTS) $(WORKSPACE) --lib -- bench:: data_plane:: io:: net:: storage::
-	.ci/without_io_uring.py $(RUN_TESTS) $(WORKSPACE) --test main
+test-epoll: test-programs ## Repeat the tests of node and of each service with io_uring denied, so that they use epoll (FULL=1: every test on real nodes)
+	$(call need,python3 $(if $(FULL),$(SYSTEM_TOOLS)))
+	.ci/without_io_uring.py $(RUN_TESTS) $(WORKSPACE) $(LIBRARY_TESTS) $(if $(NEXTEST),-E 'package(node)',-- bench:: data_plane:: io:: net:: storage::)
+	.ci/without_io_uring.py $(RUN_TESTS) $(WORKSPACE) --test main -- $(if $(FULL),--skip $(MEMORY_MODULES),services::)
+	$(if $(FULL),.ci/without_io_uring.py $(MAKE) test-memory)
 
 # The first command links `client` without features, which a build of the whole workspace cannot do.
 .PHONY: compat
-compat: debug-programs ## Check that each release's programs and stored data still work (ONLY=stored, surface, programs, security, redis_port or growth)
+compat: debug-programs ## Check that each release's programs and stored data still work (ONLY=stored, surface, programs, security, redis_port, growth or differences)
 	$(call need,python3)
 	$(CARGO) check -p compat --all-targets
 	TERCET_BIN="$(TESTED)" python3 -B -m unittest discover -s harness/compat/tests -p "test_$(or $(ONLY),*).py"
@@ -176,11 +193,18 @@ redis-test: debug-programs ## Run the test suites of redis-py and Redis against 
 	$(call need,python3 tclsh ip unshare)
 	harness/redis/run "$(TOOLS)" suites "$(TESTED)" $(ARGS)
 
+# Measurements need a quiet machine, so the steps run one at a time. All of them run even if one fails.
+.PHONY: release-check
+release-check: ## Run what CI leaves out: the last release's tests, cost, pure-proof, test-memory, all tests on epoll, 1,000 seeds and the demo
+	$(MAKE) --jobs 1 --keep-going release-tests cost pure-proof test-memory test-epoll sims demo FULL=1 N=1000 QUICK=1
+
 .PHONY: clean
 clean: ## Remove what was built and what was measured but not kept
 	$(CARGO) clean
 
+# clippy links nothing, so any file can stand in for libFuzzer, which would be compiled from C++.
 .PHONY: lint-rust
+lint-rust: export CUSTOM_LIBFUZZER_PATH = /dev/null
 lint-rust: ### Check formatting, and run clippy
 	$(call need,protoc)
 	$(CARGO) fmt --all --check
@@ -190,12 +214,15 @@ lint-rust: ### Check formatting, and run clippy
 	for it in $(OTHER_WORKSPACES); do \
 		$(CARGO) clippy --manifest-path $$it/Cargo.toml --target-dir "$(TARGET)" --locked --all-targets -- -D warnings; done
 
-# The library `tercet` is documented apart, because the tool has the same name.
+# Libraries and programs are documented apart, because one of each is named `tercet`. With --examples, cargo chooses the same
+# features as for clippy, and reuses its dependencies.
+DOCUMENT = RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
+	$(CARGO) doc $(WORKSPACE) --exclude client-core --no-deps --document-private-items --examples
+
 .PHONY: lint-docs
 lint-docs: ### Build the API documentation, and fail at a warning
-	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
-		$(CARGO) doc --workspace --exclude client-core --exclude tercet --all-features --no-deps --document-private-items --lib --bins --examples
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc -p tercet --no-deps
+	$(DOCUMENT) --bins
+	$(DOCUMENT) --lib
 
 .PHONY: lint-python
 lint-python: ### Check Python files with ruff, and those that are not tests with mypy (needs python3-venv)
@@ -220,6 +247,18 @@ pure: ### Check that wire, the engine and the client's core build without std: n
 pure-proof: pure ### Plant a clock in each pure module and see `make pure` fail
 	$(call need,git)
 	.ci/pure-proof "$(TARGET)"
+
+.PHONY: test-memory
+test-memory: export NEXTEST_TEST_THREADS = 1
+test-memory: export RUST_TEST_THREADS = 1
+test-memory: test-programs ### Run the tests that measure resident memory, one at a time
+	$(RUN_TESTS) $(WORKSPACE) --test memory
+	$(RUN_TESTS) $(WORKSPACE) --test main -- $(MEMORY_MODULES)
+
+.PHONY: release-tests
+release-tests: debug-programs ### Run the last release's Python and Celery tests, unchanged, against this version
+	$(call need,cargo cc git python3)
+	python3 -B -m harness.compat.tools.release_tests "$(TARGET)" "$(TESTED)"
 
 .PHONY: redis-apps-test
 redis-apps-test: debug-programs ### Test the Redis port with Django, Flask-Caching, limits and redis-py (PROGRAMS=DIR; ARGS="-k split"; needs haproxy)
@@ -260,7 +299,7 @@ golden: debug-programs ### Have this build write harness/compat/stored/level-N.t
 	python3 -B -m harness.compat.tools.stored "$(TESTED)"
 
 .PHONY: record-release
-record-release: ### Record a release's API, flags, JSON, routes and metrics in harness/compat/releases (RELEASE=commit)
+record-release: ### Record a release's APIs, flags, JSON, routes, metrics, Redis replies and Celery state in harness/compat/releases (RELEASE=commit)
 	harness/compat/record-release "$(TARGET)" "$(RELEASE)" $(PROGRAMS)
 
 .PHONY: redis-scope
