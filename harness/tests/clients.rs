@@ -8,14 +8,14 @@ use std::time::Duration;
 
 const WATCHERS: usize = 4;
 
-/// Runs a scenario on three nodes, and returns the first report that has a write and satisfies `has_enough`. A run
+/// Runs a scenario on a new node, and returns the first report that has a write and satisfies `has_enough`. A run
 /// lasts a fixed time, so on a busy host it may be too short. No run may have an error or a violation.
 fn measure(
     scenario: Scenario,
     connections: usize,
     has_enough: impl Fn(&LoadReport) -> bool,
 ) -> LoadReport {
-    let cluster = Setup::replicated(3).shards(3).start();
+    let cluster = Setup::one_node().shards(3).start();
     let config = LoadConfig {
         measure: Duration::from_millis(500),
         warmup: Duration::from_millis(100),

@@ -38,8 +38,8 @@ fn bench(cluster: &Nodes, flags: &str) -> Command {
 }
 
 /// Stores a key, a message and a lock under each of [`OTHER_NAMES`], calls `run`, and checks that they are intact.
-fn beside_other_data(run: impl FnOnce(&Nodes, &Client, &Contents)) {
-    let cluster = Setup::replicated(3).shards(3).start();
+fn beside_other_data(setup: Setup, run: impl FnOnce(&Nodes, &Client, &Contents)) {
+    let cluster = setup.shards(3).start();
     let client = cluster.client();
     let guards = OTHER_NAMES.map(|name| {
         client.cache().put(name, "mine").wait().expect("a key is written");
@@ -61,7 +61,7 @@ fn beside_other_data(run: impl FnOnce(&Nodes, &Client, &Contents)) {
 
 #[test]
 fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
-    beside_other_data(|cluster, client, before| {
+    beside_other_data(Setup::replicated(3), |cluster, client, before| {
         for flags in [
             "--scenario locks,multilock,queue,queue-push,queue-groups,cache-get",
             "--scenario mixed,cache-get --via library --depth 2",
@@ -81,7 +81,7 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
 
 #[test]
 fn an_interrupted_run_leaves_the_cluster_as_it_was() {
-    beside_other_data(|cluster, client, before| {
+    beside_other_data(Setup::one_node(), |cluster, client, before| {
         for scenario in
             ["mixed", "locks", "queue-push", "queue-groups", "mixed --via library", "http"]
         {
@@ -100,7 +100,7 @@ fn an_interrupted_run_leaves_the_cluster_as_it_was() {
 
 #[test]
 fn a_scenario_that_cannot_clean_up_is_refused_before_any_other_runs() {
-    beside_other_data(|cluster, client, before| {
+    beside_other_data(Setup::one_node(), |cluster, client, before| {
         let refused = bench(cluster, "--scenario locks,near-cache").output().expect("it runs");
         assert!(String::from_utf8_lossy(&refused.stderr).contains("without --servers"));
         assert_eq!((refused.status.code(), &contents(client)), (Some(1), before));

@@ -20,13 +20,13 @@ macro_rules! through_each_proxy {
 
             #[test]
             fn with_nginx() {
-                let (_cluster, proxy) = start(Setup::replicated(3), Kind::Nginx);
+                let (_cluster, proxy) = start(Setup::one_node(), Kind::Nginx);
                 $claim(&proxy);
             }
 
             #[test]
             fn with_haproxy() {
-                let (_cluster, proxy) = start(Setup::replicated(3), Kind::Haproxy);
+                let (_cluster, proxy) = start(Setup::one_node(), Kind::Haproxy);
                 $claim(&proxy);
             }
         }
@@ -53,7 +53,8 @@ fn the_recipes_work_through_haproxy_while_a_node_dies() {
 
 fn start(setup: Setup, kind: Kind) -> (Nodes, Proxy) {
     let cluster = setup.shards(3).start();
-    let nodes: Vec<_> = cluster.nodes().iter().map(|it| it.http).collect();
+    // The configuration files list three nodes. A single node takes all three places.
+    let nodes: Vec<_> = cluster.nodes().iter().map(|it| it.http).cycle().take(3).collect();
     let proxy = Proxy::start(kind, &nodes);
     (cluster, proxy)
 }

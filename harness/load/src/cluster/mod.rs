@@ -122,6 +122,8 @@ pub struct Cluster {
     nodes: Vec<Process>,
     /// Bound sockets that reserve the nodes' ports, even while a node is down.
     reserved: Vec<OwnedFd>,
+    /// The pause between two checks of a node's readiness.
+    ready_poll: Duration,
     /// The time from the last node's start until every shard had a leader, in milliseconds.
     pub leaders_ms: f64,
 }
@@ -132,6 +134,18 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if a node fails to start, or the leaders are not elected in time. No node is left running.
     pub fn start(config: ClusterConfig) -> Result<Cluster, ClusterError> {
+        Cluster::start_polling_every(POLL_INTERVAL, config)
+    }
+
+    /// Like [`Cluster::start`], but with another pause between the checks of a node's readiness. A longer pause saves the
+    /// nodes CPU time, and makes the measured startup times coarser.
+    ///
+    /// # Errors
+    /// As for [`Cluster::start`].
+    pub fn start_polling_every(
+        ready_poll: Duration,
+        config: ClusterConfig,
+    ) -> Result<Cluster, ClusterError> {
         assert!(config.nodes > 0, "a cluster has at least one node");
         let tercetd = config.tercetd.clone().or_else(|| sibling_program("tercetd"));
         let tercetd = tercetd.ok_or(ClusterError::NoServer)?;
@@ -150,8 +164,16 @@ impl Cluster {
         let peers: Vec<String> = nodes.iter().map(Process::as_peer).collect();
         let launcher = sibling_program("tercet-bench");
         let peers = peers.join(",");
-        let mut cluster =
-            Cluster { config, launcher, tercetd, peers, nodes, reserved, leaders_ms: 0.0 };
+        let mut cluster = Cluster {
+            config,
+            launcher,
+            tercetd,
+            peers,
+            nodes,
+            reserved,
+            ready_poll,
+            leaders_ms: 0.0,
+        };
         for node in 1..=cluster.config.nodes {
             cluster.spawn(node, &[])?;
         }
@@ -373,7 +395,7 @@ impl Cluster {
             if took > START_MAX {
                 return Err(self.late(node, format!("node {node} was not ready")));
             }
-            sleep(POLL_INTERVAL);
+            sleep(self.ready_poll);
         }
     }
 

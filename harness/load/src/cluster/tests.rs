@@ -30,7 +30,16 @@ fn cluster() -> Cluster {
         started: Instant::now(),
     };
     let (tercetd, peers, nodes) = (PathBuf::new(), "1=a,2=b".into(), vec![node(1), node(2)]);
-    Cluster { config, launcher: None, tercetd, peers, nodes, reserved: Vec::new(), leaders_ms: 0.0 }
+    Cluster {
+        config,
+        launcher: None,
+        tercetd,
+        peers,
+        nodes,
+        reserved: Vec::new(),
+        ready_poll: POLL_INTERVAL,
+        leaders_ms: 0.0,
+    }
 }
 
 #[test]
