@@ -7,6 +7,7 @@ use client::namespaces::{NearCacheMode, Policy};
 use client::{Cache, Code, Freshness, NearCache};
 use fixture::{Nodes, Setup, servers};
 use rustix::process::Signal;
+use serde_json::Value;
 use std::time::{Duration, Instant};
 use wait::TIMEOUT;
 use wire::limits::WINDOW_WAITS_MAX;
@@ -214,17 +215,24 @@ fn followers_show_several_keys_as_of_one_moment() {
     });
 }
 
+/// A stall can delay the near caches' answers until their leases, of 550 ms, have expired. So leadership moves until the
+/// leader's own counter shows a shorter delay.
 #[test]
-fn a_new_leader_invalidates_the_copies_that_its_predecessor_granted() {
+fn a_new_leader_invalidates_old_copies_without_waiting_for_the_leases_of_living_near_caches() {
     let cluster = &start(Setup::replicated(3));
     let cache = cluster.client().cache();
     let near_caches = [connect_near_cache(cluster), connect_near_cache(cluster)];
     cache.put("copied", "old").wait().expect("it is written");
-    near_caches.iter().for_each(|(_, near)| await_cached(near, "copied"));
 
-    move_leader(cluster);
-    cache.put("copied", "new").wait().expect("it is written");
-    assert!(near_caches.iter().all(|(_, near)| near.get_cached("copied").is_none()));
+    let delay_of_a_transfer = || {
+        near_caches.iter().for_each(|(_, near)| await_cached(near, "copied"));
+        let before = closed_ms(cluster);
+        move_leader(cluster);
+        cache.put("copied", "new").wait().expect("it is written");
+        assert!(near_caches.iter().all(|(_, near)| near.get_cached("copied").is_none()));
+        closed_ms(cluster) - before
+    };
+    wait::until_seen("writes resume within half a lease", delay_of_a_transfer, |&ms| ms < 250);
 }
 
 /// A new leader delays the writes of cacheable keys for a near cache's lease, 550 ms, if one has died. A busy host can
@@ -234,7 +242,6 @@ fn a_new_leader_writes_uncopied_keys_while_it_waits_for_a_dead_near_cache() {
     let cluster = &start(Setup::replicated(3));
     let cache = cluster.client().cache();
     let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
-    let closed_ms = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
     let dies = || {
         let (client, near) = connect_near_cache(cluster);
         await_cached(&near, "copied");
@@ -260,7 +267,7 @@ fn a_new_leader_writes_uncopied_keys_while_it_waits_for_a_dead_near_cache() {
         })
     });
     write("copied");
-    wait::until_seen("the delay is counted", closed_ms, |&it| it >= 500);
+    wait::until_seen("the delay is counted", || closed_ms(cluster), |&it| it >= 500);
 }
 
 /// Increments a key `times` times through each near cache, with one thread each.
@@ -286,6 +293,18 @@ fn counted(cluster: &Nodes, node: u32, path: &str) -> u64 {
     let status = cluster.status_of(node);
     let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);
     shard.and_then(|shard| shard.pointer(path)?.as_u64()).expect("the status has it")
+}
+
+/// Returns the total time for which new leaders have delayed writes, up to this call.
+fn closed_ms(cluster: &Nodes) -> u64 {
+    let of_node = |node| {
+        // A node reuses its gathered counters for some milliseconds, so wait until it must have newer ones.
+        let uptime_ms = |status: &Value| status["uptime_ms"].as_u64().expect("it is a number");
+        let asked_at = uptime_ms(&cluster.status_of(node));
+        cluster.await_status(node, "the counters are new", |it| uptime_ms(it) > asked_at + 100);
+        counted(cluster, node, "/copies/closed_ms")
+    };
+    (1..=3).map(of_node).sum()
 }
 
 /// Transfers the leadership of shard 0, and waits until every node is in a new term. A leader abandons a transfer
