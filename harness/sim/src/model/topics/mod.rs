@@ -59,6 +59,10 @@ pub struct TopicModel {
     deadlines: BTreeMap<Id, u64>,
     /// Maps the id of every message created so far to the index of the log entry that created it, and to its body.
     pub(crate) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
+    /// The bodies of the messages that subscriptions had when they ended in the current log entry.
+    ended_bodies: Vec<Rc<[u8]>>,
+    /// The possible bodies of each dead letter that a subscription made and delivered in the entry in which it ended.
+    pub(crate) last_dead_letters: BTreeMap<u64, Vec<Rc<[u8]>>>,
     /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump, no run lasts long
     /// enough to miss one.
     may_miss_ticks: bool,
@@ -103,6 +107,8 @@ impl TopicModel {
             wakes,
             deadlines,
             bodies,
+            ended_bodies: Vec::new(),
+            last_dead_letters: BTreeMap::new(),
             may_miss_ticks,
             has_subscriptions: false,
         }
@@ -182,24 +188,40 @@ impl TopicModel {
             it.now = self.shadow.clock().0;
             read_transitions(&self.shadow, it);
             let rows = take(&mut it.transitions);
-            if !gone.contains(place) {
-                all.insert(*place, Transition::each(&rows).flatten().collect::<Vec<_>>());
-            }
+            let rows = if gone.contains(place) { &[][..] } else { &rows };
+            all.insert(*place, Vec::from_iter(Transition::each(rows).flatten()));
         }
         let claims = Claims { rest: &[], served, ended };
         for place in all.keys().map(|it| it.topic()).collect::<BTreeSet<_>>() {
             is_refused |= self.check_partition(&step, place, &all, claims)?;
         }
-        for (place, rest) in &all {
+        for (place, rest) in all.iter().filter(|(place, _)| !gone.contains(place)) {
             self.compare_partition(&step, *place, rest, header.index)
                 .map_err(|why| format!("{}: {why}", place.name().escape_ascii()))?;
         }
+        self.note_last_dead_letters(served);
         hold!(
             step.writes.is_empty() || is_refused == step.refused().is_some(),
             "a call is refused without a reason: {:?}",
             step.refused()
         );
         Ok(())
+    }
+
+    /// Notes the deliveries that no transition explains, because an ended subscription reports none. When its owner's
+    /// session ends, one log entry may do all of this:
+    ///
+    /// 1. The owner's deliveries fail, and one becomes a dead letter under a new id.
+    /// 2. Another consumer, which waits for dead letters, receives it.
+    /// 3. The subscription ends.
+    fn note_last_dead_letters(&mut self, served: &[(Receive, Vec<Receipt>)]) {
+        let ended_bodies = take(&mut self.ended_bodies);
+        let dead = served.iter().filter(|((_, ask), _)| ask.side == SubQueue::Dead);
+        for Receipt { id, .. } in dead.flat_map(|(_, receipts)| receipts) {
+            if !self.bodies.contains_key(id) {
+                self.last_dead_letters.insert(*id, ended_bodies.clone());
+            }
+        }
     }
 
     /// Compares a partition with the shadow's, after a log entry that caused the transitions in `rest`.

@@ -73,7 +73,9 @@ impl TopicModel {
             let is_pushed = |pushed: &[u8]| {
                 [*body, Body { first: 0, ..*body }].iter().any(|it| it.to_bytes() == pushed)
             };
-            let is_right = self.bodies.get(&label.id).is_some_and(|(_, pushed)| is_pushed(pushed));
+            let known = self.bodies.get(&label.id).map(|(_, pushed)| pushed);
+            let possible = self.last_dead_letters.get(&label.id).into_iter().flatten();
+            let is_right = known.into_iter().chain(possible).any(|pushed| is_pushed(pushed));
             hold!(
                 is_right,
                 "message {} has other bytes than were pushed: {:.40}",

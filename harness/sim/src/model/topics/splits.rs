@@ -20,6 +20,7 @@ impl Clone for TopicModel {
             partitions,
             outcomes: self.outcomes.clone(),
             bodies: self.bodies.clone(),
+            last_dead_letters: self.last_dead_letters.clone(),
             has_subscriptions: self.has_subscriptions,
             ..TopicModel::new(self.config, self.range, self.may_miss_ticks)
         }

@@ -343,7 +343,9 @@ impl TopicModel {
 
     fn end_subscription(&mut self, place: Place, version: Option<u64>) {
         let it = self.partitions.get_mut(&place).expect("it exists");
-        let (last, had_messages) = (it.version, !take(&mut it.messages).is_empty());
+        let last = it.version;
+        let had_messages = !it.messages.is_empty();
+        self.ended_bodies.extend(it.messages.drain(..).map(|message| message.body));
         it.subscriber = None;
         it.end_topic();
         let fan = &mut self.partitions.get_mut(&place.topic()).expect("it has a topic").fan;
