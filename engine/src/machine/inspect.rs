@@ -5,6 +5,7 @@ use super::queues::QueueTable;
 use super::sessions::Census;
 use super::snapshot::SECTIONS;
 use super::{Applied, ApplyContext, Machine, MachineConfig, ReadAsk, ReadAt, View, Wake};
+use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::Kind;
@@ -67,6 +68,16 @@ impl Machine {
     /// The numbers of ready, in-flight and delayed messages of ended subscriptions that have yet to be removed.
     pub fn ended_messages(&self) -> [u64; 3] {
         self.queues.ended_messages()
+    }
+
+    /// Counts the locks, waiters, live messages and cache entries whose names `is_counted` accepts. The result's other
+    /// fields are zero.
+    pub fn holdings(&self, is_counted: fn(&[u8]) -> bool) -> MachineStatus {
+        let mut holdings = MachineStatus::default();
+        self.locks.count_holdings(&self.registry, is_counted, &mut holdings);
+        self.queues.count_holdings(is_counted, &mut holdings);
+        self.cache.count_holdings(is_counted, &mut holdings);
+        holdings
     }
 
     /// The number of leases: owners that gateways create for callers without a session.

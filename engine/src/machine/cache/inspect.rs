@@ -6,6 +6,7 @@ use crate::level::Level;
 use crate::machine::codec::{put_sorted, row};
 use crate::machine::collections::table::Row;
 use crate::machine::sessions::Census;
+use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 
@@ -56,6 +57,18 @@ impl Cache {
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
             assert!(entries().is_sorted_by_key(|entry| entry.version));
             pool.verify_replacement(&self.entries);
+        }
+    }
+
+    /// See [`Machine::holdings`](crate::machine::Machine::holdings).
+    pub(in crate::machine) fn count_holdings(
+        &self,
+        is_counted: fn(&[u8]) -> bool,
+        holdings: &mut MachineStatus,
+    ) {
+        for (_, entry) in self.entries.iter().filter(|(_, entry)| is_counted(entry.key())) {
+            holdings.cache_entries += 1;
+            holdings.cache_bytes += entry.cost();
         }
     }
 

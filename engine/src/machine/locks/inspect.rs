@@ -5,6 +5,7 @@ use super::permits::Permits;
 use super::{FEW_GRANTS, Locks, owner_of};
 use crate::machine::codec::{put_sorted, row};
 use crate::machine::sessions::{Census, Owned, Resource, SessionRegistry, WaitRequest};
+use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::message::LockMode;
@@ -67,6 +68,19 @@ impl Locks {
         let grant_counts = self.locks.iter().map(|(_, lock)| lock.grants.len());
         let grant_index: usize = grant_counts.filter(|grants| *grants > FEW_GRANTS).sum();
         assert_eq!(self.grant_index.len(), grant_index, "only locks with many grants are indexed");
+    }
+
+    /// See [`Machine::holdings`](crate::machine::Machine::holdings).
+    pub(in crate::machine) fn count_holdings(
+        &self,
+        registry: &SessionRegistry,
+        is_counted: fn(&[u8]) -> bool,
+        holdings: &mut MachineStatus,
+    ) {
+        for (_, lock) in self.locks.iter().filter(|(_, lock)| is_counted(&lock.name)) {
+            holdings.locks += 1;
+            holdings.lock_waiters += registry.waiters_in(&lock.waitlist).count() as u64;
+        }
     }
 
     /// Appends the snapshot rows of all locks, in bytewise order.

@@ -9,12 +9,28 @@ use super::{Counts, Queue, Queues};
 use crate::machine::codec::{LENGTH_BYTES, put_bytes, put_sorted, row};
 use crate::machine::collections::slab::NIL;
 use crate::machine::sessions::{Census, Owned, Resource, SessionRegistry};
+use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::queues::SubQueue;
 
 impl Queues {
+    /// See [`Machine::holdings`](crate::machine::Machine::holdings).
+    pub(in crate::machine) fn count_holdings(
+        &self,
+        is_counted: fn(&[u8]) -> bool,
+        holdings: &mut MachineStatus,
+    ) {
+        for (_, queue) in self.queues.iter() {
+            if queue.side == SubQueue::Live && is_counted(&queue.name) {
+                holdings.messages_ready += queue.counts.ready;
+                holdings.messages_in_flight += queue.counts.in_flight;
+                holdings.messages_delayed += queue.counts.delayed;
+            }
+        }
+    }
+
     /// Checks the invariants of every row.
     ///
     /// # Panics
