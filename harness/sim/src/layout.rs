@@ -2,9 +2,10 @@
 //!
 //! In some seeds a node has several engines, and the cluster has more shards than a node has engines.
 
-use crate::Shape;
+use crate::{Feature, Options, Shape};
 use engine::Pairing;
 use engine::ids::{ClusterId, GroupId};
+use std::sync::Arc;
 use wire::random::Random;
 use wire::topology::engine_of_group;
 
@@ -16,18 +17,18 @@ pub const INITIAL_MEMBERS: u32 = 3;
 pub const NODES_MAX: u32 = 5;
 /// In a run with splits, the id of the client that keeps a fixed shard count, as older releases do.
 pub(crate) const FIXED_CLIENT: u32 = 4;
-/// The maximum number of engines of a node at bootstrap.
-const ENGINES_MAX: u32 = 3;
 /// The maximum number of engines of a node that has changed its engine count.
 pub(crate) const ENGINES_MAX_REGROUPED: u32 = 4;
 /// The maximum number of shards after all splits.
-pub(crate) const SHARDS_MAX: u32 = 8;
-/// The maximum number of shards at bootstrap.
-const BOOTSTRAP_SHARDS_MAX: u32 = 5;
-/// The number of shards if each node has one engine.
-const SHARDS_MIN: u32 = 2;
-/// Nodes have several engines in 2 of every `SEVERAL_TWO_IN` seeds.
-const SEVERAL_TWO_IN: u64 = 5;
+pub(crate) const SHARDS_MAX: u32 = 96;
+/// The maximum number of engines of a node.
+const ENGINES_MAX: u32 = 16;
+/// The maximum number of shards of a small cluster, after all splits.
+const SMALL_SHARDS_MAX: u32 = 8;
+/// One seed in this many has the largest cluster. Such a seed takes as long as dozens of others.
+const LARGEST_ONE_IN: u32 = 300;
+/// One seed in this many has a cluster between the small ones and the largest.
+const MEDIUM_ONE_IN: u32 = 40;
 
 /// An engine of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,16 +37,16 @@ pub(crate) struct EngineId {
     pub(crate) engine: u32,
 }
 
-/// Returns the id of every engine that a node can ever have. Clients may be connected to any of them.
-pub(crate) fn possible_engines(node: u32) -> impl Iterator<Item = EngineId> {
-    (0..ENGINES_MAX_REGROUPED).map(move |engine| EngineId { node, engine })
-}
-
 /// Returns the id of engine number `engine` on the node with this address.
 pub(crate) fn engine_at(address: &str, engine: u32) -> EngineId {
     let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
     let node: u32 = node.and_then(|id| id.parse().ok()).expect("a node's address");
     EngineId { node: node - 1, engine }
+}
+
+/// Returns the addresses of the initial members, with which every client starts.
+pub(crate) fn initial_addresses() -> Vec<Arc<str>> {
+    (1..=INITIAL_MEMBERS).map(|node| format!("node{node}:7400").into()).collect()
 }
 
 /// The number of engines of each node, and the number of shards.
@@ -62,30 +63,47 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Chooses a random cluster layout from the seed.
-    pub(crate) fn of(seed: u64, shape: Shape) -> Layout {
-        let mut rng = Random::new(seed ^ 0x6c61_796f_7574_0000);
-        let regrouped = Default::default();
-        let engines = match (shape, seed % SEVERAL_TWO_IN) {
-            (Shape::Drawn | Shape::Auth, 2) => 2,
-            // Gateway runs use several engines per node less often. Extra engines slow a run down, and matter little to
-            // a gateway.
-            (Shape::Gateways, 2) if seed % 3 == 2 => 2,
-            (Shape::Drawn, 4) => rng.u32(2..=ENGINES_MAX),
-            _ => return Layout { engines: 1, regrouped, shards: SHARDS_MIN, target: SHARDS_MIN },
+    /// Draws a run's layout. In a run with splits, the shard count doubles once or twice.
+    pub(crate) fn of(options: &Options) -> Layout {
+        let mut rng = Random::new(options.seed ^ 0x6c61_796f_7574_0000);
+        let (engines, target) = match options.shape {
+            Shape::Steady => (1, 2),
+            Shape::Largest => (ENGINES_MAX, SHARDS_MAX),
+            Shape::Drawn if rng.u32(..LARGEST_ONE_IN) == 0 => (ENGINES_MAX, SHARDS_MAX),
+            Shape::Drawn if rng.u32(..MEDIUM_ONE_IN) == 0 => {
+                let engines = rng.u32(4..=8);
+                (engines, engines * [2, 4][rng.usize(..2)])
+            }
+            Shape::Drawn => return Layout::small(options, &mut rng),
         };
-        let shards = rng.u32(engines + 1..=BOOTSTRAP_SHARDS_MAX);
+
+        let shards = if options.has(Feature::Splits) { target / 2 } else { target };
+        Layout { engines, regrouped: Default::default(), shards, target }
+    }
+
+    /// Draws the layout of a cluster with at most 3 engines on each node.
+    fn small(options: &Options, rng: &mut Random) -> Layout {
+        let engines = [1, 1, 1, 1, 1, 1, 2, 2, 2, 3][rng.usize(..10)];
+        let regrouped = Default::default();
+        if options.has(Feature::Splits) {
+            let all = [(1, 2), (1, 4), (1, 4), (2, 4), (2, 4), (2, 4), (2, 8), (3, 6), (3, 6)];
+            let fitting = Vec::from_iter(all.into_iter().filter(|(shards, _)| *shards >= engines));
+            let (shards, target) = rng.choice(fitting).expect("a node has at most 3 engines");
+            return Layout { engines, regrouped, shards, target };
+        }
+
+        let shards = match engines {
+            // A loan is more interesting with several lenders.
+            1 if options.has(Feature::Tight) => rng.u32(3..=4),
+            1 => 2,
+            _ => rng.u32(engines + 1..=5),
+        };
         Layout { engines, regrouped, shards, target: shards }
     }
 
-    /// Returns the layout for a run with splits: the same engines, with a small initial shard count that doubles once
-    /// or twice.
-    pub(crate) fn splitting(self, seed: u64) -> Layout {
-        let all = [(1, 2), (1, 4), (1, 4), (2, 4), (2, 4), (2, 4), (2, 8), (3, 6), (3, 6)];
-        let fitting = Vec::from_iter(all.into_iter().filter(|(shards, _)| *shards >= self.engines));
-        let drawn = Random::new(seed ^ 0x646f_7562_6c65_0000).choice(fitting);
-        let (shards, target) = drawn.expect("a node has at most 3 engines");
-        Layout { shards, target, ..self }
+    /// True for the usual clusters, which have at most 3 engines on each node and 8 shards.
+    pub(crate) fn is_small(self) -> bool {
+        self.engines < ENGINES_MAX_REGROUPED && self.target <= SMALL_SHARDS_MAX
     }
 
     /// Every group, including those that splits have yet to create.

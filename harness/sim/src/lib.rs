@@ -1,7 +1,7 @@
 //! The deterministic simulator: a whole cluster in one thread. It runs the real [`Engine`](engine::engine::Engine) and the real
 //! client core on virtual time, a lossy network and disks that lose unsynced writes.
 //!
-//! The seed determines the whole run. Each run reports a hash of all its events in order, so two runs can be compared.
+//! The seed determines the whole run, including the [`Features`] whose clients share the cluster. Each run reports a hash of all its events in order, so two runs can be compared.
 //!
 //! # How it works
 //!
@@ -13,7 +13,7 @@
 //!
 //! | folder | contents |
 //! |---|---|
-//! | `world` | the event loop, nodes, disks, the network and faults |
+//! | `world` | the event loop, nodes, disks, the network and faults, and the workloads that plug clients into them |
 //! | `fleet` | a large cluster without random faults, for counting messages and moves |
 //! | `scenarios` | topic scenarios that run on state machines without consensus |
 //! | `clients` | the simulated clients |
@@ -34,19 +34,23 @@ mod checkers;
 mod clients;
 mod clock;
 mod event_log;
+mod features;
 mod fleet;
 mod layout;
 mod model;
 mod options;
 mod report;
 mod scenarios;
+#[cfg(test)]
+mod tests;
 mod workload;
 mod world;
 
 pub use event_log::print_events;
+pub use features::{Feature, Features};
 pub use fleet::{FleetReport, run_fleet};
 pub use options::{Options, Shape};
 pub use report::{Failure, Report};
 pub use workload::coverage::Coverage;
-pub use workload::topics::are_used as has_topics;
+
 pub use world::run;

@@ -8,6 +8,10 @@ use engine::time::Duration;
 pub struct Report {
     /// A single hash over all events of the run, in order.
     pub trace: u64,
+    /// The number of engines of each node at bootstrap.
+    pub engines: u32,
+    /// The number of shards at the end of the run.
+    pub shards: u32,
     /// The number of events, loop iterations and client steps.
     pub events: u64,
     /// The number of operations that clients finished.

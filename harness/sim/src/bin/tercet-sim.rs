@@ -1,7 +1,7 @@
 //! `tercet-sim`: runs simulated clusters by seed. See `--help`.
 
 use clap::Parser;
-use simulator::{self as sim, Coverage, Failure, Options, Report};
+use simulator::{self as sim, Coverage, Failure, Feature, Features, Options, Report, Shape};
 use std::cell::Cell;
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -16,11 +16,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulates whole clusters deterministically, in virtual time.
 ///
-/// A seed determines the whole run: the same seed prints the same trace hash. Exit codes: 0 all seeds
+/// Each seed draws the features that run side by side. A feature's flag forces it on, and flags combine freely.
+///
+/// A seed and those flags determine the whole run, and its trace hash. Exit codes: 0 all seeds
 /// passed, 1 a liveness failure or a coverage gap, 2 a usage error, 3 a safety failure. A failed
 /// assertion prints its message and the seed, then aborts.
 #[derive(Parser)]
-#[command(version, after_help = "Examples:\n  tercet-sim --seed 42\n  tercet-sim --count 2000")]
+#[command(
+    version,
+    after_help = "Examples:\n  tercet-sim --seed 42\n  tercet-sim --count 2000\n  tercet-sim --subscriptions --auth --only"
+)]
 struct Args {
     /// Run only this seed.
     #[arg(long)]
@@ -45,31 +50,19 @@ struct Args {
     /// Print the coverage table: the count of each combination of request, options and outcome.
     #[arg(long)]
     cells: bool,
-    /// Run and count only the seeds that use topics (1 in 5).
-    #[arg(long, conflicts_with_all = ["seed", "speed"])]
-    topics: bool,
-    /// Simulate gateways and their callers in place of the ordinary clients.
-    #[arg(long, conflicts_with_all = ["topics", "speed"])]
-    gateways: bool,
-    /// Simulate an administrator and tenants with permissions and quotas in place of the ordinary clients.
-    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways"])]
-    auth: bool,
+    #[command(flatten, next_help_heading = "Features")]
+    forced: Forced,
+    /// Draw no further features.
+    #[arg(long)]
+    only: bool,
+    /// Give each node 16 engines, and the cluster 96 shards.
+    #[arg(long, conflicts_with = "speed")]
+    largest: bool,
     /// Instead of running seeds, count messages, bytes and replica moves in clusters of these sizes, with 10 shards per
     /// node. Fails if the cost of a write differs by more than 10 % from its cost in the first cluster.
     #[arg(long, value_name = "NODES,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(3..=400), exclusive = true)]
     fleet: Vec<u32>,
-    /// Double the number of shards once or twice during the fault phase, and inject faults at the steps of each split.
-    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth"])]
-    splits: bool,
-    /// Give the nodes little memory and disk space, so that shards lend their budgets and refuse writes.
-    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits"])]
-    tight: bool,
-    /// Simulate the Redis port's pipelines, transactions and conversions in place of the ordinary clients.
-    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits", "tight"])]
-    redis: bool,
-    /// Give the topics subscriptions, which clients create, change and delete. One seed in three also splits shards.
-    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth", "splits", "tight", "redis"])]
-    subscriptions: bool,
+
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -78,28 +71,93 @@ struct Args {
     fail_fast: bool,
 }
 
-impl Args {
-    fn options(&self, seed: u64) -> Options {
-        let options = match self {
-            Args { speed: true, .. } => Options::steady(seed),
-            Args { gateways: true, .. } => Options::gateways(seed),
-            Args { splits: true, .. } => Options::splits(seed),
-            Args { auth: true, .. } => Options::auth(seed),
-            Args { tight: true, .. } => Options::tight(seed),
-            Args { redis: true, .. } => Options::redis(seed),
-            Args { subscriptions: true, .. } => Options::subscriptions(seed),
-            _ => Options::small(seed),
-        };
-        Options { clocks_off_millionths: self.clocks_off, ..options }
+/// The features that every seed must have.
+#[derive(clap::Args)]
+#[group(conflicts_with = "speed")]
+struct Forced {
+    /// Native clients of locks, plain queues and the cache.
+    #[arg(long)]
+    clients: bool,
+    /// Near caches in all native clients.
+    #[arg(long)]
+    near_caches: bool,
+    /// Producers, consumers and an operator of topics.
+    #[arg(long)]
+    topics: bool,
+    /// Subscriptions, which the topics' clients create, change and delete.
+    #[arg(long)]
+    subscriptions: bool,
+    /// Gateways and their callers.
+    #[arg(long)]
+    gateways: bool,
+    /// An administrator, and tenants with permissions and quotas. The other clients may be tenants too.
+    #[arg(long)]
+    auth: bool,
+    /// The Redis port's pipelines, transactions and conversions.
+    #[arg(long)]
+    redis: bool,
+    /// Little memory and disk space, so that shards lend their budgets and refuse writes.
+    #[arg(long)]
+    tight: bool,
+    /// Shard splits, with faults at each of their steps.
+    #[arg(long)]
+    splits: bool,
+    /// A rolling upgrade, with rollbacks.
+    #[arg(long)]
+    upgrades: bool,
+}
+
+impl Forced {
+    fn has(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Clients => self.clients,
+            Feature::NearCaches => self.near_caches,
+            Feature::Topics => self.topics,
+            Feature::Subscriptions => self.subscriptions,
+            Feature::Gateways => self.gateways,
+            Feature::Auth => self.auth,
+            Feature::Redis => self.redis,
+            Feature::Tight => self.tight,
+            Feature::Splits => self.splits,
+            Feature::Upgrades => self.upgrades,
+        }
     }
 }
 
+impl Args {
+    fn options(&self, seed: u64) -> Options {
+        let forced: Features = Feature::ALL.into_iter().filter(|it| self.forced.has(*it)).collect();
+        let options = match self {
+            Args { speed: true, .. } => Options::steady(seed),
+            Args { only: true, .. } => Options::only(seed, forced),
+            _ => Options::drawn(seed, forced),
+        };
+
+        let shape = if self.largest { Shape::Largest } else { options.shape };
+        Options { shape, clocks_off_millionths: self.clocks_off, ..options }
+    }
+
+    /// Returns the cells that a run of this length should have reached, and has not.
+    fn coverage_gaps(&self, cells: &Coverage) -> Vec<String> {
+        let is_partial =
+            self.seed.is_some() || self.speed || self.only || self.largest || self.fail_fast;
+        match self.count {
+            _ if is_partial => Vec::new(),
+            CELLS_AFTER.. => cells.missing(),
+            PAIRS_AFTER.. => cells.missing_pairs(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// In a run of at least this many seeds, each pair of features must act on the same shard.
+const PAIRS_AFTER: u64 = 500;
 /// A run of at least this many seeds must reach every cell of the coverage table.
-const CELLS_AFTER: u64 = 1_000;
+const CELLS_AFTER: u64 = 5_000;
 
 thread_local! {
-    /// The seed that this thread runs.
-    static SEED: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The options of the seed that this thread runs.
+    static RUNNING: Cell<Option<Options>> = const { Cell::new(None) };
 }
 
 /// The combined results of the simulation runs that have finished.
@@ -115,9 +173,9 @@ struct Totals {
 
 impl Totals {
     /// Prints a seed's result and adds it to the totals.
-    fn add(&mut self, seed: u64, result: Result<Report, Failure>) {
+    fn add(&mut self, Options { seed, features, .. }: Options, result: Result<Report, Failure>) {
         let _together = std::io::stdout().lock();
-        println!("seed {seed}");
+        println!("seed {seed}: {features:?}");
         match result {
             Ok(report) => {
                 self.simulated += report.elapsed;
@@ -157,13 +215,10 @@ fn main() -> ExitCode {
         simulated / began.elapsed().as_secs_f64(),
         simulated / on_cpu.as_secs_f64()
     );
-    let options = &args.options(0);
     if args.cells {
-        cells.table(options).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
+        cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
-    let is_full = args.seed.is_none() && !args.speed && !args.topics && !args.fail_fast;
-    let missing =
-        if is_full && args.count >= CELLS_AFTER { cells.missing(options) } else { Vec::new() };
+    let missing = args.coverage_gaps(&cells);
     missing.iter().for_each(|cell| println!("coverage gap: {cell}"));
     if !failed.is_empty() {
         failed.sort_unstable();
@@ -195,9 +250,7 @@ fn fleets(sizes: &[u32]) -> ExitCode {
 /// Simulates the selected seeds on `--jobs` threads, and returns their combined results.
 fn run(args: &Args) -> Totals {
     let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
-    let seeds = (first..)
-        .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
-        .take(count as usize);
+    let seeds = (first..).take(count as usize);
     let shared = Mutex::new((seeds, Totals::default()));
     let lock = || shared.lock().expect("a panic ends the process");
     let next = || {
@@ -206,9 +259,10 @@ fn run(args: &Args) -> Totals {
     };
     let work = || {
         while let Some(seed) = next() {
-            SEED.set(Some(seed));
-            let result = sim::run(args.options(seed));
-            lock().1.add(seed, result);
+            let options = args.options(seed);
+            RUNNING.set(Some(options));
+            let result = sim::run(options);
+            lock().1.add(options, result);
         }
         lock().1.on_cpu += on_cpu();
     };
@@ -233,9 +287,9 @@ fn name_seed_on_panic() {
     std::panic::set_hook(Box::new(move |panic| {
         let mut out = std::io::stdout().lock();
         report(panic);
-        if let Some(seed) = SEED.get() {
+        if let Some(Options { seed, features, .. }) = RUNNING.get() {
             // Ignore a write error, because a closed standard output may be the cause of the panic.
-            let _ = writeln!(out, "seed {seed}");
+            let _ = writeln!(out, "seed {seed}: {features:?}");
         }
         std::process::abort();
     }));
@@ -243,8 +297,10 @@ fn name_seed_on_panic() {
 
 fn print_report(report: &Report) {
     println!(
-        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} calls joined a run, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
+        "  passed: trace {:016x}, {} engines, {} shards, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} calls joined a run, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
         report.trace,
+        report.engines,
+        report.shards,
         report.operations,
         report.events,
         report.crashes,

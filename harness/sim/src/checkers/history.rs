@@ -2,7 +2,7 @@
 
 use super::specs;
 use super::specs::Room;
-use crate::layout::SHARDS_MAX;
+
 use crate::model::{Model, OwnedUse, owner};
 use crate::workload::calls::{Action, Hold, PERMITS_MAX, Record, Seen};
 use crate::workload::coverage::Coverage;
@@ -15,10 +15,7 @@ pub struct History {
     pub holds: Vec<Hold>,
     /// The number of calls that were refused because a node's build or a shard's feature level was too old.
     pub too_new: u64,
-    /// For each shard, the highest applied index in any reply. `tokens` has each shard's highest token (fencing token,
-    /// message id or version) in any reply.
-    pub applied: [u64; SHARDS_MAX as usize],
-    pub tokens: [u64; SHARDS_MAX as usize],
+
     /// Records which combinations of request and outcome the run has covered.
     pub cells: Coverage,
     /// Near-cache reads that have not been checked against the models yet.
@@ -48,7 +45,7 @@ impl History {
 ///
 /// # Errors
 /// A description of the first violation.
-pub fn check(history: &History, off_millionths: u32, room: Room) -> Result<(), String> {
+pub fn check(history: &History, off_millionths: u32, room: Room<'_>) -> Result<(), String> {
     specs::keys(&history.records, off_millionths, room)?;
     specs::locks(&history.records)?;
     holds(&history.holds)?;

@@ -11,16 +11,18 @@
 //!
 //! The checks are cheap, because they inspect only what changed in the iteration.
 
-use super::auth::AuthChecker;
+use super::activity::{Activity, origin_of};
 use super::deadlocks::Deadlocks;
-use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
 use super::outbox::{OutboxChecker, Outgoing};
 use super::runs;
+use super::shadows::check_round_trip;
 use super::splits::Splits;
+use super::{Checker, Observation};
+use crate::Features;
 use crate::clock::Clock;
 use crate::event_log;
-use crate::layout::{EngineId, FIXED_CLIENT, Layout, NODES_MAX, SHARDS_MAX};
+use crate::layout::{EngineId, FIXED_CLIENT, Layout, NODES_MAX};
 use crate::model::{Id, Model};
 use engine::effects::Effects;
 use engine::engine::Engine;
@@ -33,19 +35,18 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::crc;
+use wire::layout::Range;
 use wire::peer::{Vote, VoteReply};
 
 /// The base interval between comparisons of replica states, in log entries. A replica's state is compared if its
 /// applied index is a multiple of the interval at the end of a loop iteration. `is_compared` lengthens the interval for
 /// large states.
 const STATES_EVERY: u64 = 8;
-/// The number of queued messages at which a shard's state is compared half as often. The interval keeps doubling as the
+/// The number of messages, keys and sessions at which a shard's state is compared half as often. The interval keeps doubling as the
 /// number grows.
 const ROWS_HALVE: u64 = 32;
 /// The maximum time from an entry's timestamp to the end of the iteration that appended it.
 const TURN_MAX: Duration = Duration::from_millis(1);
-/// The maximum number of Raft groups, including the meta shard.
-const GROUPS_MAX: usize = SHARDS_MAX as usize + 1;
 
 /// The last observed state of a replica.
 #[derive(Clone, Copy)]
@@ -78,7 +79,7 @@ pub(crate) struct Invariants {
     /// The reference model of each shard.
     pub(crate) models: Vec<Model>,
     /// The last observed state of each replica, by node and group.
-    seen: [[Option<ReplicaState>; GROUPS_MAX]; NODES_MAX as usize],
+    seen: Vec<Vec<Option<ReplicaState>>>,
     /// The last state of replicas whose disks were lost. Their earlier acknowledgements still count towards a commit.
     lost: Vec<((u32, GroupId), ReplicaState)>,
     /// The leader's node id for each group and term.
@@ -86,14 +87,14 @@ pub(crate) struct Invariants {
     /// The candidate that each replica voted for, keyed by group, term and the voter's incarnation.
     votes: BTreeMap<(u32, u64, [u8; 16]), u32>,
     /// The checksum of each committed entry, by group and index.
-    committed: [Vec<Option<u32>>; GROUPS_MAX],
+    committed: Vec<Vec<Option<u32>>>,
     /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
     /// A hash that covers both the state machine's snapshot and the membership, by group and applied index. All
     /// replicas of a group must have the same hash at the same index.
     states: BTreeMap<(GroupId, Index), u32>,
     /// Each group's committed configuration, with the highest commit index at which it was seen.
-    members: [Option<(Index, Configuration)>; GROUPS_MAX],
+    members: Vec<Option<(Index, Configuration)>>,
     /// The checker of the session heartbeats that leaders received.
     pub(crate) heartbeats: Heartbeats,
     /// The checker of cross-shard messages.
@@ -101,11 +102,11 @@ pub(crate) struct Invariants {
     /// The checker of cross-shard deadlocks.
     pub(crate) deadlocks: Deadlocks,
     pub(crate) splits: Splits,
-    /// The gateway checker, in runs with gateways. If set, committed entries go to it instead of the reference models.
-    pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
-    /// The access control checker, in runs with principals. If set, committed entries go to it instead of the reference
-    /// models.
-    pub(crate) auth: Option<AuthChecker>,
+    /// The checkers of the features that the reference model does not implement.
+    pub(crate) checkers: Vec<Rc<RefCell<dyn Checker>>>,
+    pub(crate) activity: Activity,
+    /// The index of the last entry of the meta shard that `checkers` have seen.
+    meta_index: Index,
     /// The number of committed calls that joined another call's entry.
     pub(crate) calls_joined: u64,
     scratch: Vec<u8>,
@@ -123,37 +124,43 @@ pub(crate) struct Triggers {
 }
 
 impl Invariants {
+    /// `new_model` creates the model of the shard that has a given range at bootstrap.
     pub(crate) fn new(
-        clocks_off_millionths_max: i32,
-        cache_bytes_max: u64,
+        features: Features,
         layout: Layout,
+        new_model: impl Fn(Range) -> Model,
     ) -> Invariants {
-        let off_millionths = u64::from(clocks_off_millionths_max.unsigned_abs());
-        let bytes = usize::try_from(cache_bytes_max).expect("it fits memory");
         let splits = Splits::new(layout.shards);
-        let initial =
-            |shard| Model::new(off_millionths, bytes).with_range(splits.layout.range(shard));
-        let models = (0..layout.shards).map(initial);
+        let groups = layout.groups().count();
         Invariants {
             layout,
-            models: models.collect(),
-            seen: Default::default(),
+            models: (0..layout.shards).map(|shard| new_model(splits.layout.range(shard))).collect(),
+            seen: vec![vec![None; groups]; NODES_MAX as usize],
             lost: Vec::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
-            committed: Default::default(),
+            committed: vec![Vec::new(); groups],
             clocks: BTreeMap::new(),
             states: BTreeMap::new(),
-            members: Default::default(),
+            members: vec![None; groups],
             heartbeats: Heartbeats::default(),
             outbox: OutboxChecker::default(),
             deadlocks: Deadlocks::default(),
             splits,
-            gateways: None,
-            auth: None,
+            checkers: Vec::new(),
+            activity: Activity::new(features, layout.shards),
+            meta_index: Index::ZERO,
             calls_joined: 0,
             scratch: Vec::new(),
         }
+    }
+
+    /// Calls the checker of each feature, until one fails.
+    pub(crate) fn each_checker(
+        &self,
+        mut call: impl FnMut(&mut dyn Checker) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.checkers.iter().try_for_each(|checker| call(&mut *checker.borrow_mut()))
     }
 
     /// Records a frame that a client sends. `renews` is the session that the frame keeps alive. If the frame is a call,
@@ -167,30 +174,35 @@ impl Invariants {
     ) {
         let Some(session) = renews else { return };
         for model in &mut self.models {
-            model.heartbeats.insert(session, (arrives, model.unavailable));
+            let heartbeat = model.heartbeats.entry(session).or_insert((arrives, model.unavailable));
+            *heartbeat = (arrives.max(heartbeat.0), model.unavailable);
         }
         if let Some((shard, sequence)) = call {
             self.models[shard as usize].sent.entry((session, sequence)).or_insert(now);
         }
     }
 
-    /// Records a client's request before the engine receives it. `world` is the true time, and `now` the node's time.
+    /// Records a client's request before the engine receives it. `local_now` is the time on the engine's node.
     pub(crate) fn on_request(
         &mut self,
-        world: Time,
-        now: Time,
-        at: EngineId,
-        engine: &Engine,
+        seen: Observation<'_>,
+        local_now: Time,
         conn: ConnId,
         frame: &wire::frames::Frame<'_>,
     ) {
-        // Expect a heartbeat to renew a session only if it comes from the principal that owns the session.
-        let is_owner =
-            self.auth.as_mut().is_none_or(|it| it.on_request(world, at, engine, conn, frame));
+        if let Some(model) = self.models.get_mut(frame.header.shard as usize) {
+            model.on_request_at(seen.now, seen.engine);
+        }
+
+        let mut may_renew = seen.engine.is_connected(conn);
+        for checker in &self.checkers {
+            may_renew &= checker.borrow_mut().on_request(seen, conn, frame);
+        }
+
         // After a split, ignore the heartbeats of `FIXED_CLIENT`, which simulates an older client that does not support
         // splits. Shards stop renewing the sessions that it opened before the split.
-        if is_owner && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
-            self.heartbeats.on_request(now, at.node, engine, frame);
+        if may_renew && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
+            self.heartbeats.on_request(local_now, seen.at.node, seen.engine, frame);
         }
     }
 
@@ -336,7 +348,7 @@ impl Invariants {
             let compared = model.compare(&shard.state().status());
             compared.map_err(|why| format!("group {group}, node {}: {why}", node + 1))?;
         }
-        match is_compared(shard, self.gateways.is_some() || self.auth.is_some()) {
+        match is_compared(shard) {
             true => self.on_state(source, shard),
             false => Ok(()),
         }
@@ -538,26 +550,16 @@ impl Invariants {
         shard: &Shard,
         time: Time,
     ) -> Result<(), String> {
-        if let Some(auth) = &mut self.auth {
-            for next in (auth.index(at).next().0..=shard.raft().commit().0).map(Index) {
-                let entry = shard.raft().log().entry(next);
-                let entry = entry.ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-                let checked = runs::each_entry(&entry, |entry| {
-                    event_log::entry(time, at, entry);
-                    auth.on_entry(time, at, entry).and_then(|()| self.outbox.on_entry(at, entry))
-                });
-                self.calls_joined += checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
-            }
-            return Ok(());
+        if at == GroupId::META {
+            return self.on_meta_entries(shard);
         }
-        // Skip the meta shard, which has no model, and any child shard whose `SPLIT` entry is not committed yet. Until
-        // then, the child's log has only its parent's entries.
+
+        // Skip a child shard whose `SPLIT` entry is not committed yet. Until then, its log has only its parent's entries.
         let Some(number) = at.shard().filter(|it| *it < self.splits.layout.count()) else {
             return Ok(());
         };
-        let (log, model) = (shard.raft().log(), &self.models[number as usize]);
-        let applied =
-            self.gateways.as_ref().map_or(model.index, |it| it.borrow().shadows.index(number));
+        let log = shard.raft().log();
+        let applied = self.models[number as usize].index;
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
@@ -571,8 +573,20 @@ impl Invariants {
         crate::model::topics::control::check_topics(&self.models)
     }
 
-    /// Applies a shard's next committed entry to the checker's own version of that shard: the reference model, or a
-    /// copy of the real state machine (a shadow). A `SPLIT` entry also copies that version for the new shard.
+    /// Passes the meta shard's newly committed entries to the features' checkers.
+    fn on_meta_entries(&mut self, shard: &Shard) -> Result<(), String> {
+        for next in (self.meta_index.next().0..=shard.raft().commit().0).map(Index) {
+            let entry = shard.raft().log().entry(next);
+            let entry =
+                entry.ok_or_else(|| format!("the meta shard's entry {next} is not to be seen"))?;
+            self.each_checker(|checker| checker.on_meta_entry(&entry))?;
+            self.meta_index = next;
+        }
+        Ok(())
+    }
+
+    /// Applies a shard's next committed entry to its model, and passes it to the features' checkers. A `SPLIT` entry
+    /// also copies the model for the new shard.
     fn on_entry(
         &mut self,
         time: Time,
@@ -580,25 +594,26 @@ impl Invariants {
         shard: u32,
         entry: &Entry<'_>,
     ) -> Result<(), String> {
-        let mut gateways = self.gateways.as_ref().map(|it| it.borrow_mut());
-        let model = &mut self.models[shard as usize];
-        let shadow = match &mut gateways {
-            Some(gateways) => {
-                gateways.on_entry(time, shard, entry)?;
-                &gateways.shadows.machines()[shard as usize]
-            }
-            None => {
-                model.step(time, entry)?;
-                let Some(check) = &model.topics else { return Ok(()) };
-                &check.shadow
-            }
+        let sender = self.activity.sender(entry);
+        self.models[shard as usize].step(time, entry, origin_of(sender))?;
+
+        let model = &self.models[shard as usize];
+        self.activity.on_entry(entry, sender, model);
+        self.each_checker(|checker| checker.on_entry(time, entry, model))?;
+        check_round_trip(model)?;
+
+        let Some(fork) = self.splits.on_entry(node, shard, entry, model.shadow())? else {
+            return Ok(());
         };
-        let Some(fork) = self.splits.on_entry(node, shard, entry, shadow)? else { return Ok(()) };
         let members = (fork.index.next(), fork.members.clone());
         self.members[GroupId::of_shard(fork.child).0 as usize] = Some(members);
         self.deadlocks.fork(shard, fork.child);
-        gateways.iter_mut().for_each(|it| it.fork(shard, self.splits.layout));
-        let child = model.fork();
+        self.activity.on_split(shard);
+        for checker in &self.checkers {
+            checker.borrow_mut().on_split(shard, self.splits.layout);
+        }
+
+        let child = self.models[shard as usize].fork();
         self.models.push(child);
         Ok(())
     }
@@ -621,11 +636,9 @@ impl Invariants {
         if let Some(number) = at.shard() {
             self.models[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
         }
-        if let Some(gateways) = &self.gateways {
-            gateways.borrow().shadows.compare(shard, &self.scratch[state_at..])?;
-        }
-        if let Some(auth) = &self.auth {
-            auth.shadows().compare(shard, &self.scratch[state_at..])?;
+        if !self.checkers.is_empty() {
+            // The model does not predict these features' state, so check its invariants instead.
+            shard.state().verify();
         }
         let (index, hash) = (shard.applied(), crc::sum(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {
@@ -674,11 +687,13 @@ fn checksum(entry: &Entry<'_>) -> u32 {
 
 /// Returns true if the replica's state should be compared at its current applied index. The choice depends only on the
 /// index and the state, so replicas with equal states choose the same indexes.
-fn is_compared(shard: &Shard, has_shadows: bool) -> bool {
+fn is_compared(shard: &Shard) -> bool {
     let holds = shard.state().status();
-    let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;
+    let rows = holds.messages_ready
+        + holds.messages_in_flight
+        + holds.messages_delayed
+        + holds.cache_entries
+        + holds.sessions;
     let every = STATES_EVERY * (1 + rows / ROWS_HALVE).next_power_of_two();
-    // Compare half as often if `has_shadows`. In those runs, the states have many idempotency keys and stored replies,
-    // and so take longer to hash.
-    shard.applied().0.is_multiple_of(if has_shadows { 2 * every } else { every })
+    shard.applied().0.is_multiple_of(every)
 }

@@ -4,17 +4,29 @@
 use super::linearizability::{Call, Spec, linearize};
 use crate::workload::calls::{Action, Claim, Expect, PERMITS_MAX, POLICY_KEYS, Record, Seen};
 use crate::workload::lists::SHARED_KEYS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use wire::Code;
 
 /// The size of the cache, relative to the workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub enum Room<'a> {
     /// No key is evicted.
     Enough,
+    /// The cache is large, but other features fill it. The entries with these values were evicted.
+    Shared(&'a BTreeSet<u64>),
     /// Any key may be evicted at any time after it is written.
     Scarce,
+}
+
+impl Room<'_> {
+    fn may_evict(self, value: u64) -> bool {
+        match self {
+            Room::Enough => false,
+            Room::Shared(evicted) => evicted.contains(&value),
+            Room::Scarce => true,
+        }
+    }
 }
 
 /// Checks that each key is linearizable, including conditional writes, and that its versions increase.
@@ -24,7 +36,7 @@ pub enum Room {
 ///
 /// # Errors
 /// If no valid linearization exists, returns a description of the call that cannot be placed.
-pub fn keys(records: &[Record], off_millionths: u32, room: Room) -> Result<(), String> {
+pub fn keys(records: &[Record], off_millionths: u32, room: Room<'_>) -> Result<(), String> {
     let mut by_key: BTreeMap<u8, Vec<Call<KeyOp>>> = BTreeMap::new();
     for record in records {
         let (key, what) = match (&record.action, record.seen) {
@@ -63,11 +75,11 @@ pub fn keys(records: &[Record], off_millionths: u32, room: Room) -> Result<(), S
         };
         if let Action::Put { value, ttl_ms, .. } = record.action
             && matches!(record.seen, Seen::Done { .. } | Seen::Unknown)
-            && (ttl_ms > 0 || room == Room::Scarce)
+            && (ttl_ms > 0 || room.may_evict(value))
         {
-            let invoked = match room {
-                Room::Enough => earliest_expiry(record, off_millionths),
-                Room::Scarce => record.invoked.0,
+            let invoked = match room.may_evict(value) {
+                true => record.invoked.0,
+                false => earliest_expiry(record, off_millionths),
             };
             let what = KeyOp::Expire { value: Some(value) };
             by_key.entry(*key).or_default().push(Call { invoked, replied: None, what });
@@ -102,12 +114,12 @@ fn forget_listed(by_key: &mut BTreeMap<u8, Vec<Call<KeyOp>>>, records: &[Record]
 ///
 /// Such puts are interchangeable: an earlier one can take effect wherever a later one can. So the search applies them
 /// in numbered order instead of trying every subset.
-fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room) {
+fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room<'_>) {
     let distinct = calls.iter().filter_map(|call| match call.what {
         KeyOp::Read { value, .. } => Some(value),
         // A put with a TTL is not interchangeable with other puts, because its value may vanish. With `Room::Scarce`
         // any value may vanish, so the TTL makes no difference.
-        KeyOp::Expire { value } if room == Room::Enough => value,
+        KeyOp::Expire { value } if room != Room::Scarce => value,
         _ => None,
     });
     let distinct: Vec<u64> = distinct.collect();

@@ -136,7 +136,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Shape;
+    use crate::Options;
     use crate::clients::Load;
     use crate::layout::Layout;
     use crate::model::compare::tests::Log;
@@ -159,7 +159,7 @@ mod tests {
             owns: false,
             lists: false,
         };
-        Client::new(0, 8, 3, Layout::of(0, Shape::Drawn), load, Random::new(7))
+        Client::new(0, 8, 3, Layout::of(&Options::steady(0)), load, Random::new(7))
     }
 
     #[test]

@@ -1,10 +1,11 @@
 //! A simulated client's connections, and the frames that cross them.
 
-use super::driver::{Open, Send, Sent};
+use super::driver::Open;
 use super::requests::ClientRequest;
+use super::sends::{Send, Sent};
 use crate::layout::EngineId;
 use crate::workload::calls::{Action, NO_KIND};
-use client::core::{CallId, Core, LinkId, ShardRequest};
+use client::core::{CallId, ConnectionError, Core, LinkId, Moment, ShardRequest};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +55,7 @@ pub(crate) struct Connections {
     openings: BTreeMap<(u32, u64), ([u8; 16], u32)>,
     sends: Vec<Send>,
     /// The broken connections whose engines have not been notified yet.
-    broken: Vec<(EngineId, ConnId)>,
+    broken: Vec<Send>,
 }
 
 impl Connections {
@@ -78,7 +79,7 @@ impl Connections {
     }
 
     /// The generation of the connection to an engine, if one is open.
-    pub fn connected(&self, to: EngineId) -> Option<u32> {
+    fn connected(&self, to: EngineId) -> Option<u32> {
         Some(self.conns.get(&to)?.generation)
     }
 
@@ -134,7 +135,7 @@ impl Connections {
         self.asked.retain(|(of, _), _| *of != generation);
         let opens = |send: &Send| send.conn == conn && matches!(send.what, Sent::Opens);
         if !self.sends.iter().any(opens) {
-            self.broken.push((to, conn));
+            self.broken.push(Send { to, conn, what: Sent::Closes });
         }
         self.sends.retain(|send| send.conn != conn);
         Some(link)
@@ -153,24 +154,29 @@ impl Connections {
         Some(*to)
     }
 
-    /// Drops the connection to an engine that is down, without notifying the engine.
-    pub fn forget(&mut self, at: EngineId) -> Option<LinkId> {
-        let link = self.close(at);
-        self.broken.retain(|(to, _)| *to != at);
-        link
+    /// Drops a connection that its engine has closed or lost, and reports that to the client's core.
+    pub fn on_closed(
+        &mut self,
+        now: Moment,
+        at: EngineId,
+        conn: ConnId,
+        core: &mut Core<impl ShardRequest>,
+    ) {
+        if self.connected(at) != Some(conn.generation) {
+            return;
+        }
+
+        let link = self.close(at).expect("the connection is open");
+        self.broken.retain(|send| send.conn != conn);
+        core.on_closed(now, link, ConnectionError::io("the node closed the connection"));
     }
 
-    pub fn take_sends(&mut self) -> Vec<Send> {
-        std::mem::take(&mut self.sends)
-    }
-
-    /// Takes the pending output for every engine except `engine`, whose output stays queued.
-    pub fn take_sends_except(&mut self, engine: Option<EngineId>) -> Vec<Send> {
-        self.sends.extract_if(.., |send| Some(send.to) != engine).collect()
-    }
-
-    pub fn take_broken(&mut self) -> Vec<(EngineId, ConnId)> {
-        std::mem::take(&mut self.broken)
+    /// Takes the pending output for the engines that the client can reach. The other output stays queued, except that every
+    /// engine learns of broken connections.
+    pub fn take_sends(&mut self, can_reach: impl Fn(EngineId) -> bool) -> Vec<Send> {
+        let mut sends = std::mem::take(&mut self.broken);
+        sends.extend(self.sends.extract_if(.., |send| can_reach(send.to)));
+        sends
     }
 
     /// Removes and returns the attempt that a reply answers, if any.

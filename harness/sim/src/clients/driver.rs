@@ -16,7 +16,7 @@ use super::splits::Following;
 use super::watches::Watching;
 use super::{Load, RESEND_AFTER, TwoLeaders};
 use crate::checkers::history::History;
-use crate::layout::{EngineId, FIXED_CLIENT, INITIAL_MEMBERS, Layout, SHARDS_MAX, engine_at};
+use crate::layout::{EngineId, FIXED_CLIENT, Layout, SHARDS_MAX, engine_at, initial_addresses};
 use crate::workload::calls::{Action, Hold, KEYS, Record, Seen, Transaction, key_name};
 use crate::workload::coverage::Coverage;
 use client::core::{
@@ -25,7 +25,7 @@ use client::core::{
 };
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
-use std::sync::Arc;
+
 use wire::Code;
 use wire::random::Random;
 
@@ -40,24 +40,6 @@ const DEADLINES_ONE_IN: u32 = 8;
 /// The longest pause between a client's calls while it probes a shard that has both a deposed and a new leader, in
 /// milliseconds.
 const TWO_LEADERS_PAUSE_MILLIS_MAX: u64 = 4;
-
-/// A frame that a client sends, or a connection that it makes.
-pub struct Send {
-    pub to: EngineId,
-    pub conn: ConnId,
-    pub what: Sent,
-}
-
-/// A client's action on a connection.
-pub enum Sent {
-    Opens,
-    Frame {
-        frame: Vec<u8>,
-        /// The session that the frame keeps alive. If the frame is a call, `call` has its shard and sequence number.
-        renews: Option<[u8; 16]>,
-        call: Option<(u32, u64)>,
-    },
-}
 
 /// A call that has not finished.
 pub(crate) struct Open {
@@ -154,8 +136,7 @@ pub(crate) struct Client {
     ended_at: Option<Time>,
     /// For each shard, the time until which the session is guaranteed to be alive.
     guards: [Option<Time>; SHARDS_MAX as usize],
-    /// The arrival time of the client's last frame. Later frames are scheduled after it, to keep them in order.
-    pub(crate) last_arrival: Time,
+
     pub(super) value_bytes_max: usize,
     /// The number of nodes in the cluster.
     nodes: u32,
@@ -188,9 +169,8 @@ impl Client {
         load: Load,
         mut rng: Random,
     ) -> Client {
-        let address = |node| Arc::from(format!("node{node}:7400"));
         let settings = Settings {
-            addresses: (1..=INITIAL_MEMBERS).map(address).collect(),
+            addresses: initial_addresses(),
             map: None,
             session_ttl: Duration::from_millis([2_000, 1_000, 2_000, 3_000][id as usize % 4]),
             ready_within: Duration::MAX,
@@ -221,7 +201,7 @@ impl Client {
             reading: None,
             ended_at: None,
             guards: [None; SHARDS_MAX as usize],
-            last_arrival: Time(0),
+
             value_bytes_max,
             nodes,
             layout,
@@ -242,7 +222,7 @@ impl Client {
         let mut next = Client::new(self.id, self.value_bytes_max, nodes, layout, self.load, rng);
         next.near_cache = self.near_cache.take().map(|_| NearCache::new(self.rng.id()));
         next.watching = next.watching.filter(|_| self.watching.is_some());
-        Client { last_arrival: self.last_arrival, ..next }
+        next
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -317,13 +297,9 @@ impl Client {
         }
     }
 
-    /// Drops all connections to a node that is down.
-    pub(crate) fn forget(&mut self, now: Time, node: u32) {
-        for at in crate::layout::possible_engines(node) {
-            if let Some(link) = self.conns.forget(at) {
-                self.core.on_closed(moment(now), link, ConnectionError::io("the node is gone"));
-            }
-        }
+    /// Drops a connection that its engine has closed or lost.
+    pub(crate) fn on_closed(&mut self, now: Time, at: EngineId, conn: ConnId) {
+        self.conns.on_closed(moment(now), at, conn, &mut self.core);
     }
 
     /// Probes a shard with two leaders for stale reads: sends a get to the deposed leader, or a put to the new one. A

@@ -1,7 +1,7 @@
 //! The simulated clients. Each has a session and a few concurrent calls, and records what it observes.
 //!
 //! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its calls. Most other files add one
-//! feature to a client. [`topics`], [`gateways`] and [`auth`] have the separate clients of those workloads.
+//! feature to a client. [`topics`], [`gateways`], [`auth`], [`redis`] and [`tight`] have the clients of the other features.
 
 pub(crate) mod auth;
 pub(crate) mod cancellation;
@@ -16,8 +16,11 @@ mod lists;
 pub(crate) mod lock_sets;
 pub(crate) mod near_cache;
 pub(crate) mod ownership;
+pub(crate) mod redis;
 pub(crate) mod requests;
+pub(crate) mod sends;
 mod splits;
+pub(crate) mod tight;
 pub(crate) mod topics;
 pub(crate) mod watches;
 
@@ -28,10 +31,11 @@ use crate::model::{Model, owner};
 use crate::workload::calls::{Action, QUEUES, Seen, read_answer};
 use client::core::ShardRequest;
 use connections::Attempt;
-use driver::{Client, Send, moment};
+use driver::{Client, moment};
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use handoff::Offers;
+use sends::Send;
 use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{TopologyReply, Welcome};
@@ -167,7 +171,7 @@ impl Clients {
     }
 
     pub fn are_finished(&self) -> bool {
-        self.phase == Phase::Rest || self.clients.is_empty()
+        self.phase == Phase::Rest
     }
 
     fn are_idle(&self) -> bool {
@@ -179,22 +183,6 @@ impl Clients {
         format!("clients wait: {:?}; {} queues drained", open.collect::<Vec<_>>(), self.drained)
     }
 
-    pub fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
-        // Return `None` for other actors, such as the operator. Their connection indexes are outside `self.clients`.
-        self.clients.get(client as usize)?.conns.connected(to)
-    }
-
-    /// Drops all connections to a node that has crashed or restarted.
-    pub fn forget_connections(&mut self, now: Time, node: u32) {
-        self.clients.iter_mut().for_each(|client| client.forget(now, node));
-    }
-
-    pub fn ordered_delay(&mut self, client: u32, now: Time, delay: Duration) -> Duration {
-        let client = &mut self.clients[client as usize];
-        client.last_arrival = client.last_arrival.max(now + delay) + Duration::from_nanos(1);
-        client.last_arrival.since(now)
-    }
-
     /// True if a client sends nothing now, because it is asleep, partitioned or finished.
     fn is_silent(&self, client: u32, now: Time) -> bool {
         let client = &self.clients[client as usize];
@@ -203,14 +191,13 @@ impl Clients {
 
     /// Takes a client's outgoing data, except data for the engine `except`, which the client cannot reach.
     pub fn take_sends(&mut self, client: u32, now: Time, except: Option<EngineId>) -> Vec<Send> {
-        match self.is_silent(client, now) {
-            true => Vec::new(),
-            false => self.clients[client as usize].conns.take_sends_except(except),
-        }
+        let is_silent = self.is_silent(client, now);
+        self.clients[client as usize].conns.take_sends(|to| !is_silent && Some(to) != except)
     }
 
-    pub fn take_broken(&mut self, client: u32) -> Vec<(EngineId, ConnId)> {
-        self.clients[client as usize].conns.take_broken()
+    /// Drops a connection that its engine has closed or lost.
+    pub fn on_closed(&mut self, now: Time, at: EngineId, conn: ConnId) {
+        self.clients[conn.index as usize].on_closed(now, at, conn);
     }
 
     /// The time of a client's next step.
@@ -409,6 +396,10 @@ impl Clients {
             return Ok(());
         }
         let Attempt { call, action, shard, session, sequence, invoked, opened, is_named } = asked;
+        // A tenant may not set every policy. The access checker verifies each denial.
+        if matches!(action, Action::Configure { .. }) && seen == Seen::Refused(Code::NotAllowed) {
+            return Ok(());
+        }
         let was_unheard_of = |it: &Model| it.unheard_of().is_some_and(|(at, _)| at >= *invoked);
         if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
@@ -455,16 +446,18 @@ impl Clients {
         if unknown && current && client.is_guarded(now, *shard) {
             return Err(format!("client {id}: its session ended early"));
         }
-        // Track the shard's highest index and token. Skip increments, whose `token` is the counter's value.
-        let counted = matches!(action, Action::Count { .. });
-        if let Seen::Done { token, index } = seen
-            && !counted
-        {
-            let history = &mut self.history;
-            history.applied[at] = history.applied[at].max(index);
-            history.tokens[at] = history.tokens[at].max(token);
-        }
+        note_acknowledged(&mut models[at], action, seen);
         Ok(())
+    }
+}
+
+/// Tracks the highest index and token that a shard has acknowledged. Skips increments, whose `token` is the counter's value.
+fn note_acknowledged(model: &mut Model, action: &Action, seen: Seen) {
+    if let Seen::Done { token, index } = seen
+        && !matches!(action, Action::Count { .. })
+    {
+        model.acknowledged_index = model.acknowledged_index.max(index);
+        model.acknowledged_token = model.acknowledged_token.max(token);
     }
 }
 

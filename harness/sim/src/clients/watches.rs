@@ -7,6 +7,8 @@ use super::driver::Client;
 use crate::model::Model;
 use crate::model::compare::Answered;
 use crate::workload::calls::{Action, Seen, WATCHED};
+use crate::workload::names::is_modelled;
+use engine::limits::CACHE_SCANNED_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::Code;
@@ -94,10 +96,14 @@ impl Client {
         if cursor == 0 {
             watching.places = model.places_during((call.invoked, call.replied)).collect();
         }
-        for change in &changes {
+        for change in changes.iter().filter(|change| is_modelled(change.key)) {
             watching.places = model.check_change(change, is_watched, &watching.places)?;
         }
-        if cursor > 0 {
+
+        // The changes of other features may have filled the reply, or ended the shard's scan.
+        let may_be_cut = changes.iter().any(|change| !is_modelled(change.key))
+            || model.is_room_shared() && model.shadow().mark() >= cursor + CACHE_SCANNED_MAX as u64;
+        if cursor > 0 && !may_be_cut {
             let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
             let last = watching.places.last().expect("it is somewhere");
             model.check_all_reported(*last, is_watched, call.invoked + waited)?;

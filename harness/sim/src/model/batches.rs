@@ -40,7 +40,7 @@ impl Model {
             Request::Cache(CacheRequest::CacheCheck(m)) => (m.key, m.expect, m.version, false),
             other => unreachable!("no client sends {other} with others"),
         };
-        if *bytes > self.budget(None) {
+        if !self.is_room_shared() && *bytes > self.budget(None) {
             return Some((Code::OverBudget, None));
         }
         match self.meets(key, Expect::of(expect, version)) {

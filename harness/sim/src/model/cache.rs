@@ -39,12 +39,18 @@ fn cost(block: Option<usize>, length: usize) -> usize {
 impl Model {
     /// Executes a cache call, and returns its reply.
     pub(super) fn answer_cache(&mut self, by: (Id, u64), request: CacheRequest<'_>) -> Answer {
+        let may_grow =
+            !matches!(request, CacheRequest::CacheDelete(_) | CacheRequest::CacheCheck(_));
+        if let Some(code) = self.lack_of_room().filter(|_| may_grow) {
+            return Answer::NoRoom(code);
+        }
+
         let key = Request::Cache(request).name();
         match request {
             CacheRequest::CacheWriteBack(m) => self.write_back(&m),
             CacheRequest::CacheApply(m) => self.apply_list(by, m.ops, false),
-            // Only Redis seeds use these fully. Here no real call is followed, no condition is applied, and no hold is on a
-            // Redis database.
+            // Only the Redis port uses these fully. The fuzzer follows no real call, applies no condition, and holds no Redis
+            // database.
             CacheRequest::CacheExecute(m) if m.after != 0 => Answer::Refused(Code::Busy, None),
             CacheRequest::CacheExecute(m) => {
                 let is_valid = m.conditions.is_empty() || m.conditions.starts_with(&[0, 0]);
@@ -133,11 +139,16 @@ impl Model {
     }
 
     pub(super) fn exceeds_budget_alone(&self, key: &[u8], bytes: &[u8]) -> bool {
-        cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
+        !self.is_room_shared()
+            && cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
     }
 
     /// Returns true if the key's namespace has eviction disabled, and the write would exceed that namespace's budget.
     fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
+        if self.is_room_shared() {
+            return false;
+        }
+
         let (pool, grown) = (self.pool_of(key), self.growth_by(key, bytes));
         let pool = pool.as_deref();
         self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.pinned_max(pool)
@@ -202,6 +213,7 @@ impl Model {
         let entry = self.entries.remove(at);
         self.expired.extend(entry.pool.is_some().then_some("a namespace's budget"));
         self.evicted.insert(entry.key.clone(), (self.now, entry.value));
+        self.evicted_values.insert(entry.value);
         self.gone.remove(&entry.key);
         self.note_end(&entry.key, ChangeKind::Evicted);
     }

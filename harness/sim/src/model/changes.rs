@@ -2,6 +2,7 @@
 
 use super::compare::{Answered, during};
 use super::{Model, Token, number};
+use crate::workload::names::is_modelled;
 use engine::limits::CACHE_SCANNED_MAX;
 use engine::time::Time;
 use std::collections::BTreeSet;
@@ -137,7 +138,8 @@ impl Model {
     /// A description of the wrong row.
     pub fn check_key_page(&self, call: &Answered<'_>) -> Result<(), String> {
         let page = CacheRows::decode(call.body).map_err(|e| e.to_string())?;
-        for row in read_rows(page.rows).map_err(|e| e.to_string())? {
+        let rows = read_rows(page.rows).map_err(|e| e.to_string())?;
+        for row in rows.iter().filter(|row| is_modelled(row.key)) {
             let history = self.history.get(row.key).map_or(&[][..], |history| history);
             let moments = during(history, None, (call.invoked, call.replied));
             let mut versions = moments.iter().flatten().map(|(version, _)| *version);

@@ -88,6 +88,7 @@ impl Model {
                     Seen::Refused(Code::MessageUnknown),
                     Some(Answer::Delivered { id, delivery, .. }),
                 ) => !self.is_in_flight(id, delivery),
+                (Seen::Refused(code), Some(Answer::NoRoom(expected))) => code == expected,
                 (Seen::Refused(code), Some(Answer::UnknownOrStale)) => {
                     matches!(code, Code::MessageUnknown | Code::StaleDelivery)
                 }
@@ -258,16 +259,7 @@ impl Model {
         if self.growth.is_splitting {
             return Ok(());
         }
-        let theirs = [
-            holds.sessions,
-            holds.locks,
-            holds.lock_waiters,
-            holds.messages_ready,
-            holds.messages_in_flight,
-            holds.messages_delayed,
-            holds.cache_entries,
-            holds.cache_bytes,
-        ];
+        let theirs = counts_of(holds);
         let all = self.counts.unwrap_or_else(|| self.count());
         self.counts = Some(all);
         match all == theirs {
@@ -280,17 +272,17 @@ impl Model {
         }
     }
 
-    /// Checks a replica's state against the topic model's shadow state machine, if both are at the same log index. The
-    /// shadow applies the same log but never restarts.
+    /// Checks a replica's state against the shadow state machine, if both are at the same log index.
     ///
     /// # Errors
     /// The states differ.
     pub fn compare_shadow(&self, shard: &Shard, state: &[u8]) -> Result<(), String> {
-        let Some(topics) = self.topics.as_ref().filter(|_| self.index == shard.applied()) else {
+        if self.index != shard.applied() {
             return Ok(());
-        };
+        }
+
         let (mut bytes, group) = (Vec::new(), shard.group());
-        topics.shadow.snapshot(&mut bytes);
+        self.shadow().snapshot(&mut bytes);
         match bytes == state {
             true => Ok(()),
             false => Err(format!("group {group}: a state at {} is not the log's", self.index)),
@@ -303,11 +295,11 @@ impl Model {
         let locks: BTreeSet<&[u8]> =
             held.chain(closed).chain(self.values.keys().map(|name| &name[..])).collect();
         let waiters = self.waits.iter().filter(|wait| !matches!(wait.ask, Ask::Pop { .. }));
-        let of_topics = |stage| self.topics.as_ref().map_or(0, |topics| topics.count(stage));
+        let of_topics = |stage| self.topics.count(stage);
         let placed = |places: fn(&Place) -> bool| {
             self.messages.iter().filter(|message| places(&message.place)).count()
         };
-        [
+        let own = [
             self.sessions.len(),
             locks.len(),
             waiters.count(),
@@ -317,8 +309,10 @@ impl Model {
             placed(|place| matches!(place, Place::Delayed(_))) + of_topics(MessageState::Delayed),
             self.entries.len(),
             self.entries.iter().map(|entry| entry.cost()).sum(),
-        ]
-        .map(|count| count as u64)
+        ];
+
+        let others = counts_of(&self.others());
+        std::array::from_fn(|kind| own[kind] as u64 + others[kind])
     }
 
     /// True if nothing is held, and nothing is left to expire.
@@ -328,7 +322,7 @@ impl Model {
             && self.closed.is_empty()
             && self.waits.is_empty()
             && self.leases.is_empty()
-            && self.topics.as_ref().is_none_or(|topics| topics.is_empty())
+            && self.topics.is_empty()
             && self.messages.iter().all(|message| is_fuzzed(&message.queue))
             && self.messages.iter().all(|message| matches!(message.place, Place::Ready))
             && self.entries.iter().all(|entry| entry.span.lasts_ms == 0)
@@ -395,6 +389,20 @@ impl Model {
     }
 }
 
+/// The numbers that a model and a replica must agree on.
+fn counts_of(status: &MachineStatus) -> [u64; 8] {
+    [
+        status.sessions,
+        status.locks,
+        status.lock_waiters,
+        status.messages_ready,
+        status.messages_in_flight,
+        status.messages_delayed,
+        status.cache_entries,
+        status.cache_bytes,
+    ]
+}
+
 /// Returns every value in `history` that was current at some time between `begun` and `over`, newest first. `first` is
 /// the value before the first record.
 pub(crate) fn during<W: Clone>(
@@ -442,9 +450,9 @@ pub(crate) mod tests {
     impl Log {
         pub fn new() -> Log {
             let secret = Secret::new([7; 16]);
-            let machine =
-                Machine::new(MachineConfig { cluster: 1, cache_bytes_max: 1 << 20, secret });
-            let mut log = Log { model: Model::new(0, 1 << 20), machine, wakes: Vec::new(), at: 0 };
+            let config = MachineConfig { cluster: 1, cache_bytes_max: 1 << 20, secret };
+            let model = Model::new(config, wire::layout::Layout::even(1).range(0), 0);
+            let mut log = Log { model, machine: Machine::new(config), wakes: Vec::new(), at: 0 };
             log.open(SESSION);
             log
         }
@@ -463,7 +471,7 @@ pub(crate) mod tests {
             let mut bytes = Vec::new();
             entry::write(&header, body, &mut bytes);
             let entry = entry::read(&bytes).unwrap();
-            self.model.step(Time(self.at), &entry).unwrap();
+            self.model.step(Time(self.at), &entry, crate::model::Origin::Modelled).unwrap();
             let (time, kind) = (entry.header.time, entry.header.kind);
             self.machine.apply(time, kind, entry.payload, &mut self.wakes)
         }

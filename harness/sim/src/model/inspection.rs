@@ -2,6 +2,7 @@
 
 use super::compare::{Answered, during};
 use super::{Ask, Claim, Grant, Model, Owner, Span, Token, Wait, number};
+use crate::workload::names::is_modelled;
 use engine::time::Time;
 use std::collections::BTreeSet;
 use wire::locks::{Party, Row, read_parties, read_rows};
@@ -172,11 +173,12 @@ impl Model {
     /// Checks that each lock in a page had its listed state at some moment during the call.
     pub fn check_lock_page(&self, call: &Answered<'_>) -> Result<(), String> {
         let page = LockRows::decode(call.body).map_err(|e| e.to_string())?;
-        for row in read_rows(page.rows).map_err(|e| e.to_string())? {
+        let rows = read_rows(page.rows).map_err(|e| e.to_string())?;
+        for row in rows.iter().filter(|row| is_modelled(row.name)) {
             let history = self.lock_states.get(row.name).map_or(&[][..], |history| history);
             let span = (call.invoked, call.replied);
             let moments = during(history, LockSnapshot::default(), span);
-            if !moments.iter().any(|was| was.is_row(&row, self, span)) {
+            if !moments.iter().any(|was| was.is_row(row, self, span)) {
                 let what = "is in a list, and at no moment was it so";
                 return Err(format!("{row:?} {what}: {moments:?}"));
             }

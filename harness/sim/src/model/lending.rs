@@ -11,9 +11,16 @@ pub(super) struct Loan {
     pub version: u64,
     /// The limit, and the shard's share when the limit was set.
     limit: Option<(usize, usize)>,
+    /// The number of splits since the shard, or its ancestor, last accepted a grant.
+    pub splits: u32,
 }
 
 impl Model {
+    /// The number of splits since the shard last accepted a grant of limits.
+    pub fn splits_since_grant(&self) -> u32 {
+        self.loan.splits
+    }
+
     pub(super) fn cache_limit(&self) -> usize {
         let (limit, share) = self.loan.limit.unwrap_or((1, 1));
         self.cache_bytes_max * limit * (1 + usize::from(self.growth.is_splitting)) / share
@@ -56,6 +63,7 @@ impl Model {
             && !self.growth.is_splitting
         {
             self.loan.term = grant.term;
+            self.loan.splits = 0;
             let floor = self.cache_limit().min(self.claims(0) * 8 / 7);
             self.set_cache_limit(floor.max(grant.limits[CACHE] as usize));
         }

@@ -1,9 +1,8 @@
 //! The model of `CacheApply`, which runs a list of cache operations, and of `CacheFetch`, which reads entries with
 //! their TTLs. Only the wire encoding is shared with the production code.
 //!
-//! The model normally learns version numbers from replies, but the reply to a `CacheApply` contains none. So runs that
-//! use `CacheApply` also apply the log to a *shadow*, an extra instance of the production `Machine`. The model takes
-//! the number of each new version from the shadow.
+//! The model normally learns version numbers from replies, but the reply to a `CacheApply` contains none. So the model
+//! takes the number of each new version from the shadow state machine.
 
 use super::compare::{Answered, during};
 use super::lending::LENDING;
@@ -82,7 +81,7 @@ impl Model {
         if entry.header.kind == kind::SPLIT {
             self.lists.cut_at = Some(self.now);
         }
-        let Some(shadow) = self.topics.as_ref().map(|topics| &topics.shadow) else { return Ok(()) };
+        let shadow = &self.topics.shadow;
         let marks = self.lists.written.values_mut().chain(&mut self.lists.tracked_from);
         marks.filter(|it| **it == THIS_ENTRY).for_each(|it| *it = shadow.mark());
         let written = self.entries.iter().filter(|cached| cached.version.index == self.index.0);
@@ -112,14 +111,19 @@ impl Model {
         }
         let mut results = Vec::new();
         for group in ops.chunk_by(|_, next| next.joins) {
-            results
-                .extend(self.apply_group(group).unwrap_or_else(|why| vec![Err(why); group.len()]));
+            let applied = self.apply_group(group, results.len());
+            results.extend(applied.unwrap_or_else(|why| vec![Err(why); group.len()]));
         }
         self.lists.results.insert(call, results);
         Answer::Done(None)
     }
 
-    fn apply_group(&mut self, group: &[Keyed<'_>]) -> Result<Vec<Outcome>, Failure> {
+    /// Applies an atomic group of operations, the first of which is at `position` in its list.
+    fn apply_group(
+        &mut self,
+        group: &[Keyed<'_>],
+        position: usize,
+    ) -> Result<Vec<Outcome>, Failure> {
         let fails = |it: &Keyed<'_>| match (it.op, self.entry_of(it.key)) {
             (Op::Check(version), Some(cached)) => !self.is(cached.version, version),
             (Op::Check(version), None) => version != 0,
@@ -148,7 +152,10 @@ impl Model {
             results.push(draft.apply(op, self.clock));
         }
         drafts.retain(|it| it.is_written);
-        self.find_room(&drafts)?;
+        match self.is_room_shared() {
+            true => self.find_shared_room(&drafts, position)?,
+            false => self.find_room(&drafts)?,
+        }
         for Draft { key, value, expiry, .. } in drafts {
             let Some(value) = value else {
                 self.delete(key, crate::workload::calls::Expect::Any);
@@ -184,6 +191,24 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    /// Like `find_room`, but follows the shadow's decision.
+    fn find_shared_room(&mut self, drafts: &[Draft<'_>], position: usize) -> Result<(), Failure> {
+        let mut written =
+            drafts.iter().filter(|draft| draft.value.is_some()).map(|draft| draft.key);
+        for key in written.clone() {
+            let namespace = name::namespace(key);
+            if is_database(namespace)
+                && self.pool_of(key).is_none()
+                && self.shadow_has_policy(namespace)
+            {
+                self.reserve_database(key)?;
+            }
+        }
+
+        let is_refused = written.next().is_some() && self.operation_lacks_room(position);
+        if is_refused { Err(Failure::Full) } else { Ok(()) }
     }
 
     fn reserve_database(&mut self, key: &[u8]) -> Result<(), Failure> {

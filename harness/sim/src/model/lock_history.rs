@@ -8,6 +8,7 @@
 use super::compare::Answered;
 use super::{Answer, Ask, Claim, Grant, Model, Owner, Token, Wait};
 use crate::workload::calls::{Action, lock_name};
+use crate::workload::names::is_modelled;
 use engine::ids::Index;
 use engine::time::{Duration, Time};
 use wire::locks::history::{EndReason, GrantOrWait, Rows};
@@ -88,7 +89,7 @@ impl Model {
             }
             Rows::Forced(forced) => {
                 let was = |fence| self.taken.iter().any(|taken| taken.is_forced(self, fence));
-                let invented = forced.iter().find(|row| !was(row.fence));
+                let invented = forced.iter().find(|row| is_modelled(row.name) && !was(row.fence));
                 invented.map_or(Ok(()), |row| Err(format!("{row:?} was never taken away")))
             }
             Rows::Busy(rows) if rows.iter().any(|row| row.grants + row.waits == 0) => {

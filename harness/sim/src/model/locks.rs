@@ -4,6 +4,7 @@ use super::{
     Answer, Ask, Claim, DETAILS, DOWNGRADE_ENDS_HOLD, ErrorDetail, Grant, Id, Model, Owner, Span,
     Token, Wait, number,
 };
+use engine::budget::node::Shortage;
 use engine::machine::Deadlock;
 use engine::time::Time;
 use wire::locks::history::EndReason;
@@ -90,6 +91,11 @@ impl Model {
         }
         if let Some(again) = self.acquire_again(owner, name, claim) {
             return again;
+        }
+        if self.shadow().shortage().has(Shortage::LOCKS)
+            && let Some(code) = self.lack_of_room()
+        {
+            return Answer::NoRoom(code);
         }
         let ahead = self.waits.iter().filter(|wait| wait.ask.is_for_lock(name)).count();
         if ahead == 0 && self.admits(name, claim) {

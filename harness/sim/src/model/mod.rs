@@ -6,6 +6,8 @@
 //! is due by the entry's time, earliest first, and then executes the entry. The model has no tables, timers, windows or snapshots,
 //! and discards nothing. [`compare`] checks replies, replicas and expiry times against it.
 //!
+//! Some features have checkers of their own, and the model ignores their calls and names ([`sharing`]).
+//!
 //! The model does not predict fencing tokens, ids or versions. It knows which entry created each number, learns the value from
 //! the first reply that reveals it, and checks that later entries create higher ones.
 
@@ -14,6 +16,7 @@ mod cache;
 mod changes;
 pub(crate) mod compare;
 mod deadlines;
+mod expiry;
 mod inspection;
 mod lending;
 mod lists;
@@ -26,11 +29,13 @@ mod outages;
 mod ownership;
 mod queues;
 mod sessions;
+mod sharing;
 mod splits;
 pub(crate) mod topics;
 
 pub use locks::{Blocked, Closed, Taken};
 pub use ownership::OwnedUse;
+pub use sharing::Origin;
 pub use splits::owner;
 
 use crate::workload;
@@ -38,16 +43,17 @@ use crate::workload::calls::Claim;
 use changes::Changed;
 use engine::entry::{Entry, kind};
 use engine::ids::Index;
+use engine::machine::{Machine, MachineConfig};
 use engine::time::{Duration, Time};
 use inspection::LockSnapshot;
 use lock_history::Ended;
 use ownership::{Lease, Ownership};
 use std::collections::{BTreeMap, BTreeSet};
 use topics::TopicModel;
-use wire::cache::ChangeKind;
+
 use wire::cache::namespaces::Policy;
 use wire::layout::Range;
-use wire::locks::history::EndReason;
+
 use wire::message::{LockAcquire, LockAcquireIn, LockRequest, QueueRequest, SessionRequest};
 use wire::{Call, Code, Request};
 
@@ -87,6 +93,8 @@ pub enum Answer {
         value: u64,
     },
     Refused(Code, Option<ErrorDetail>),
+    /// A write is refused for lack of room that it shares with other features. The error's detail is not checked.
+    NoRoom(Code),
     /// An ack or nack is refused, with either `MessageUnknown` or `StaleDelivery`.
     UnknownOrStale,
 }
@@ -239,18 +247,6 @@ pub struct CacheEntry {
     pub span: Span,
 }
 
-/// An expired item, identified by its index in the model's list of items of that kind.
-#[derive(Clone, Copy)]
-enum Due {
-    Session(usize),
-    Grant(usize),
-    Closed(usize),
-    Wait(usize),
-    Message(usize),
-    CacheEntry(usize),
-    Lease(usize),
-}
-
 /// A key's version and value at one moment; `None` if it did not exist.
 type KeyState = Option<(Token, u64)>;
 
@@ -318,6 +314,8 @@ pub struct Model {
     lists: lists::Lists,
     /// The time and the value of each key's last eviction.
     pub evicted: BTreeMap<Vec<u8>, (Time, u64)>,
+    /// The values of all evicted entries.
+    pub evicted_values: BTreeSet<u64>,
     /// The time at which a client first saw each evicted key missing.
     pub gone: BTreeMap<Vec<u8>, Time>,
     /// The shard's cache budget, in bytes.
@@ -348,16 +346,22 @@ pub struct Model {
     pub expired: BTreeSet<&'static str>,
     /// The model's object counts, which each replica's counts must match. Cached until the next log entry.
     pub counts: Option<[u64; 8]>,
-    /// The topic model and its shadow state machine, or `None` if this simulation run does not need them.
-    pub topics: Option<Box<TopicModel>>,
+    /// The topic model, which also has the shard's shadow state machine.
+    pub topics: TopicModel,
+    sharing: sharing::Sharing,
+    /// The highest log index in any reply to a native client.
+    pub acknowledged_index: u64,
+    /// The highest fencing token, message id or version in any reply to a native client.
+    pub acknowledged_token: u64,
 }
 
 impl Model {
-    /// Creates an empty model, given the maximum clock rate error and the cache budget.
-    pub fn new(off_millionths: u64, cache_bytes_max: usize) -> Model {
+    /// Creates the empty model of a shard that has `range` at bootstrap. `off_millionths` is the maximum clock rate error.
+    pub fn new(config: MachineConfig, range: Range, off_millionths: u64) -> Model {
+        let cache_bytes_max = usize::try_from(config.cache_bytes_max).expect("it fits memory");
         Model {
-            range: Range { shard: 0, modulus: 1 },
-            growth: splits::Growth::default(),
+            range,
+            growth: splits::Growth::new(cache_bytes_max * range.modulus as usize),
             split_cells: BTreeSet::new(),
             index: Index::ZERO,
             clock: 0,
@@ -389,6 +393,7 @@ impl Model {
             deadlines: Default::default(),
             lists: Default::default(),
             evicted: BTreeMap::new(),
+            evicted_values: BTreeSet::new(),
             gone: BTreeMap::new(),
             cache_bytes_max,
             is_batch: false,
@@ -405,15 +410,23 @@ impl Model {
             off_millionths,
             expired: BTreeSet::new(),
             counts: None,
-            topics: None,
+            topics: TopicModel::new(config, range),
+            sharing: Default::default(),
+            acknowledged_index: 0,
+            acknowledged_token: 0,
         }
+    }
+
+    /// The shard's *shadow*: a production state machine that applies the same log, and never restarts.
+    pub fn shadow(&self) -> &Machine {
+        &self.topics.shadow
     }
 
     /// Applies the next committed log entry.
     ///
     /// # Errors
     /// Something expired early in true time, or another check of the entry failed.
-    pub fn step(&mut self, at: Time, entry: &Entry<'_>) -> Result<(), String> {
+    pub fn step(&mut self, at: Time, entry: &Entry<'_>, origin: Origin) -> Result<(), String> {
         // The calls of a run share an index.
         if entry.header.index != self.index {
             assert!(entry.header.index == self.index.next(), "entries come in order");
@@ -425,20 +438,22 @@ impl Model {
             self.note_deadlines(entry);
             return Ok(());
         }
-        if let Some(topics) = &mut self.topics {
-            topics.begin(entry, self.sessions.iter().map(|it| it.id));
-        }
+
+        self.topics.begin(entry, self.sessions.iter().map(|it| it.id));
+        self.note_sharing(entry, origin);
+        self.topics.step(entry)?;
+
         self.clock = self.clock.max(entry.header.time.0);
         while let Some(due) = self.first_due() {
             self.end_due(due)?;
         }
-        self.entry(entry)?;
+        if origin == Origin::Modelled {
+            self.entry(entry)?;
+        }
         self.break_cycles();
+
         self.note_locks();
         self.note_deadlines(entry);
-        if let Some(topics) = &mut self.topics {
-            topics.step(entry, |id| !self.ended.contains_key(&id))?;
-        }
         self.note_lists(entry)
     }
 
@@ -495,6 +510,9 @@ impl Model {
         }
         match request {
             Request::Session(SessionRequest::SessionOpen(it)) => self.open(it.session, it.ttl_ms),
+            Request::Session(SessionRequest::SessionOpenFor(it)) => {
+                self.open(it.session, it.ttl_ms)
+            }
             Request::Session(SessionRequest::SessionClose(it)) => self.end_session(it.session),
             _ => {}
         }
@@ -511,7 +529,7 @@ impl Model {
             {
                 Answer::Done(None)
             }
-            // Ignore gateway requests. In runs with this model only the fuzzer sends them, and its requests have no
+            // Ignore gateway requests. Of the modelled clients only the fuzzer sends them, and its requests have no
             // effect: they name no existing owner and enclose no valid request.
             _ if workload::gateways::KINDS.contains(&request.facts().kind()) => Answer::Done(None),
             Request::Lock(LockRequest::LockAcquire(m)) => {
@@ -548,108 +566,6 @@ impl Model {
             Request::Cache(request) => self.answer_cache(by, request),
             // Reads never reach the log. A new kind of write must be added to this match before clients use it.
             other => unreachable!("the model does not know how to {other}"),
-        }
-    }
-
-    // ---- Expiry ----
-
-    fn spans(&self) -> impl Iterator<Item = (Span, Due)> {
-        let sessions = self.sessions.iter().enumerate().map(|(at, s)| (s.span, Due::Session(at)));
-        let grants = self.grants.iter().enumerate().map(|(at, g)| (g.span, Due::Grant(at)));
-        let closed = self.closed.iter().enumerate().map(|(at, c)| (c.span, Due::Closed(at)));
-        let waits = self.waits.iter().enumerate().map(|(at, w)| (w.span, Due::Wait(at)));
-        let messages = self.messages.iter().enumerate();
-        let messages = messages.filter_map(|(at, m)| Some((m.place.span()?, Due::Message(at))));
-        let entries = self.entries.iter().enumerate().map(|(at, l)| (l.span, Due::CacheEntry(at)));
-        let entries =
-            entries.chain(self.leases.iter().enumerate().map(|(at, l)| (l.span, Due::Lease(at))));
-        sessions.chain(grants).chain(closed).chain(waits).chain(messages).chain(entries)
-    }
-
-    fn first_due(&self) -> Option<Due> {
-        let due = self.spans().filter(|(span, _)| span.deadline <= self.clock);
-        due.min_by_key(|(span, _)| (span.deadline, span.number)).map(|(_, due)| due)
-    }
-
-    fn end_due(&mut self, due: Due) -> Result<(), String> {
-        match due {
-            Due::Session(at) => {
-                self.check_expiry("a session", self.sessions[at].span)?;
-                self.end_session(self.sessions[at].id);
-            }
-            Due::Grant(at) => {
-                self.check_expiry("a lock's lease", self.grants[at].span)?;
-                let lock = self.end_grant(at, EndReason::Lapsed).lock;
-                self.advance_lock(&lock);
-            }
-            Due::Closed(at) => {
-                self.check_expiry("a hold", self.closed[at].span)?;
-                let closed = self.closed.remove(at);
-                self.advance_lock(&closed.lock);
-            }
-            Due::Wait(at) => {
-                self.check_expiry("a wait", self.waits[at].span)?;
-                let ask = self.waits[at].ask.clone();
-                let answer = match &ask {
-                    Ask::Lock { name, .. } | Ask::Upgrade { name, .. } => {
-                        self.held(name, ask.timeout())
-                    }
-                    Ask::Pop { .. } => Answer::Refused(ask.timeout(), None),
-                };
-                self.answer_wait(at, answer);
-                self.advance(ask.left());
-            }
-            Due::Message(at) => {
-                let (place, queue) = (self.messages[at].place, self.messages[at].queue.clone());
-                let delayed = matches!(place, Place::Delayed(_));
-                let what = if delayed { "a delay" } else { "a visibility" };
-                self.check_expiry(what, place.span().expect("what is due has a span"))?;
-                self.messages[at].place = Place::Ready;
-                self.advance_queue(&queue);
-            }
-            Due::Lease(at) => {
-                self.check_expiry("an owner's lease", self.leases[at].span)?;
-                self.expire_ownership(at);
-            }
-            Due::CacheEntry(at) => {
-                self.check_expiry("a line", self.entries[at].span)?;
-                let entry = self.entries.remove(at);
-                self.note_end(&entry.key, ChangeKind::Expired);
-            }
-        }
-        Ok(())
-    }
-
-    /// Records an expiry, and checks that the span's duration has passed in the simulator's true time, allowing for
-    /// clock rate error.
-    fn check_expiry(&mut self, what: &'static str, span: Span) -> Result<(), String> {
-        self.expired.insert(what);
-        let lasts = u64::from(span.lasts_ms) * 1_000_000;
-        let shortest = lasts as u128 * 1_000_000 / u128::from(1_000_000 + self.off_millionths);
-        let lasted = self.now.since(span.earliest);
-        if lasted.as_nanos() < shortest {
-            return Err(format!("{what} ended early, after {lasted:?} of {} ms", span.lasts_ms));
-        }
-        Ok(())
-    }
-
-    /// Starts a session's lifetime, which lasts 5/4 of its TTL.
-    fn session_span(&mut self, ttl_ms: u32) -> Span {
-        let span = self.span(ttl_ms);
-        Span { deadline: span.deadline + u64::from(ttl_ms) * 250_000, ..span }
-    }
-
-    /// Starts a lifetime of `lasts_ms` at the current time; 0 means unlimited.
-    fn span(&mut self, lasts_ms: u32) -> Span {
-        self.made += 1;
-        let deadline = self.clock + u64::from(lasts_ms) * 1_000_000;
-        Span {
-            number: self.made,
-            deadline: if lasts_ms == 0 { NEVER } else { deadline },
-            lasts_ms,
-            earliest: self.earliest,
-            latest: self.now,
-            unavailable: self.unavailable,
         }
     }
 

@@ -4,6 +4,7 @@ use super::cache::EVICTION;
 use super::compare::{Answered, during};
 use super::lending::LENDING;
 use super::{Answer, CacheEntry, Model};
+use crate::workload::names::is_modelled_namespace;
 use engine::machine::{Adoption, read_victims};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::namespaces::{Policy, read_rows};
@@ -29,7 +30,8 @@ impl Model {
     pub fn check_policies(&self, call: &Answered<'_>) -> Result<(), String> {
         let rows = CachePolicies::decode(call.body).and_then(|all| read_rows(all.rows));
         let rows = rows.map_err(|e| e.to_string())?;
-        let listed = rows.iter().map(|row| (row.name.to_vec(), row.policy)).collect();
+        let modelled = rows.iter().filter(|row| is_modelled_namespace(row.name));
+        let listed = modelled.map(|row| (row.name.to_vec(), row.policy)).collect();
         let were = during(&self.policy_history, BTreeMap::new(), (call.invoked, call.replied));
         match were.contains(&listed) {
             true => Ok(()),
@@ -103,6 +105,7 @@ impl Model {
             let pool = entry.pool.as_deref();
             (pool.is_some() || !self.budgets.covering.contains(name::namespace(&entry.key)))
                 && (self.never_evicts(&entry.key)
+                    || self.is_room_shared()
                     || self.taken_of(pool) <= self.evictable_max(pool))
         })
     }
@@ -165,7 +168,8 @@ impl Model {
         let had_pool = self.budgets.divisors.contains_key(name);
         let needs_pool = policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
         let needs_one = !is_unbudgeted && (before > 0 || (needs_pool && !had_pool));
-        if policy.bytes_max > spare || (needs_one && policy.bytes_max == 0) {
+        let exceeds_spare = !self.is_room_shared() && policy.bytes_max > spare;
+        if exceeds_spare || (needs_one && policy.bytes_max == 0) {
             return Answer::Refused(Code::BudgetUnfit, None);
         }
         match on_full {

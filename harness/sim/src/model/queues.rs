@@ -1,6 +1,5 @@
 //! The model's plain queues: a single list of all the shard's messages.
 
-use super::topics::capacity::Room;
 use super::{Answer, Ask, Id, Message, Model, Place, Span, Token, Wait};
 use wire::Code;
 use wire::message::QueuePush;
@@ -8,8 +7,7 @@ use wire::queues::Draft;
 
 impl Model {
     pub(super) fn push(&mut self, m: &QueuePush<'_>) -> Answer {
-        // Queue capacity is limited only in simulation runs that use topics.
-        let room = self.topics.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));
+        let room = self.queue_room();
         if let Some(code) = room.refuses(Draft::of(m.payload).body(0).bytes() as u64) {
             return Answer::Refused(code, None);
         }

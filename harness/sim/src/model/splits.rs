@@ -32,6 +32,12 @@ pub(super) struct Growth {
     unheard_of: Option<(Time, Index)>,
 }
 
+impl Growth {
+    pub(super) fn new(total_bytes: usize) -> Growth {
+        Growth { total_bytes, ..Growth::default() }
+    }
+}
+
 /// The shard that owns a name, according to the committed splits.
 pub fn owner(models: &[Model], name: &[u8]) -> usize {
     let hash = wire::name::hash(name);
@@ -39,13 +45,6 @@ pub fn owner(models: &[Model], name: &[u8]) -> usize {
 }
 
 impl Model {
-    /// Sets an empty model's range to the range that its shard has at bootstrap.
-    pub fn with_range(mut self, range: Range) -> Model {
-        (self.range, self.growth.total_bytes) =
-            (range, self.cache_bytes_max * range.modulus as usize);
-        self
-    }
-
     /// Splits the model at the last applied entry, and returns the child's model. The child skips one log index,
     /// because its first own entry only lists its Raft members.
     pub fn fork(&mut self) -> Model {
@@ -64,6 +63,7 @@ impl Model {
 
     fn retain_range(&mut self, range: Range) {
         (self.range, self.growth.is_paused, self.growth.is_splitting) = (range, true, true);
+        self.loan.splits += 1;
         self.grants.retain(|it| range.contains(&it.lock));
         self.closed.retain(|it| range.contains(&it.lock));
         self.values.retain(|name, _| range.contains(name));
@@ -86,7 +86,7 @@ impl Model {
             .for_each(|it| *it *= 2);
         self.policy_history.push((self.now, self.policies.clone()));
         self.share_budget();
-        self.topics.iter_mut().for_each(|topics| topics.retain_range(range));
+        self.topics.retain_range(range);
     }
 
     fn share_budget(&mut self) {
@@ -95,7 +95,7 @@ impl Model {
 
     /// Applies a log entry while the shard is paused for a split.
     pub(super) fn step_paused(&mut self, entry: &Entry<'_>) {
-        self.topics.iter_mut().for_each(|topics| topics.step_paused(entry));
+        self.topics.step_paused(entry);
         if entry.header.kind != kind::SPLIT_RESUME {
             return;
         }
@@ -145,7 +145,7 @@ impl Model {
             ("a namespace budget", self.policies.values().any(|it| it.bytes_max > 0)),
             ("near-cache leases", self.lease_holders.last().is_some_and(|it| !it.1.is_empty())),
         ];
-        let kinds = kinds.into_iter().chain(self.topics.iter().flat_map(|it| it.kinds_of_state()));
+        let kinds = kinds.into_iter().chain(self.topics.kinds_of_state());
         let present = Vec::from_iter(kinds.filter(|(_, is)| *is).map(|(kind, _)| kind));
         self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
     }

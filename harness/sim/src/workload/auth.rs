@@ -3,6 +3,7 @@
 //! Each tenant has a principal, a role and a namespace of the same name.
 
 use wire::Request;
+use wire::layout::Layout;
 use wire::message::{
     AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest, ZoneNodes,
 };
@@ -37,28 +38,37 @@ pub(crate) const HOLDER_MARK: u8 = 0x48;
 /// The id of a session or a lease.
 pub(crate) type Id = [u8; 16];
 
-/// Builds names that belong to a chosen shard.
+/// The maximum number of slots.
+const SLOTS_MAX: u32 = 8;
+
+/// Builds names that share a *slot*: a hash tag that keeps them in one shard. After all splits, no two slots share a shard.
 #[derive(Clone)]
 pub(crate) struct Names {
-    /// For each shard, a hash tag that routes a name to that shard.
     tags: Vec<String>,
 }
 
 impl Names {
+    /// Spreads the slots over the `shards` shards that the cluster has at the end of the run.
     pub(crate) fn new(shards: u32) -> Names {
-        let tag = |shard| {
+        let slots = shards.min(SLOTS_MAX);
+        let tag = |slot| {
             let mut tags = (0..).map(|nth| format!("{{{nth}}}"));
-            tags.find(|tag| wire::name::shard(tag.as_bytes(), shards) == shard)
+            tags.find(|tag| wire::name::shard(tag.as_bytes(), shards) == slot * shards / slots)
         };
-        Names { tags: (0..shards).filter_map(tag).collect() }
+        Names { tags: (0..slots).filter_map(tag).collect() }
     }
 
-    pub(crate) fn shards(&self) -> u32 {
+    pub(crate) fn slots(&self) -> u32 {
         self.tags.len() as u32
     }
 
-    pub(crate) fn name(&self, tenant: &str, shard: u32, leaf: &str) -> Vec<u8> {
-        format!("{tenant}/{}/{leaf}", self.tags[shard as usize]).into_bytes()
+    /// The shard that has a slot's names in `layout`.
+    pub(crate) fn shard(&self, slot: u32, layout: Layout) -> u32 {
+        layout.shard(self.tags[slot as usize].as_bytes())
+    }
+
+    pub(crate) fn name(&self, tenant: &str, slot: u32, leaf: &str) -> Vec<u8> {
+        format!("{tenant}/{}/{leaf}", self.tags[slot as usize]).into_bytes()
     }
 }
 

@@ -1,12 +1,14 @@
 //! The coverage table. A *cell* is one combination of request, options and outcome, and the table counts how often each
 //! occurred.
 //!
+//! There is also a cell for each pair of features, which counts the seeds in which both acted on the same shard.
+//!
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
 use super::auth::needs_permission;
 use super::calls::{Action, Claim, Expect, GivenUp, Second, Seen};
-use crate::{Options, Shape};
-use std::collections::BTreeMap;
+use crate::{Feature, Features};
+use std::collections::{BTreeMap, BTreeSet};
 use wire::Code;
 use wire::message::{FACTS, HistoryReport, WriteBackAction};
 
@@ -14,8 +16,8 @@ use wire::message::{FACTS, HistoryReport, WriteBackAction};
 #[derive(Clone, Default, Debug)]
 pub struct Coverage(BTreeMap<String, u64>);
 
-/// The coverage table cells of an ordinary run: each kind of request with its possible outcomes.
-const ALL: &[(&str, &[&str])] = &[
+/// The cells of the native clients and of topics: each kind of request with its possible outcomes.
+const CLIENTS: &[(&str, &[&str])] = &[
     ("put", &["done"]),
     ("put for a time", &["done"]),
     ("put if absent", &["done", "version-mismatch"]),
@@ -307,41 +309,59 @@ impl Coverage {
         }
     }
 
-    /// The count of each coverage cell. Cells that runs with these options should reach are listed even if their count
-    /// is 0.
-    pub fn table(&self, options: &Options) -> Vec<(String, u64)> {
-        let (all, fuzzed, guarded) = match options.shape {
-            _ if options.splits => (super::splits::CELLS, &[][..], &[][..]),
-            Shape::Gateways => (GATEWAYS, &[][..], &[][..]),
-            Shape::Tight => (TIGHT, &[][..], &[][..]),
-            Shape::Redis => (REDIS, &[][..], &[][..]),
-            Shape::Auth => (AUTH, &[][..], FACTS),
-            Shape::Drawn if options.subscriptions => (SUBSCRIPTIONS, &[][..], &[][..]),
-            Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
-        };
-        let lists = if fuzzed.is_empty() { &[] } else { super::lists::CELLS };
-        let guarded = guarded.iter().filter(|facts| needs_permission(facts));
-        let denied = guarded.map(|facts| format!("forbidden {} -> denied", facts.message.name));
-        let all = all.iter().chain(lists).flat_map(|(asked, outcomes)| {
+    /// Counts the pairs of features that acted on the same shard. `shards` has the features that acted on each shard in
+    /// one run.
+    pub(crate) fn count_pairs(&mut self, shards: impl Iterator<Item = Features>) {
+        for pair in BTreeSet::from_iter(shards.flat_map(Features::pairs)) {
+            *self.0.entry(pair_cell(pair)).or_default() += 1;
+        }
+    }
+
+    /// The count of each cell, including the cells that no run has reached.
+    pub fn table(&self) -> Vec<(String, u64)> {
+        let lists = [
+            CLIENTS,
+            super::lists::CELLS,
+            super::splits::CELLS,
+            GATEWAYS,
+            TIGHT,
+            SUBSCRIPTIONS,
+            REDIS,
+            AUTH,
+        ];
+        let listed = lists.into_iter().flatten().flat_map(|(asked, outcomes)| {
             outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
         });
-        let drawn = fuzzed.iter().flat_map(|facts| {
+        let guarded = FACTS.iter().filter(|facts| needs_permission(facts));
+        let denied = guarded.map(|facts| format!("forbidden {} -> denied", facts.message.name));
+        let fuzzed = FACTS.iter().flat_map(|facts| {
             ["right", "wrong"].map(|how| format!("drawn {} -> {how}", facts.message.name))
         });
-        let mut table: BTreeMap<String, u64> =
-            all.chain(drawn).chain(denied).map(|cell| (cell, 0)).collect();
+
+        let expected = listed.chain(denied).chain(fuzzed).chain(pair_cells());
+        let mut table = BTreeMap::from_iter(expected.map(|cell| (cell, 0)));
         table.extend(self.0.iter().map(|(cell, times)| (cell.clone(), *times)));
         table.into_iter().collect()
     }
 
-    /// Returns the coverage table cells that were never reached.
-    pub fn missing(&self, options: &Options) -> Vec<String> {
-        self.table(options)
-            .into_iter()
-            .filter(|(_, times)| *times == 0)
-            .map(|(cell, _)| cell)
-            .collect()
+    /// Returns the cells that were never reached.
+    pub fn missing(&self) -> Vec<String> {
+        let unreached = self.table().into_iter().filter(|(_, times)| *times == 0);
+        unreached.map(|(cell, _)| cell).collect()
     }
+
+    /// Returns the cells of the pairs of features that never acted on the same shard.
+    pub fn missing_pairs(&self) -> Vec<String> {
+        pair_cells().filter(|cell| !self.0.contains_key(cell)).collect()
+    }
+}
+
+fn pair_cell([first, second]: [Feature; 2]) -> String {
+    format!("same shard -> {} and {}", first.name(), second.name())
+}
+
+fn pair_cells() -> impl Iterator<Item = String> {
+    Features::from_iter(Feature::ALL).pairs().map(pair_cell)
 }
 
 /// Returns the name of the coverage table row for a lock history request.

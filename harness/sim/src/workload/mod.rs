@@ -6,5 +6,6 @@ pub(crate) mod calls;
 pub(crate) mod coverage;
 pub(crate) mod gateways;
 pub(crate) mod lists;
+pub(crate) mod names;
 mod splits;
 pub(crate) mod topics;

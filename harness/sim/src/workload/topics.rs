@@ -1,14 +1,11 @@
 //! The topic workload's names and constants, shared by the topic clients and the topic model.
 
-use crate::{Options, Shape};
 use wire::Request;
 use wire::message::QueueSendKeyed;
 use wire::queues::subscription::Address;
 use wire::queues::{Envelope, Receipt, Row, partition};
 use wire::request::Facts;
 
-/// One seed in this many runs the topic workload.
-const TOPICS_ONE_IN: u64 = 5;
 /// The topics' names. The first topic's partitions may be in any shard. The second name has a hash tag, so all its
 /// partitions are in one shard.
 pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
@@ -31,13 +28,6 @@ pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
 /// True if requests of this kind address a topic and not a plain queue.
 pub(crate) fn is_topic_request(facts: &Facts) -> bool {
     LEVELS.contains(&facts.level) || facts.kind() == QueueSendKeyed::KIND
-}
-
-/// True if a run has the topic workload: one of every five consecutive seeds does, or two in runs with splits. The
-/// position within the five varies, so that topics also combine with the features that are selected by `seed % 5`.
-pub fn are_used(&Options { seed, shape, splits, subscriptions, .. }: &Options) -> bool {
-    let is_at = |place| seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + place) % TOPICS_ONE_IN;
-    shape == Shape::Drawn && (subscriptions || is_at(3) || (splits && is_at(1)))
 }
 
 /// True if a request belongs to the topic workload.

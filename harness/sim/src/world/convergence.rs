@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::checkers::heartbeats::serves;
 use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::model::Model;
-use crate::workload::calls::lock_name;
+use crate::workload::names::is_modelled;
 use engine::engine::Engine;
 use engine::ids::{GroupId, NodeId};
 use engine::level::Level;
@@ -20,9 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 impl World {
     pub(super) fn has_converged(&self) -> bool {
-        self.clients.are_finished()
-            && self.topic_clients.calls() == 0
-            && self.gateway_work_left().is_none()
+        self.unfinished_work().next().is_none()
             && self.page_left().is_none()
             && self.growth_left().is_none()
             && !self.subscriber_waits()
@@ -102,6 +100,18 @@ impl World {
         })
     }
 
+    /// The engine that leads a group in the highest term, if any leads it.
+    pub(super) fn leading_engine(&self, group: GroupId) -> Option<EngineId> {
+        let leaders = self.replicas(group).filter(|(_, shard)| shard.raft().is_leader());
+        let (node, _) = leaders.max_by_key(|(_, shard)| shard.raft().term())?;
+        Some(self.layout.engine_for(node, group))
+    }
+
+    /// True if the newest meta state lists the node with this index.
+    pub(super) fn is_member(&self, node: u32) -> bool {
+        self.newest_nodes().is_some_and(|meta| meta.node(NodeId(node + 1)).is_some())
+    }
+
     /// True if a group is led by its preferred node. If that node is not a voter, any leader is accepted.
     fn is_balanced(&self, group: GroupId) -> bool {
         let voters = self.invariants.members(group).into_iter().flat_map(Configuration::voters);
@@ -116,14 +126,15 @@ impl World {
         let outdated_engine =
             self.outdated_engine().map(|what| format!("{what}; ")).unwrap_or_default();
         let growth = self.growth_left().map(|what| format!("{what}; ")).unwrap_or_default();
-        let mut text = growth + &outdated_engine + &self.clients.unfinished();
+        let mut text = growth + &outdated_engine;
+        text.extend(self.unfinished_work().map(|what| format!("{what}; ")));
         if let Some(request) = self.unanswered_fuzz() {
             text.push_str(&format!("\n  request {request} of the fuzzer is not answered"));
         }
         text.push_str(&self.invariants.outbox.undelivered());
-        text.push_str(&self.undrained());
+
         text.extend(self.page_left());
-        text.extend(self.gateway_work_left().map(|what| format!("\n  {what}")));
+
         for group in self.groups() {
             text.push_str(&format!("\n  group {group}: {:?}", self.invariants.members(group)));
         }
@@ -155,30 +166,15 @@ impl World {
         text
     }
 
-    /// Shortens the intervals in `history.holds` for locks that were force-released, or resumed by another client. Each
-    /// such interval must end when the lock was taken, even if its client noticed only later. Otherwise it would
-    /// overlap with the next holder's interval, and fail the check of mutual exclusion.
-    pub(super) fn end_taken_holds(&mut self) {
-        for hold in &mut self.clients.history.holds {
-            let name = lock_name(hold.lock);
-            let mut taken =
-                self.invariants.models.iter().filter_map(|it| it.taken_at(&name, hold.fence));
-            hold.to = taken.next().map_or(hold.to, |at| hold.to.min(at));
-        }
-    }
-
-    /// Checks that no lock, waiter or message is left after the clients have finished.
+    /// Checks that the modelled clients have left no lock, waiter or message.
     pub(super) fn check_empty(&self) -> Result<(), Failure> {
-        for (_, shard) in self.groups().flat_map(|group| self.replicas(group)) {
-            let left = shard.state().status();
+        for model in &self.invariants.models {
+            let left = model.shadow().holdings(is_modelled);
             let things =
                 [left.locks, left.lock_waiters, left.messages_ready, left.messages_in_flight];
-            let model = shard.group().shard().map(|shard| &self.invariants.models[shard as usize]);
             // Two kinds of leftovers are allowed: the fuzzer's messages, which nobody consumes, and locks that store a
             // value.
-            let fuzzed = model.map_or(0, |model| model.messages.len() as u64);
-            let values = model.map_or(0, |model| model.values.len() as u64);
-            if things != [values, 0, fuzzed, 0] {
+            if things != [model.values.len() as u64, 0, model.messages.len() as u64, 0] {
                 return Err(Failure::Safety(format!("something is left: {left:?}")));
             }
         }
@@ -208,12 +204,7 @@ impl World {
         if calm {
             self.invariants.deadlocks.on_calm(passed).map_err(Failure::Liveness)?;
         }
-        if self.options.splits {
-            let (layout, models) = (self.invariants.splits.layout, &self.invariants.models);
-            self.clients.on_layout(self.now, layout, models).map_err(Failure::Safety)?;
-        }
-        self.check_gateway_waits()?;
-        self.check_policy_spread()?;
+        self.each_workload(|workload, world| workload.poll(world))?;
         self.check_overdue()
     }
 

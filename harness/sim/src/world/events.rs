@@ -2,7 +2,8 @@
 
 use crate::checkers::outbox::Outgoing;
 use crate::layout::EngineId;
-use engine::effects::EngineUpdate;
+use engine::budget::node::{Footprint, Measurement};
+use engine::effects::{EngineUpdate, PieceRead, SnapshotRead};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
 use engine::time::Time;
@@ -15,7 +16,7 @@ pub(super) enum Event {
     /// A client's frame arrives on its connection.
     Request { to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8> },
     /// A node's answers arrive at a client.
-    Reply { client: u32, generation: u32, bytes: Vec<u8> },
+    Reply { from: EngineId, conn: ConnId, bytes: Vec<u8> },
     /// An engine's WAL write has reached the disk.
     Written { engine_id: EngineId, incarnation: u64, position: Position },
     /// A WAL segment is ready for writing.
@@ -65,10 +66,10 @@ pub(super) enum Event {
     Fuzz,
     /// The simulator makes a leader send cross-shard messages.
     ShardMessages,
-    /// A topic client takes a step.
-    TopicClient { id: u32 },
-    /// The administrator and the tenants take a step.
-    Tenants,
+    /// The nodes measure their memory and disks.
+    PollHosts,
+    /// A snapshot's file was read.
+    SnapshotRead { engine_id: EngineId, incarnation: u64, read: SnapshotRead },
     /// The operator asks for splits and changes settings.
     Grow,
     /// A page's file is saved or removed.
@@ -98,4 +99,8 @@ pub(super) enum Incoming {
     PageSaved(GroupId, u64),
     PageLoaded(GroupId, u64, Option<Vec<u8>>),
     Resign,
+    Measured(Box<(Measurement, Footprint)>),
+    Footprint(Box<Footprint>),
+    SnapshotRead(GroupId, Vec<u8>),
+    PieceRead(Box<PieceRead>, Option<Vec<u8>>),
 }

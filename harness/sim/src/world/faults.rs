@@ -1,69 +1,20 @@
 //! Fault injection: chooses the faults for a seed, and schedules them.
 
 use super::World;
+use super::conditions::HEARTBEAT;
 use super::events::{Event, Incoming};
+use super::workloads::Signal;
+use crate::Feature;
 use crate::checkers::invariants::Triggers;
-use crate::checkers::specs::Room;
-use crate::clients::{Load, TwoLeaders};
+use crate::clients::TwoLeaders;
 use crate::layout::EngineId;
-use crate::model::ENTRY_OVERHEAD_BYTES;
-use crate::workload::topics;
-use crate::{Options, Shape};
 use engine::ids::GroupId;
-use engine::machine::Slice;
 use engine::time::{Duration, Time};
-use wire::random::Random;
-
-/// The conditions of a run. They are drawn from the seed, so seeds differ in their kinds of faults and load as well as
-/// in timing.
-pub(super) struct Conditions {
-    /// The maximum time to sync a write, in microseconds.
-    pub(super) sync_micros_max: u64,
-    /// One in this many messages is delivered late.
-    pub(super) late_one_in: u32,
-    /// The maximum delay of a late message, in microseconds.
-    pub(super) late_micros_max: u64,
-    /// The maximum interval between two faults, in milliseconds.
-    pub(super) fault_every_millis_max: u64,
-    /// A node whose syncs take twenty times as long.
-    pub(super) slow_node: Option<u32>,
-    /// The percentage of messages that are duplicated. The duplicate may arrive much later.
-    pub(super) double_percent: u32,
-    /// True if votes, elections and commits trigger targeted faults.
-    pub(super) aims: bool,
-    /// The size of a WAL segment, in bytes. It is small so that WALs fill up.
-    pub(super) segment_bytes: u64,
-    /// The maximum number of WAL segments.
-    pub(super) segments_max: u32,
-    /// The maximum time to save a snapshot, in milliseconds.
-    pub(super) save_millis_max: u64,
-    /// The time for which a preferred leader must be caught up before leadership returns to it.
-    pub(super) balance_millis: u64,
-    /// The maximum length of a value that clients write, in bytes.
-    pub(super) value_bytes_max: usize,
-    /// The cache budget of one shard, in bytes.
-    pub(super) cache_bytes_max: u64,
-    /// True if the membership changes, and nodes beyond the initial members join.
-    pub(super) members_change: bool,
-    /// The amount of a snapshot that is written or restored in one loop iteration.
-    pub(super) slice: Slice,
-    /// The clients' load.
-    pub(super) load: Load,
-    /// True if each node picks its own random election timeout every time it starts.
-    pub(super) unequal_timeouts: bool,
-    /// The maximum clock rate error, in parts per million. Leases are safe only up to [`CLOCKS_OFF_BOUND`].
-    pub(super) clocks_off_millionths_max: i32,
-}
+use wire::limits::PEER_FRAME_BYTES_MAX;
+use wire::peer::Snapshot;
 
 /// The event that unblocks all links.
 const HEAL: Event = Event::Cut { blocked: Vec::new(), buffers: false };
-
-/// The largest clock rate error at which leader leases are treated as safe, in parts per million.
-///
-/// A lease lasts 0.9 of the followers' shortest election timeout. In the worst case, the leader's clock is slow by `d`
-/// and a follower's is fast by `d`. The lease still ends first if `0.9 / (1 - d) <= 1 / (1 + d)`, which is true up to d
-/// = 1/19.
-pub(super) const CLOCKS_OFF_BOUND: i32 = 50_000;
 
 /// The number of disk losses attempted in a run with membership changes. An attempt is skipped unless the cluster can
 /// tolerate the loss at that moment.
@@ -73,236 +24,22 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time after an election during which clients write to the new leader and read from the deposed one. The deposed
 /// leader steps down within this time.
 const TWO_LEADERS_FOR: Duration = Duration::from_millis(200);
-/// The heartbeat interval of an idle leader.
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(50);
 /// The length of the pause in `pause_leader`. It usually exceeds a follower's election timeout, so a new leader is
 /// elected. But it ends just before the paused leader would step down, so that node resumes still believing that it
 /// leads.
 const LEADER_PAUSE_MILLIS: std::ops::Range<u64> = 240..299;
-/// In one of this many seeds, nodes have unequal election timeouts.
-const UNEQUAL_ONE_IN: u64 = 4;
 /// While the node with the slowest clock leads, each commit isolates that node with probability `1 / SLOWEST_ONE_IN`.
 const SLOWEST_ONE_IN: u32 = 10;
-/// A cache budget that is large enough for all keys, in bytes.
-const ROOM_ENOUGH: u64 = 1 << 20;
-/// In one of this many seeds, the cache has room for at most two entries of the largest size.
-const SCARCE_ONE_IN: u64 = 7;
-/// The assumed length of a cache key, in bytes, for sizing a small cache.
-const KEY_BYTES: usize = 8;
-/// The minimum length of a value that clients write, in bytes.
-const VALUE_BYTES_MIN: usize = 8;
 /// One in this many commits triggers the fault `restart_last_voter`, which tests that a node does not vote right after
 /// a restart.
 const VOTER_RESTART_ONE_IN: u32 = 40;
 /// The time in `restart_last_voter` from cutting the first voter off from the leader to restarting the second voter, in
 /// milliseconds. The first voter is requesting votes by then.
 const VOTER_RESTART_MILLIS: std::ops::Range<u64> = 160..460;
-/// In one of this many seeds, most client calls acquire locks.
-const LOCK_HEAVY_ONE_IN: u64 = 3;
-/// In every fourth lock-heavy seed, clients make almost only lock calls, and use rare kinds of waits.
-const RARE_WAITS_ONE_IN: u64 = 4 * LOCK_HEAVY_ONE_IN;
-/// In one of this many seeds, all clients have near caches.
-const HOT_KEYS_ONE_IN: u64 = 6;
-/// In one of this many seeds, clients watch keys.
-const WATCHED_ONE_IN: u64 = 5;
-/// In one of this many seeds, clients take ownership of cache entries.
-const OWNED_ONE_IN: u64 = 11;
-/// The number of seeds out of every 13 in which clients send lists of cache operations.
-const LISTED_IN_13: u64 = 2;
-/// In 1 seed of this many, clients barely pause (see `Conditions::busy`). The mild conditions of a run with topics take
-/// precedence.
-const BUSY_ONE_IN: u64 = 23;
-/// In one of this many seeds, the membership changes.
-pub(super) const MEMBERS_CHANGE_ONE_IN: u64 = 3;
-
-impl Conditions {
-    pub(super) fn new(seeds: &mut Random, options: &Options) -> Conditions {
-        let mut drawn = Conditions::draw(seeds, options.seed);
-        let off = options.clocks_off_millionths;
-        drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
-        let conditions = match options.shape {
-            // Use milder faults in 3 of 4 seeds with topics, so that messages get through the many steps of their
-            // lifecycle.
-            Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Conditions {
-                sync_micros_max: 400,
-                late_micros_max: 2_000,
-                fault_every_millis_max: 2_000,
-                aims: false,
-                save_millis_max: 50,
-                segment_bytes: 256 << 10,
-                ..drawn
-            },
-            Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
-            Shape::Drawn | Shape::Tight | Shape::Redis => drawn,
-            Shape::Gateways | Shape::Auth => drawn.without_clients(seeds),
-            // Mild conditions keep the cluster available most of the time, so that clients reach the rate of about 100
-            // calls per second that `Shape::Steady` promises.
-            Shape::Steady => Conditions {
-                sync_micros_max: drawn.sync_micros_max.min(5_000),
-                late_micros_max: drawn.late_micros_max.min(20_000),
-                fault_every_millis_max: 3_000,
-                slow_node: None,
-                aims: false,
-                segment_bytes: 256 << 10,
-                value_bytes_max: 512,
-                cache_bytes_max: ROOM_ENOUGH,
-                slice: Slice { rows: 20, ..Slice::SHORT },
-                members_change: false,
-                unequal_timeouts: false,
-                load: Load {
-                    clients: 7,
-                    pause_millis_max: 12,
-                    hold_millis_max: 20,
-                    // Pops outnumber pushes, so few messages are left to drain at the end of the run.
-                    push_percent: 9,
-                    speedup: 1,
-                    window_max: 1,
-                    lock_heavy: false,
-                    rare_waits: false,
-                    hot_keys: false,
-                    evicts: false,
-                    watches: false,
-                    owns: false,
-                    lists: false,
-                },
-                ..drawn
-            },
-        };
-        if options.splits { conditions.for_splits(seeds) } else { conditions }
-    }
-
-    /// Adjusts the conditions for a run with shard splits:
-    ///
-    /// - Faults are milder in 5 seeds of 6, so that shards stay busy and splits make progress during the fault phase.
-    /// - More seeds have watches and owned keys.
-    /// - The cache starts larger, because each doubling of the shard count halves a shard's budget.
-    fn for_splits(mut self, seeds: &mut Random) -> Conditions {
-        self.load.watches |= seeds.u32(..4) == 0;
-        self.load.owns |= seeds.u32(..10) == 0;
-        self.cache_bytes_max *= if self.room() == Room::Scarce { 2 } else { 4 };
-        match seeds.u32(..6) {
-            0 => self,
-            _ => Conditions {
-                sync_micros_max: self.sync_micros_max.min(5_000),
-                late_micros_max: self.late_micros_max.min(20_000),
-                fault_every_millis_max: 3_000,
-                aims: false,
-                ..self
-            },
-        }
-    }
-
-    /// Adjusts the conditions for a run without ordinary clients: members seldom change, and the cache evicts nothing.
-    /// Faults are milder in 2 seeds of 3, so that long waits and polls can complete.
-    fn without_clients(self, seeds: &mut Random) -> Conditions {
-        let load = Load { clients: 0, lists: false, ..self.load };
-        let members_change = self.members_change && seeds.u32(..4) == 0;
-        let conditions = Conditions { load, members_change, cache_bytes_max: ROOM_ENOUGH, ..self };
-        match seeds.u32(..3) {
-            0 => conditions,
-            1 => Conditions { fault_every_millis_max: 3_000, aims: false, ..conditions },
-            _ => Conditions {
-                sync_micros_max: 400,
-                late_micros_max: 2_000,
-                slow_node: None,
-                fault_every_millis_max: 3_000,
-                aims: false,
-                ..conditions
-            },
-        }
-    }
-
-    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep up. Disables the
-    /// faults that are triggered by commits and votes (`aims`), because so many commits would trigger them almost
-    /// constantly.
-    fn busy(self) -> Conditions {
-        let (pause_millis_max, hold_millis_max, push_percent, speedup) = (8, 30, 9, 20);
-        Conditions {
-            sync_micros_max: self.sync_micros_max.min(5_000),
-            late_micros_max: self.late_micros_max.min(20_000),
-            fault_every_millis_max: 3_000,
-            aims: false,
-            value_bytes_max: self.value_bytes_max.min(512),
-            load: Load { pause_millis_max, hold_millis_max, push_percent, speedup, ..self.load },
-            ..self
-        }
-    }
-
-    /// Chooses the minimum election timeout for a node that is starting.
-    pub(super) fn draw_timeout(&self, rng: &mut Random) -> Duration {
-        let millis = if self.unequal_timeouts { [150, 150, 350, 700][rng.usize(..4)] } else { 150 };
-        Duration::from_millis(millis)
-    }
-
-    /// Reports whether the cache is large enough for all keys.
-    pub(super) fn room(&self) -> Room {
-        if self.cache_bytes_max >= ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
-    }
-
-    fn draw(seeds: &mut Random, seed: u64) -> Conditions {
-        let mut one_of = |values: [u64; 3]| values[seeds.usize(..3)];
-        let mut drawn = Conditions {
-            sync_micros_max: one_of([400, 5_000, 60_000]),
-            late_one_in: one_of([5, 50, 200]) as u32,
-            late_micros_max: one_of([2_000, 20_000, 200_000]),
-            fault_every_millis_max: one_of([200, 600, 1_500]),
-            slow_node: match one_of([0, 1, 2]) {
-                0 => Some(one_of([0, 1, 2]) as u32),
-                _ => None,
-            },
-            double_percent: one_of([1, 1, 15]) as u32,
-            aims: one_of([0, 1, 1]) == 1,
-            segment_bytes: one_of([64 << 10, 128 << 10, 256 << 10]),
-            segments_max: one_of([4, 5, 6]) as u32,
-            save_millis_max: one_of([50, 150, 500]),
-            value_bytes_max: one_of([8, 512, 4 << 10]) as usize,
-            cache_bytes_max: ROOM_ENOUGH,
-            balance_millis: one_of([20, 200, 600]),
-            members_change: seed % MEMBERS_CHANGE_ONE_IN == 1,
-            slice: Slice { rows: one_of([1, 3, 20]) as usize, ..Slice::SHORT },
-            load: Load {
-                clients: 6,
-                pause_millis_max: 25,
-                hold_millis_max: 400,
-                push_percent: 13,
-                speedup: 1,
-                window_max: 4,
-                lock_heavy: seed % LOCK_HEAVY_ONE_IN == 2,
-                rare_waits: seed % RARE_WAITS_ONE_IN == 11,
-                hot_keys: seed % HOT_KEYS_ONE_IN == 4,
-                evicts: false,
-                watches: seed % WATCHED_ONE_IN == 3,
-                owns: seed % OWNED_ONE_IN == 1,
-                lists: seed % 13 < LISTED_IN_13,
-            },
-            unequal_timeouts: seed % UNEQUAL_ONE_IN == 3,
-            clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]
-                [(seed / 3 % 3) as usize],
-        };
-        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys, whose linearizability check
-        // would take too long: it must consider an eviction after each of a key's many writes.
-        if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.hot_keys {
-            // In half of these seeds, all entries have the same size, so the leader always finds one to evict.
-            let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
-            if alike {
-                drawn.value_bytes_max = VALUE_BYTES_MIN;
-            }
-            let longest = (KEY_BYTES + drawn.value_bytes_max + ENTRY_OVERHEAD_BYTES) as u64;
-            drawn.cache_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
-            drawn.load.evicts = true;
-        }
-        // Use mild faults, because a rare kind of lock wait takes many steps to set up, and a lost session undoes them.
-        if drawn.load.rare_waits {
-            (drawn.sync_micros_max, drawn.late_micros_max) = (400, 2_000);
-            drawn.fault_every_millis_max = 3_000;
-        }
-        drawn
-    }
-}
 
 impl World {
     pub(super) fn schedule_faults(&mut self) {
-        let (end, nodes) = (self.options.faulty, self.nodes.len() as u32);
+        let (end, nodes) = (self.options.faulty(), self.nodes.len() as u32);
         let mut at = Duration::from_millis(self.faults.u64(300..1500));
         while at < end {
             let lasts = Duration::from_millis(self.faults.u64(20..1800));
@@ -364,7 +101,7 @@ impl World {
     /// Schedules pauses and link failures that affect a single engine, if nodes run several engines.
     pub(super) fn schedule_faults_of_engines(&mut self) {
         let (end, nodes, engines) =
-            (self.options.faulty, self.nodes.len() as u32, self.layout.engines);
+            (self.options.faulty(), self.nodes.len() as u32, self.layout.engines);
         if engines == 1 {
             return;
         }
@@ -433,6 +170,23 @@ impl World {
         }
     }
 
+    /// Sometimes cuts off a leader whose snapshot is about to reach a follower that has unloaded its state for it. The
+    /// follower must then reload its own snapshot.
+    pub(super) fn aim_at_unloaded(&mut self, from: u32, to: EngineId, frame: &[u8]) {
+        if self.host.is_none() || !self.is_faulty() {
+            return;
+        }
+
+        let Ok(Some(frame)) = wire::split(frame, PEER_FRAME_BYTES_MAX) else { return };
+        let has_unloaded = || {
+            self.replicas(GroupId(frame.header.shard))
+                .any(|(node, it)| node == to.node && it.is_unloaded())
+        };
+        if frame.header.kind == Snapshot::KIND && has_unloaded() && self.aims.bool() {
+            self.isolate(Duration::ZERO, from);
+        }
+    }
+
     /// If an old leader has not noticed an election, makes idle clients write to the new leader and read from the old
     /// one.
     fn use_two_leaders(&mut self, group: GroupId, elected: u32) {
@@ -441,8 +195,7 @@ impl World {
         let Some(shard) = group.0.checked_sub(1) else { return };
         drop(others);
         let until = self.now + TWO_LEADERS_FOR;
-        self.clients.use_two_leaders(TwoLeaders { shard, deposed, elected, until });
-        self.client_at.iter_mut().for_each(|at| *at = self.now);
+        self.signal(Signal::TwoLeaders(TwoLeaders { shard, deposed, elected, until }));
     }
 
     /// Tests that a leader does not extend its lease with stale heartbeat acknowledgements:
@@ -580,7 +333,7 @@ impl World {
         // Speed up snapshots so that the clients can finish. Freeing a WAL segment takes a snapshot of every group, and
         // splits create many groups. With the smallest WAL and the slowest snapshots, session renewals alone would fill
         // the WAL faster than it is freed.
-        if self.options.splits {
+        if self.options.has(Feature::Splits) {
             self.conditions.save_millis_max = self.conditions.save_millis_max.min(150);
         }
         // Cancel the faults that are still scheduled, but keep the restarts.
@@ -605,6 +358,6 @@ impl World {
         for node in self.all() {
             self.schedule(Duration::from_millis(1), Event::Start { node });
         }
-        self.clients.finish();
+        self.signal(Signal::FaultsEnded);
     }
 }

@@ -1,25 +1,22 @@
 //! The simulated world: nodes, disks, the network and the faults that hit them.
 //!
 //! [`World`] is the state of a run, and each file here adds the methods for one job. Start with `run.rs`, which has the phases of a
-//! run, and `scheduler.rs`, which has the event loop.
+//! run, and `scheduler.rs`, which has the event loop. The clients of each feature plug in through `workloads`.
 //!
 //! Each source of randomness has its own stream. The order of draws and of scheduled events determines the trace hash, so a
 //! refactoring must preserve both.
 
 mod actors;
-mod auth;
-mod clients;
+mod conditions;
+mod connections;
 mod convergence;
+mod hosts;
 mod disk;
 mod engines;
 mod events;
 mod faults;
-mod gateways;
-mod member;
+
 mod nodes;
-mod redis;
-mod stepped;
-mod tight;
 mod outages;
 mod page_damage;
 mod pages;
@@ -27,39 +24,40 @@ mod regroup;
 mod run;
 mod scheduler;
 mod splits;
-mod topics;
 mod trace;
 mod upgrades;
+mod workloads;
 
 pub use run::run;
 
-use crate::Options;
 use crate::checkers::invariants::Invariants;
 use crate::checkers::staging::Staging;
-use crate::clients::Clients;
-use crate::clients::auth::Tenants;
-use crate::clients::gateways::Gateways;
-use crate::clients::topics::TopicClients;
 use crate::clock::Clock;
-use crate::layout::{INITIAL_MEMBERS, Layout, NODES_MAX, SHARDS_MAX};
+use crate::layout::CLUSTER;
+use crate::layout::{EngineId, INITIAL_MEMBERS, Layout, NODES_MAX, SHARDS_MAX};
+use crate::model::Model;
+use crate::{Coverage, Options};
 use actors::backups::Backups;
 use actors::flood::Flood;
 use actors::fuzzer::Fuzzer;
 use actors::misdirected::Misdirected;
 use actors::subscriber::Subscriber;
+use conditions::Conditions;
+use connections::Connection;
+use engine::budget::node::Measurement;
+use engine::engine::machine_config;
 use engine::ids::{GroupId, Incarnation};
-use engine::time::{Duration, Elapsed, Time};
+use engine::secret::Secret;
+use engine::time::{Elapsed, Time};
 use engines::EngineSlot;
 use events::Event;
-use faults::Conditions;
+use hosts::Host;
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use trace::Trace;
 use upgrades::Build;
 use wire::random::Random;
-
-/// The time of the clients' first step.
-const FIRST_STEP: Duration = Duration::from_millis(5);
+use workloads::Plugged;
 
 struct Node {
     /// The node's engines.
@@ -75,6 +73,8 @@ struct Node {
     /// True if the node is an initial member that still has its original disk.
     is_initial: bool,
     build: Build,
+    /// The last measurement of the node's memory and disk since it started, and its time.
+    measured: Option<(Measurement, Time)>,
 }
 
 /// A simulated cluster.
@@ -97,9 +97,15 @@ struct World {
     slowest: u32,
     /// The random stream for clock rates and origins.
     clock_rng: Random,
-    clients: Clients,
-    /// The time of each client's next step.
-    client_at: Vec<Time>,
+    workloads: Vec<Plugged>,
+    /// The workloads' open connections, by engine and connection index.
+    connections: BTreeMap<(EngineId, u32), Connection>,
+    /// The memory and disk of each node, or `None` if the run does not measure them.
+    host: Option<Host>,
+    /// The node whose disk something else has filled.
+    filled: Option<u32>,
+    /// The coverage of the world's own events.
+    cells: Coverage,
     /// The network links that drop all messages. Each pair blocks one direction.
     blocked: BTreeSet<(u32, u32)>,
     /// True if blocked links put their frames in `buffered` instead of losing them.
@@ -132,11 +138,7 @@ struct World {
     fuzzer: Fuzzer,
     misdirected: Misdirected,
     stages: Staging,
-    topic_clients: TopicClients,
-    gateways: Option<Gateways>,
-    /// The time at which the gateways next have work.
-    gateways_at: Time,
-    tenants: Option<Tenants>,
+
     paging: pages::Paging,
     growth: splits::Growth,
     outages: outages::Outages,
@@ -171,10 +173,10 @@ struct World {
 impl World {
     fn new(options: Options) -> World {
         let mut seeds = Random::new(options.seed);
-        let conditions = Conditions::new(&mut seeds, &options);
+        let layout = Layout::of(&options);
+        let host = Host::draw(&options, layout);
+        let conditions = Conditions::new(&mut seeds, &options, layout, host);
         let count = if conditions.members_change { NODES_MAX } else { INITIAL_MEMBERS };
-        let layout = Layout::of(options.seed, options.shape);
-        let layout = if options.splits { layout.splitting(options.seed) } else { layout };
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
         let nodes = Vec::from_iter((0..count).map(|id| Node {
             slots: EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes),
@@ -184,12 +186,13 @@ impl World {
             member_list: Vec::new(),
             is_initial: id < INITIAL_MEMBERS,
             build: Build::first(&options),
+            measured: None,
         }));
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = conditions.clocks_off_millionths_max;
         let (clocks, slowest) = Clock::draw(&mut clock_rng, count, off);
-        let (value_bytes_max, load) = (conditions.value_bytes_max, conditions.load);
-        let clients = Clients::new(seeds.u64(..), value_bytes_max, count, layout, load);
+        let shadow = machine_config(CLUSTER, conditions.cache_bytes_max, Secret::new([0x5d; 16]));
+        let new_model = |range| Model::new(shadow, range, off.unsigned_abs().into());
         World {
             options,
             layout,
@@ -203,8 +206,11 @@ impl World {
             clocks,
             slowest,
             clock_rng,
-            clients,
-            client_at: vec![Time(0) + FIRST_STEP; conditions.load.clients as usize],
+            workloads: Vec::new(),
+            connections: BTreeMap::new(),
+            host,
+            filled: None,
+            cells: Coverage::default(),
             blocked: BTreeSet::new(),
             buffers: false,
             buffered: Vec::new(),
@@ -218,23 +224,19 @@ impl World {
             floods: Random::new(options.seed ^ 0x666c_6f6f_6473_0000),
             flood: None,
             siblings,
-            regroups: regroup::rng_of(&options),
+            regroups: regroup::rng_of(&options, layout),
             flooded: 0,
             backups: Backups::new(options.seed),
             subscriber: Subscriber::new(options.seed),
-            fuzzer: Fuzzer::new(options.seed),
+            fuzzer: Fuzzer::new(&options),
             misdirected: Misdirected::new(options.seed),
             stages: Staging::default(),
-            topic_clients: TopicClients::new(&options),
-            gateways: None,
-            gateways_at: Time::MAX,
-            tenants: None,
-            paging: pages::Paging::new(&options),
+            paging: pages::Paging::new(&options, layout),
             growth: splits::Growth::new(&options),
             outages: outages::Outages::new(options.seed),
             outbox_rng: World::outbox_rng_of(options.seed),
             outbox_count: 0,
-            invariants: Invariants::new(off, conditions.cache_bytes_max, layout),
+            invariants: Invariants::new(options.features, layout, new_model),
             checked_at: Time(0),
             available: [false; SHARDS_MAX as usize],
             leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],

@@ -7,16 +7,18 @@ use super::actors::backups::BACKUP_CLIENT;
 use super::actors::fuzzer::FUZZER;
 use super::actors::misdirected::MISDIRECTED;
 use super::actors::subscriber::{SUBSCRIBER, drop_stale_output};
+use super::conditions::HEARTBEAT;
 use super::disk::Progress;
 use super::events::{Event, Incoming};
-use super::faults::HEARTBEAT;
-use crate::Failure;
+use super::workloads::Signal;
+use crate::checkers::Checker;
+use crate::checkers::Observation;
 use crate::checkers::heartbeats::Heartbeats;
-use crate::checkers::invariants::{Invariants, Triggers};
+use crate::checkers::invariants::Triggers;
 use crate::checkers::timings;
-use crate::clients::auth::links::TENANT_CONNECTIONS;
 use crate::event_log;
 use crate::layout::{CLUSTER, EngineId, INITIAL_MEMBERS};
+use crate::{Failure, Feature};
 use engine::effects::{Effects, EngineUpdate, Note};
 use engine::engine::{Engine, EngineConfig, InitialMember, Input, OpenError};
 use engine::ids::{GroupId, Incarnation, NodeId, Position};
@@ -24,15 +26,18 @@ use engine::machine::meta::Meta;
 use engine::raft::ReadMode;
 use engine::secret::Secret;
 use engine::time::{Duration, Time};
+use std::cell::RefCell;
+use std::rc::Rc;
 use wire::Header;
 use wire::frames::Frame;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use wire::peer::{BudgetGrant, BudgetReport};
 use wire::peer::{Join, Probe};
 
-/// During the fault phase, one probe in this many is delayed, so that later frames overtake it.
-const PROBES_LATE_ONE_IN: u32 = 3;
-/// The longest extra delay of a duplicate frame or a late probe, in milliseconds.
+/// During the fault phase, one in this many probes and budget messages is delayed, so that later frames overtake it.
+const UNLOGGED_LATE_ONE_IN: u32 = 3;
+/// The longest extra delay of a duplicate frame or a late unlogged message, in milliseconds.
 const LATER_MILLIS_MAX: u64 = 800;
 
 impl World {
@@ -69,6 +74,7 @@ impl World {
     pub(super) fn turn(&mut self, at: EngineId) -> Result<(), Failure> {
         let id = at.node;
         let now = self.clocks[id as usize].read(self.now);
+
         let node = &mut self.nodes[id as usize];
         let (incarnation, slot) = (node.incarnation, &mut node.slots[at.engine as usize]);
         slot.turn_at = Time::MAX;
@@ -80,16 +86,20 @@ impl World {
         let effects = slot.effects.as_deref_mut().expect("the effects were put back");
         self.outages.tell_wall_clock(self.now, now, at, engine, effects);
         for incoming in slot.inbox.drain(..) {
-            observe_connection(&mut self.invariants, self.now, at, engine, &incoming);
+            let seen = Observation { now: self.now, at, engine };
+            observe_connection(&self.invariants.checkers, seen, &incoming);
+            if let Incoming::Opened(conn) | Incoming::OpenedAs { conn, .. } = &incoming {
+                // Output for an earlier connection with this index must not reach the new one.
+                effects.clients.to(conn.index).clear();
+            }
             match &incoming {
                 Incoming::Request(conn, bytes) => {
                     event_log::frames(self.now, at, "receives", conn.index, bytes);
                     let frame = parse_frame(bytes, FRAME_BYTES_MAX);
-                    self.invariants.on_request(self.now, now, at, engine, *conn, &frame);
+                    self.invariants.on_request(seen, now, *conn, &frame);
                     self.subscriber.on_request(at, *conn, &frame);
                     let (header, body) = (frame.header, frame.body);
-                    let model = self.invariants.models.get_mut(header.shard as usize);
-                    model.into_iter().for_each(|it| it.on_request_at(self.now, engine));
+
                     engine.on(now, Input::Frame { conn: *conn, header, body }, effects);
                 }
                 Incoming::Peer(from, bytes) => {
@@ -150,9 +160,9 @@ impl World {
         let node = &mut self.nodes[at.node as usize];
         let engine = node.slots[at.engine as usize].engine.as_mut().expect("it had a turn");
         let triggers = self.invariants.on_turn(self.now, &self.clocks, at, engine)?;
-        if let Some(auth) = &mut self.invariants.auth {
-            auth.on_turn(self.now, self.outages.unix_ms(self.now, at.node), at, engine)?;
-        }
+        let unix_ms = self.outages.unix_ms(self.now, at.node);
+        self.invariants
+            .each_checker(|it| it.on_turn(Observation { now: self.now, at, engine }, unix_ms))?;
         self.invariants.check_shard_messages(at.node, engine)?;
         self.invariants.deadlocks.on_turn(self.now, &mut self.invariants.models)?;
         self.stages.on_turn((at.node, node.incarnation), engine);
@@ -186,6 +196,9 @@ impl World {
         answered.map_err(Failure::Safety)?;
         self.close_connections(at, &mut effects).map_err(Failure::Safety)?;
         self.stages.on_answered(id).map_err(Failure::Safety)?;
+        for slot in effects.surplus_segments.drain(..) {
+            self.slot_mut(at).disk.begin_segment(slot);
+        }
         for slot in effects.segments.drain(..) {
             self.slot_mut(at).disk.begin_segment(slot);
             let takes = Duration::from_millis(self.network.u64(1..30));
@@ -203,6 +216,10 @@ impl World {
         }
         for (group, index) in effects.drops.drain(..) {
             self.slot_mut(at).disk.drop_snapshot(group, index);
+        }
+        for read in effects.reads.drain(..) {
+            let takes = Duration::from_micros(self.network.u64(20..2_000));
+            self.schedule(takes, Event::SnapshotRead { engine_id: at, incarnation, read });
         }
         effects.pages.drain(..).for_each(|job| self.begin_page_job(at, job));
         self.perform_local(at, &mut effects);
@@ -223,6 +240,9 @@ impl World {
         self.stages.on_answers(index, bytes);
         if let Some(engine) = self.engine(at) {
             Heartbeats::on_answers(at.node, engine, bytes)?;
+            self.invariants.each_checker(|it| {
+                it.on_output(Observation { now: self.now, at, engine }, index, bytes)
+            })?;
         }
         if index == SUBSCRIBER {
             let now = self.clocks[at.node as usize].read(self.now);
@@ -236,18 +256,34 @@ impl World {
             self.fuzzer.on_sent((at, incarnation), bytes)?;
         } else if index == MISDIRECTED {
             self.misdirected.on_answers(at, self.layout, bytes)?;
-        } else if TENANT_CONNECTIONS.contains(&index) {
-            self.on_tenant_bytes(at, index, bytes)?;
-        } else if let Some(generation) = self.connected(index, at) {
-            let bytes = bytes.clone();
-            let takes = self.reply_delay(index, generation, &bytes);
-            self.schedule(takes, Event::Reply { client: index, generation, bytes });
+        } else if let Some((position, conn)) =
+            self.workload_of(index).zip(self.connected(at, index))
+        {
+            self.with_workload(position, |workload, world| {
+                workload.on_output(world, at, conn, bytes)
+            })?;
         } else if index == BACKUP_CLIENT
             && let Some(generation) = self.backups.connected(at, incarnation)
         {
             let bytes = std::mem::take(bytes);
             let takes = self.delay();
             self.schedule(takes, Event::BackedUp { generation, bytes });
+        }
+        Ok(())
+    }
+
+    /// Closes the connections that an engine asks to close, as a node does after it has sent the replies.
+    fn close_connections(&mut self, at: EngineId, effects: &mut Effects) -> Result<(), String> {
+        let engine = self.engine(at).expect("only a live engine has effects");
+        let seen = Observation { now: self.now, at, engine };
+        self.invariants.each_checker(|checker| checker.on_answered(seen, &effects.closes))?;
+
+        for conn in effects.closes.drain(..) {
+            let sender = self.sender_of(conn.index);
+            let is_authenticated =
+                sender.is_some_and(|it| it.is_tenant || it.feature == Feature::Auth);
+            hold!(is_authenticated, "node {} closes an anonymous connection", at.node + 1);
+            self.hang_up(at, conn);
         }
         Ok(())
     }
@@ -261,6 +297,10 @@ impl World {
         if let Some(stamp) = effects.stamp.take() {
             self.outages.save(self.now, at, stamp);
         }
+        if std::mem::take(&mut effects.wants_footprint) && self.host.is_some() {
+            self.deliver(at, Incoming::Footprint(Box::new(self.footprint(at.node))));
+        }
+        effects.audit.clear();
         if effects.report.take().is_some() {
             self.deliver(at, Incoming::Report);
         }
@@ -346,7 +386,9 @@ impl World {
     fn send_frame(&mut self, from: u32, to: EngineId, bytes: &[u8]) -> Result<(), String> {
         let frame = parse_frame(bytes, PEER_FRAME_BYTES_MAX);
         self.invariants.on_frame(from, to.node, &frame)?;
-        let probes = frame.header.kind == Probe::KIND && self.is_faulty();
+        let may_be_late = [Probe::KIND, BudgetReport::KIND, BudgetGrant::KIND]
+            .contains(&frame.header.kind)
+            && self.is_faulty();
         let copies = match self.network.u32(..100) {
             0 if self.is_faulty() => 0,
             x if x <= self.conditions.double_percent && self.is_faulty() => 2,
@@ -354,9 +396,9 @@ impl World {
         };
         let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // Add an extra delay to each duplicate, and to some `Probe` frames (unlogged messages between shard
-            // leaders). Nothing waits for a probe, so even a long delay does not stall the cluster.
-            let is_late = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
+            // Add an extra delay to each duplicate, and to some of the unlogged messages between shard leaders. Those are
+            // sent again, so even a long delay does not stall the cluster.
+            let is_late = may_be_late && self.network.u32(..UNLOGGED_LATE_ONE_IN) == 0;
             let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
             let takes = self.delay() + Duration::from_millis(later);
@@ -376,7 +418,7 @@ impl World {
     }
 
     pub(super) fn is_faulty(&self) -> bool {
-        self.now < Time(0) + self.options.faulty
+        self.now < Time(0) + self.options.faulty()
     }
 
     pub(super) fn start(&mut self, id: u32) -> Result<(), Failure> {
@@ -386,6 +428,9 @@ impl World {
         event_log::line(self.now, format_args!("node {} starts", id + 1));
         self.choose_build(id);
         self.regroup(id)?;
+        // Break the clients' connections to this node, because the frames that they sent while it was down are lost.
+        self.disconnect_clients(id);
+        self.nodes[id as usize].measured = None;
         let ids: Vec<EngineId> = self.layout.engine_ids(id).collect();
         let configs: Vec<EngineConfig> = ids.iter().map(|at| self.config(*at)).collect();
         self.nodes[id as usize].incarnation += 1;
@@ -402,13 +447,15 @@ impl World {
         for (at, engine) in ids.iter().zip(engines) {
             let watched = self.invariants.on_start(self.now, &self.clocks, *at, &engine);
             watched.map_err(Failure::Safety)?;
-            if let Some(auth) = &mut self.invariants.auth {
-                auth.on_start(*at, &engine).map_err(Failure::Safety)?;
-            }
+            let seen = Observation { now: self.now, at: *at, engine: &engine };
+            self.invariants
+                .each_checker(|checker| checker.on_start(seen))
+                .map_err(Failure::Safety)?;
+            self.slot_mut(*at).disk.remove_unreferenced(&engine);
             self.slot_mut(*at).engine = Some(engine);
         }
-        // Break the clients' connections to this node, because the frames that they sent while it was down are lost.
-        self.disconnect_clients(id);
+
+        self.poll_host(id);
         for at in ids {
             self.tell_start(at);
             self.perform(at)?;
@@ -516,11 +563,12 @@ impl World {
                 ReadMode::Lease
             },
             segment_bytes: self.conditions.segment_bytes,
-            segments_max: self.conditions.segments_max,
+            // A WAL that has grown keeps its size.
+            segments_max: self.conditions.segments_max.max(self.slot(at).disk.segment_count()),
             cache_bytes_max: self.conditions.cache_bytes_max,
             queue_budget: self.paging.memory,
             log_bytes: u64::MAX,
-            segments_ceiling: None,
+            segments_ceiling: self.conditions.segments_ceiling,
             observed: timings::observed(self.options.seed),
         }
     }
@@ -562,6 +610,7 @@ impl World {
         self.invariants.on_crash(id);
         self.outages.on_crash(self.now, id);
         self.disconnect_clients(id);
+        self.signal(Signal::Crashed { node: id });
         for at in self.layout.engine_ids(id) {
             for node in self.all().filter(|other| *other != id) {
                 for to in self.layout.linked(at, node) {
@@ -573,20 +622,20 @@ impl World {
     }
 }
 
-/// Reports an opened or closed connection to the `AuthChecker`, before the engine learns of it.
+/// Reports an opened or closed connection to the checkers, before the engine learns of it.
 fn observe_connection(
-    invariants: &mut Invariants,
-    now: Time,
-    at: EngineId,
-    engine: &Engine,
+    checkers: &[Rc<RefCell<dyn Checker>>],
+    seen: Observation<'_>,
     incoming: &Incoming,
 ) {
-    match (incoming, &mut invariants.auth) {
-        (Incoming::OpenedAs { conn, request, credential }, Some(auth)) => {
-            auth.on_opened(now, at, engine, *conn, *request, credential);
+    for checker in checkers {
+        match incoming {
+            Incoming::OpenedAs { conn, request, credential } => {
+                checker.borrow_mut().on_hello(seen, *conn, *request, credential)
+            }
+            Incoming::Closed(conn) => checker.borrow_mut().on_closed(seen, *conn),
+            _ => {}
         }
-        (Incoming::Closed(conn), Some(auth)) => auth.on_closed(now, at, *conn),
-        _ => {}
     }
 }
 
@@ -612,6 +661,14 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
             Input::PageLoaded { group, page, file: file.as_deref() }
         }
         Incoming::Resign => Input::Resign,
+        Incoming::Measured(ref measured) => {
+            Input::Measured { host: &measured.0, used: &measured.1 }
+        }
+        Incoming::Footprint(ref used) => Input::Footprint { used },
+        Incoming::SnapshotRead(group, ref piece) => Input::SnapshotRead { group, piece },
+        Incoming::PieceRead(ref read, ref bytes) => {
+            Input::PieceRead { read, bytes: bytes.as_deref() }
+        }
         _ => unreachable!("`turn` handles the other inputs"),
     }
 }

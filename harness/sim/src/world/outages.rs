@@ -12,7 +12,7 @@
 
 use super::World;
 use super::events::Event;
-use crate::layout::{CLUSTER, EngineId, INITIAL_MEMBERS, possible_engines};
+use crate::layout::{CLUSTER, ENGINES_MAX_REGROUPED, EngineId, INITIAL_MEMBERS};
 use crate::{Failure, Shape};
 use engine::effects::Effects;
 use engine::engine::{Engine, Input};
@@ -100,10 +100,11 @@ impl Outages {
 
     /// Redistributes a stopped node's timestamps over a new number of engines.
     pub(super) fn regroup(&mut self, world: Time, now: Time, node: u32, engines: u32) {
-        let old = possible_engines(node).map(|at| std::mem::take(self.stamps(at)).stamp);
+        let possible = || (0..ENGINES_MAX_REGROUPED).map(|engine| EngineId { node, engine });
+        let old = possible().map(|at| std::mem::take(self.stamps(at)).stamp);
         let (old, unix_ms) = (Vec::from_iter(old), self.unix_ms(world, node));
         for (at, stamp) in
-            possible_engines(node).zip(regroup_stamps(&old, CLUSTER, None, now, unix_ms, engines))
+            possible().zip(regroup_stamps(&old, CLUSTER, None, now, unix_ms, engines))
         {
             self.stamps(at).stamp = stamp;
         }

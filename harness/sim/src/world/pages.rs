@@ -9,9 +9,9 @@
 
 use super::World;
 use super::events::{Event, Incoming};
-use crate::Options;
-use crate::layout::{EngineId, INITIAL_MEMBERS};
-use crate::workload::topics;
+use super::hosts::tight_budget;
+use crate::layout::{EngineId, INITIAL_MEMBERS, Layout};
+use crate::{Feature, Options};
 use engine::effects::PageJob;
 use engine::engine::{PageFile, PageFiles, QueueBudget};
 use engine::ids::GroupId;
@@ -45,10 +45,17 @@ pub(super) struct Paging {
 }
 
 impl Paging {
-    pub(super) fn new(options: &Options) -> Paging {
+    pub(super) fn new(options: &Options, layout: Layout) -> Paging {
         let mut rng = Random::new(options.seed ^ 0x7061_6765_7300_0000);
         let mut memory = QueueBudget::AMPLE;
-        if topics::are_used(options) {
+        if options.has(Feature::Tight) {
+            let disk_bytes = tight_budget(layout);
+            memory = QueueBudget {
+                rows_bytes: disk_bytes / 3 * 2,
+                pages_bytes: disk_bytes / 6,
+                disk_bytes,
+            };
+        } else if options.has(Feature::Topics) {
             memory.pages_bytes = [0, 2 << 10, 8 << 10, 24 << 10][rng.usize(..4)];
             match rng.u32(..6) {
                 0 => memory.rows_bytes = [16 << 10, 48 << 10][rng.usize(..2)],
@@ -140,7 +147,7 @@ impl World {
             && (!saves || self.has_space(at.node))
             && let Some(saved) = self.slot_mut(at).disk.pages.finish()
         {
-            self.clients.history.cells.add("page", "saved");
+            self.cells.add("page", "saved");
             self.deliver(at, saved);
         }
     }
@@ -161,13 +168,13 @@ impl World {
             }
             _ => "read",
         };
-        self.clients.history.cells.add("page", how);
+        self.cells.add("page", how);
         self.arrive(at, incarnation, Incoming::PageLoaded(group, page, file));
     }
 
     /// Returns a group's pages that are in use, each with the index of the log entry that sealed it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
-        Some(&self.invariants.models.get(group.shard()? as usize)?.topics.as_ref()?.pages)
+        Some(&self.invariants.models.get(group.shard()? as usize)?.topics.pages)
     }
 
     /// Checks that an engine has the page files that its snapshots refer to.

@@ -7,8 +7,8 @@
 
 use super::World;
 use super::disk::Disk;
-use crate::layout::{ENGINES_MAX_REGROUPED, EngineId};
-use crate::{Failure, Options, Shape};
+use crate::layout::{ENGINES_MAX_REGROUPED, EngineId, Layout};
+use crate::{Failure, Feature, Options, Shape};
 use engine::cluster::NodeRecord;
 use engine::cluster::regroup::{RegroupError, WalShape, Wanted, decide};
 use engine::engine::EngineConfig;
@@ -18,9 +18,12 @@ use wire::random::Random;
 const SEEDS_ONE_IN: u32 = 3;
 
 /// Returns the random generator for changes of the engine count, or `None` if this run has no such changes.
-pub(super) fn rng_of(&Options { seed, shape, .. }: &Options) -> Option<Random> {
-    let mut rng = Random::new(seed ^ 0x7265_6772_6f75_7000);
-    (shape == Shape::Drawn && rng.u32(..SEEDS_ONE_IN) == 0).then_some(rng)
+pub(super) fn rng_of(options: &Options, layout: Layout) -> Option<Random> {
+    let mut rng = Random::new(options.seed ^ 0x7265_6772_6f75_7000);
+    // The disk of a tight run has no room for further WALs.
+    let may_regroup =
+        options.shape == Shape::Drawn && layout.is_small() && !options.has(Feature::Tight);
+    (may_regroup && rng.u32(..SEEDS_ONE_IN) == 0).then_some(rng)
 }
 
 impl World {
@@ -58,10 +61,7 @@ impl World {
         self.outages.regroup(self.now, now, id, engines);
         self.layout.set_engines(id, engines);
         self.invariants.on_regroup(self.layout);
-        self.clients
-            .history
-            .cells
-            .add("engines", if engines > record.engines { "more" } else { "fewer" });
+        self.cells.add("engines", if engines > record.engines { "more" } else { "fewer" });
         Ok(())
     }
 

@@ -6,8 +6,6 @@ use super::World;
 use super::events::{Event, Incoming};
 use super::trace::{CLIENT_STEP, TURN, number_of};
 use crate::Failure;
-use crate::clients::gateways::FIRST_GATEWAY;
-use crate::clients::topics::FIRST_TOPIC_CLIENT;
 use crate::layout::EngineId;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
@@ -40,8 +38,8 @@ impl World {
         loop {
             let event = self.events.peek().map_or(Time::MAX, |Reverse((at, ..))| *at);
             let (turn, engine_id) = self.next_turn();
-            let (step, client) = earliest(self.client_at.iter().copied());
-            let at = event.min(turn).min(step).min(self.gateways_at);
+            let (step, workload) = self.next_step();
+            let at = event.min(turn).min(step);
             if at >= end {
                 break;
             }
@@ -59,15 +57,11 @@ impl World {
             } else if at == turn {
                 self.trace.add(at, TURN, u64::from(number_of(engine_id)));
                 self.turn(engine_id)?;
-            } else if at == self.gateways_at {
-                self.trace.add(at, CLIENT_STEP, FIRST_GATEWAY.into());
-                self.step_gateways()?;
             } else {
-                self.trace.add(at, CLIENT_STEP, u64::from(client));
-                self.client_at[client as usize] = Time::MAX;
+                self.trace.add(at, CLIENT_STEP, workload as u64);
                 self.poll_overdue()?;
-                self.clients.on_time(self.now, client).map_err(Failure::Safety)?;
-                self.step_client(client);
+                self.with_workload(workload, |it, world| it.step(world))
+                    .map_err(Failure::Safety)?;
             }
         }
         self.now = end;
@@ -82,9 +76,7 @@ impl World {
             Event::Request { to, conn, incarnation, frame } => {
                 self.on_request_frame(to, conn, incarnation, frame)
             }
-            Event::Reply { client, generation, bytes } => {
-                self.on_reply(client, generation, &bytes).map_err(Failure::Safety)?;
-            }
+            Event::Reply { from, conn, bytes } => self.on_reply(from, conn, &bytes)?,
             Event::Written { engine_id, incarnation, position } => {
                 self.on_written(engine_id, incarnation, position)
             }
@@ -130,9 +122,11 @@ impl World {
             Event::Pushed { generation, bytes } => self.on_pushed(generation, &bytes)?,
             Event::Fuzz => self.step_fuzzer(),
             Event::ShardMessages => self.send_shard_messages(),
-            Event::TopicClient { id } => self.on_topic_client(id),
+            Event::PollHosts => self.poll_hosts(),
+            Event::SnapshotRead { engine_id, incarnation, read } => {
+                self.read_snapshot(engine_id, incarnation, read)
+            }
             Event::Grow => self.grow(),
-            Event::Tenants => self.step_tenants()?,
             Event::PageWritten { engine_id, incarnation } => {
                 self.on_page_written(engine_id, incarnation)
             }
@@ -143,11 +137,19 @@ impl World {
         Ok(())
     }
 
+    fn on_reply(&mut self, from: EngineId, conn: ConnId, bytes: &[u8]) -> Result<(), Failure> {
+        let position = self.workload_of(conn.index).expect("a workload opened the connection");
+        let handled =
+            self.with_workload(position, |it, world| it.on_reply(world, from, conn, bytes));
+        handled.map_err(Failure::Safety)
+    }
+
     fn on_peer_frame(&mut self, from: u32, to: EngineId, incarnation: u64, frame: Vec<u8>) {
         // Drop the frame if its receiver has crashed or restarted since it was sent. A crash of the sender does not
         // affect the frame.
         if self.nodes[to.node as usize].incarnation != incarnation {
         } else if !self.blocked.contains(&(from, to.node)) {
+            self.aim_at_unloaded(from, to, &frame);
             self.deliver(to, Incoming::Peer(from, frame));
         } else if self.buffers {
             self.buffered.push(Event::Peer { from, to, incarnation, frame });
@@ -155,23 +157,19 @@ impl World {
     }
 
     fn on_request_frame(&mut self, to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8>) {
-        // Drop the frame if its connection broke while the frame was in flight. Skip that check for actors without a
-        // client core, such as the operator and the fuzzer. They are recognized by their connection indexes, which are
-        // above those of the ordinary clients and below `FIRST_TOPIC_CLIENT`.
-        let has_core = !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
-        if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
-            self.arrive(to, incarnation, Incoming::Request(conn, frame));
+        // Drop a workload's frame if its connection broke while the frame was in flight. The other actors, such as the
+        // fuzzer, keep track of their own connections.
+        if let Some(sender) = self.sender_of(conn.index) {
+            if self.connected(to, conn.index) != Some(conn) {
+                return;
+            }
+            self.invariants.activity.on_request(sender, &frame);
         }
+        self.arrive(to, incarnation, Incoming::Request(conn, frame));
     }
 
     /// True if a file write succeeds: the node has not restarted since the write began, and its disk has space.
     fn finishes_write(&mut self, node: u32, incarnation: u64) -> bool {
         self.nodes[node as usize].incarnation == incarnation && self.has_space(node)
     }
-}
-
-/// The earliest of the times, and its index. The lowest index wins a tie.
-fn earliest(moments: impl Iterator<Item = Time>) -> (Time, u32) {
-    let none = (Time::MAX, u32::MAX);
-    moments.zip(0..).fold(none, |first, other| if other.0 < first.0 { other } else { first })
 }

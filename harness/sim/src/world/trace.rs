@@ -30,7 +30,7 @@ impl Event {
                 (0, from << 8 | number_of(*to), size(frame.len()))
             }
             Event::Request { to, frame, .. } => (1, number_of(*to), size(frame.len())),
-            Event::Reply { client, bytes, .. } => (2, *client, size(bytes.len())),
+            Event::Reply { conn, bytes, .. } => (2, conn.index, size(bytes.len())),
             Event::Written { engine_id, position, .. } => (3, number_of(*engine_id), position.0),
             Event::Segment { engine_id, slot, .. } => (4, number_of(*engine_id), u64::from(*slot)),
             Event::Saved { engine_id, index, .. } => (5, number_of(*engine_id), index.0),
@@ -54,8 +54,8 @@ impl Event {
             Event::Pushed { bytes, .. } => (18, 0, size(bytes.len())),
             Event::Fuzz => (19, 0, 0),
             Event::ShardMessages => (20, 0, 0),
-            Event::TopicClient { id } => (26, *id, 0),
-            Event::Tenants => (29, 0, 0),
+            Event::PollHosts => (26, 0, 0),
+            Event::SnapshotRead { engine_id, .. } => (29, number_of(*engine_id), 0),
             Event::Grow => (30, 0, 0),
             Event::PageWritten { engine_id, .. } => (27, number_of(*engine_id), 0),
             Event::PageRead { engine_id, page, .. } => (28, number_of(*engine_id), *page),

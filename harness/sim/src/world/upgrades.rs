@@ -1,6 +1,6 @@
 //! A rolling upgrade under load and faults.
 //!
-//! In some seeds, the nodes start with a build that supports only the oldest feature level. At each restart a node may
+//! The nodes start with a build that supports only the oldest feature level. At each restart a node may
 //! get the newer build, or be rolled back to the older one.
 //!
 //! To make the builds differ, the simulator pretends that `CacheDelete` was added in the newest level. The older build
@@ -13,13 +13,10 @@
 
 use super::World;
 use super::events::Event;
-use crate::{Failure, Options, Shape};
+use crate::{Failure, Feature, Options};
 use engine::level::{Kinds, Level};
 use engine::time::Duration;
 use wire::message::CacheDelete;
-
-/// One in this many seeds runs a rolling upgrade.
-const UPGRADED_ONE_IN: u64 = 4;
 
 /// The build that a node runs.
 pub(super) struct Build {
@@ -32,7 +29,7 @@ pub(super) struct Build {
 impl Build {
     /// Returns the build that nodes initially run in this simulation.
     pub(super) fn first(options: &Options) -> Build {
-        let older = is_upgraded(options);
+        let older = options.has(Feature::Upgrades);
         let level = if older { Level::OLDEST } else { Level::NEWEST };
         Build { level, newest: level }
     }
@@ -42,18 +39,10 @@ impl Build {
     }
 }
 
-fn is_upgraded(&Options { seed, shape, splits, .. }: &Options) -> bool {
-    // Exclude seeds with membership changes. A node that joins late may be too old for the cluster without ever having
-    // run the newer build, which `leave_behind` would report as a failure.
-    let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
-    // Also exclude runs with gateways, principals or splits, which need the newest feature level.
-    is_drawn && !splits && !matches!(shape, Shape::Gateways | Shape::Auth)
-}
-
 impl World {
     /// Randomly decides whether to upgrade or roll back the build of a node that is about to start.
     pub(super) fn choose_build(&mut self, id: u32) {
-        if !is_upgraded(&self.options) || !self.is_faulty() {
+        if !self.options.has(Feature::Upgrades) || !self.is_faulty() {
             return;
         }
         let build = &mut self.nodes[id as usize].build;
@@ -66,7 +55,7 @@ impl World {
 
     /// The kinds of requests and log entries that a node's build supports.
     pub(super) fn kinds(&self, id: u32) -> Kinds {
-        if !is_upgraded(&self.options) {
+        if !self.options.has(Feature::Upgrades) {
             return Kinds::REAL;
         }
         Kinds::of_build(self.nodes[id as usize].build.level, CacheDelete::KIND, Level::NEWEST)

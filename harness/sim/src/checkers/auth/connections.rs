@@ -35,7 +35,7 @@ struct Hello {
 
 impl AuthChecker {
     /// Records a hello before the engine receives it.
-    pub(crate) fn on_opened(
+    pub(super) fn on_opened(
         &mut self,
         now: Time,
         at: EngineId,
@@ -56,11 +56,6 @@ impl AuthChecker {
         let connection =
             Connection { id, credential, principal, opened: now, hello, is_refused: false };
         connections.insert(id.index, connection);
-    }
-
-    /// Forgets a connection before the engine learns that it has closed.
-    pub(crate) fn on_closed(&mut self, now: Time, at: EngineId, id: ConnId) {
-        self.scope(now, at).engine.connections.retain(|_, it| it.id != id);
     }
 }
 
@@ -147,7 +142,8 @@ impl Scope<'_> {
     /// Checks that the engine closes a connection only after sending it an error, or because its principal has lost
     /// rights.
     pub(super) fn on_close(&mut self, id: ConnId) -> Result<(), String> {
-        let closed = self.engine.connections.remove(&id.index);
+        let closed = self.engine.forget(id);
+
         if let Some(Connection { credential, principal, is_refused: false, .. }) = closed {
             let has_shrunk = principal.is_some_and(|it| self.has_shrunk(it, true));
             hold!(has_shrunk, "a connection with {credential:?} is closed without a reason");

@@ -1,4 +1,4 @@
-//! Checks access control in runs whose clients authenticate. It inspects the frames that each engine receives and
+//! Checks access control for all clients that authenticate. It inspects the frames that each engine receives and
 //! sends, and the committed logs.
 //!
 //! An engine allows or refuses a request by the latest access policy that it has learned, which can change within a
@@ -19,15 +19,15 @@ mod quotas;
 mod requests;
 mod rules;
 
-use super::shadows::Shadows;
+use super::{Checker, Observation};
 use crate::layout::EngineId;
+use crate::model::Model;
 use crate::workload::auth::{Id, Names};
 use crate::workload::coverage::Coverage;
 use connections::Connection;
 use engine::engine::Engine;
 use engine::entry::{Entry, kind};
 use engine::ids::{ConnId, GroupId, Index, Term};
-use engine::machine::MachineConfig;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
 use policies::{Policies, Window};
@@ -35,7 +35,9 @@ use quotas::Rates;
 use registry::Registry;
 use requests::Received;
 use std::collections::{BTreeMap, BTreeSet};
+use wire::auth::Credential;
 use wire::auth::PrincipalId;
+use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 
 /// The time limit for an engine to learn a committed policy while it can reach the meta shard's leader. That leader
@@ -66,10 +68,10 @@ struct Observed {
     window: Window,
     /// The open connections, by connection index.
     connections: BTreeMap<u32, Connection>,
-    /// The unanswered requests, by request id.
-    asked: BTreeMap<u64, Received>,
+    /// The unanswered requests, by connection index and request id.
+    asked: BTreeMap<(u32, u64), Received>,
     /// The ids of the requests that arrived in the current event loop iteration.
-    arrived: Vec<u64>,
+    arrived: Vec<(u32, u64)>,
     /// The requests that a quota refused in the current iteration.
     over_quota: Vec<Received>,
     rates: BTreeMap<PrincipalId, Rates>,
@@ -101,124 +103,22 @@ struct Scope<'c> {
 }
 
 impl AuthChecker {
-    pub(crate) fn new(config: MachineConfig, shards: u32) -> AuthChecker {
+    /// `shards` is the number of shards at bootstrap.
+    pub(crate) fn new(names: Names, shards: u32) -> AuthChecker {
         AuthChecker {
-            names: Names::new(shards),
+            names,
             policies: Policies::new(),
-            registry: Registry::new(Shadows::new(config, shards)),
+            registry: Registry::new(shards),
             calls: BTreeMap::new(),
             engines: BTreeMap::new(),
             cells: Coverage::default(),
         }
     }
 
-    pub(crate) fn shadows(&self) -> &Shadows {
-        &self.registry.shadows
-    }
-
     fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
         let AuthChecker { names, policies, registry, calls, engines, cells } = self;
         let engine = engines.get_mut(&at).expect("the engine has started");
         Scope { now, engine, names, policies, registry, calls, cells }
-    }
-
-    /// Begins to observe an engine that has just started. Its initial access policy comes from its manifest or its
-    /// snapshot.
-    pub(crate) fn on_start(&mut self, at: EngineId, engine: &Engine) -> Result<(), String> {
-        let policy = engine.nodes().policy();
-        self.policies.verify(policy, "the policy of a restarted engine")?;
-        if policy.version > 0 {
-            self.cells.add("policy", "restored at a start");
-        }
-        let observed = Observed {
-            window: Window { versions: policy.version..=policy.version, unix_ms: 0..=0 },
-            connections: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            arrived: Vec::new(),
-            over_quota: Vec::new(),
-            rates: BTreeMap::new(),
-            last_named: BTreeMap::new(),
-            renewals: BTreeMap::new(),
-            searched: BTreeMap::new(),
-            lacks: None,
-            has_judged: false,
-        };
-        self.engines.insert(at, observed);
-        Ok(())
-    }
-
-    /// Returns the index of the last checked entry in `group`'s log.
-    pub(crate) fn index(&self, group: GroupId) -> Index {
-        group.shard().map_or(self.policies.index, |shard| self.registry.shadows.index(shard))
-    }
-
-    /// Checks a group's next committed entry.
-    pub(crate) fn on_entry(
-        &mut self,
-        now: Time,
-        group: GroupId,
-        entry: &Entry<'_>,
-    ) -> Result<(), String> {
-        match group.shard() {
-            Some(shard) => self.registry.on_entry(now, shard, entry, &self.names, &mut self.cells),
-            None => self.policies.on_entry(entry),
-        }
-    }
-
-    /// Checks an engine's policy and session renewals at the end of a loop iteration, and records the policy versions
-    /// that it had in that iteration. This runs after the check of its committed entries, and before the check of its
-    /// replies.
-    pub(crate) fn on_turn(
-        &mut self,
-        now: Time,
-        unix_ms: u64,
-        at: EngineId,
-        engine: &Engine,
-    ) -> Result<(), String> {
-        let mut scope = self.scope(now, at);
-        let (before, policy) = (*scope.engine.window.versions.end(), engine.nodes().policy());
-        hold!(policy.version >= before, "an engine goes back from version {before} of the policy");
-        if policy.version > before {
-            scope.policies.verify(policy, "the policy of an engine")?;
-        }
-        let unix_ms = unix_ms - CLOCK_BEHIND_MS..=unix_ms + CLOCK_AHEAD_MS;
-        scope.engine.window = Window { versions: before..=policy.version, unix_ms };
-        scope.identify_connections();
-        scope.classify_requests();
-        engine.shards().iter().try_for_each(|shard| scope.check_renewals(shard))
-    }
-
-    /// Checks the bytes that an engine sends on a tenant's connection.
-    pub(crate) fn on_output(
-        &mut self,
-        now: Time,
-        at: EngineId,
-        index: u32,
-        mut bytes: &[u8],
-    ) -> Result<(), String> {
-        let mut scope = self.scope(now, at);
-        while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
-            bytes = &bytes[frame.used..];
-            if !scope.on_connection_frame(index, &frame)? {
-                scope.on_reply(index, &frame)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks quotas and connections after an iteration's replies were sent. `closes` lists the connections that the
-    /// engine has asked to close.
-    pub(crate) fn on_answered(
-        &mut self,
-        now: Time,
-        at: EngineId,
-        closes: &[ConnId],
-    ) -> Result<(), String> {
-        let mut scope = self.scope(now, at);
-        scope.charge_admitted()?;
-        scope.check_quota_refusals()?;
-        closes.iter().try_for_each(|conn| scope.on_close(*conn))?;
-        scope.check_open_connections()
     }
 
     /// Checks that an engine learns each policy in time while it can reach the meta shard's leader.
@@ -247,6 +147,129 @@ impl AuthChecker {
         let (has, latest) = (engine.nodes().policy().version, self.policies.latest());
         hold!(has == latest, "an engine ends with policy {has} of {latest}");
         Ok(())
+    }
+}
+
+impl Checker for AuthChecker {
+    /// Begins to observe an engine that has just started. Its initial access policy comes from its manifest or its
+    /// snapshot.
+    fn on_start(&mut self, Observation { at, engine, .. }: Observation<'_>) -> Result<(), String> {
+        let policy = engine.nodes().policy();
+        self.policies.verify(policy, "the policy of a restarted engine")?;
+        if policy.version > 0 {
+            self.cells.add("policy", "restored at a start");
+        }
+        let observed = Observed {
+            window: Window { versions: policy.version..=policy.version, unix_ms: 0..=0 },
+            connections: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            arrived: Vec::new(),
+            over_quota: Vec::new(),
+            rates: BTreeMap::new(),
+            last_named: BTreeMap::new(),
+            renewals: BTreeMap::new(),
+            searched: BTreeMap::new(),
+            lacks: None,
+            has_judged: false,
+        };
+        self.engines.insert(at, observed);
+        Ok(())
+    }
+
+    /// Checks an engine's policy and session renewals at the end of a loop iteration, and records the policy versions
+    /// that it had in that iteration. This runs after the check of its committed entries, and before the check of its
+    /// replies.
+    fn on_turn(
+        &mut self,
+        Observation { now, at, engine }: Observation<'_>,
+        unix_ms: u64,
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        let (before, policy) = (*scope.engine.window.versions.end(), engine.nodes().policy());
+        hold!(policy.version >= before, "an engine goes back from version {before} of the policy");
+        if policy.version > before {
+            scope.policies.verify(policy, "the policy of an engine")?;
+        }
+        let unix_ms = unix_ms - CLOCK_BEHIND_MS..=unix_ms + CLOCK_AHEAD_MS;
+        scope.engine.window = Window { versions: before..=policy.version, unix_ms };
+        scope.identify_connections();
+        scope.classify_requests();
+        engine.shards().iter().try_for_each(|shard| scope.check_renewals(shard))
+    }
+
+    /// Checks the bytes that an engine sends on a connection with a credential.
+    fn on_output(
+        &mut self,
+        Observation { now, at, .. }: Observation<'_>,
+        index: u32,
+        mut bytes: &[u8],
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        if !scope.engine.connections.contains_key(&index) {
+            return Ok(());
+        }
+
+        while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
+            bytes = &bytes[frame.used..];
+            if !scope.on_connection_frame(index, &frame)? {
+                scope.on_reply(index, &frame)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks quotas and connections after an iteration's replies were sent. `closes` lists the connections that the
+    /// engine has asked to close.
+    fn on_answered(
+        &mut self,
+        Observation { now, at, .. }: Observation<'_>,
+        closes: &[ConnId],
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        scope.charge_admitted()?;
+        scope.check_quota_refusals()?;
+        closes.iter().try_for_each(|conn| scope.on_close(*conn))?;
+        scope.check_open_connections()
+    }
+
+    fn on_hello(
+        &mut self,
+        seen: Observation<'_>,
+        conn: ConnId,
+        request: u64,
+        credential: &Credential,
+    ) {
+        self.on_opened(seen.now, seen.at, seen.engine, conn, request, credential);
+    }
+
+    fn on_closed(&mut self, Observation { now, at, .. }: Observation<'_>, conn: ConnId) {
+        self.scope(now, at).engine.forget(conn);
+    }
+
+    fn on_request(&mut self, seen: Observation<'_>, conn: ConnId, frame: &Frame<'_>) -> bool {
+        self.record_request(seen.now, seen.at, seen.engine, conn, frame)
+    }
+
+    fn on_meta_entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {
+        self.policies.on_entry(entry)
+    }
+
+    fn on_entry(&mut self, now: Time, entry: &Entry<'_>, model: &Model) -> Result<(), String> {
+        self.registry.on_entry(now, entry, model, &self.names, &mut self.cells)
+    }
+
+    fn on_split(&mut self, parent: u32, _: wire::layout::Layout) {
+        self.registry.fork(parent);
+    }
+}
+
+impl Observed {
+    /// Forgets a connection that has ended, and its unanswered requests. A later connection may reuse their ids.
+    fn forget(&mut self, conn: ConnId) -> Option<Connection> {
+        self.connections.get(&conn.index).filter(|open| open.id == conn)?;
+        let arrived = &self.arrived;
+        self.asked.retain(|id, _| id.0 != conn.index || arrived.contains(id));
+        self.connections.remove(&conn.index)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::rules::{Subject, identify};
 use engine::entry::Entry;
-use engine::ids::Index;
+
 use std::ops::RangeInclusive;
 use wire::Code;
 use wire::auth::{Credential, Policy, PrincipalId};
@@ -19,15 +19,14 @@ pub(super) struct Window {
 /// Every committed version of the access policy.
 pub(super) struct Policies {
     versions: Vec<Policy>,
-    /// The index of the last meta shard entry that was read.
-    pub(super) index: Index,
+
     /// The highest policy version whose write has been acknowledged to a client.
     pub(super) acknowledged: u64,
 }
 
 impl Policies {
     pub(super) fn new() -> Policies {
-        Policies { versions: vec![Policy::default()], index: Index::ZERO, acknowledged: 0 }
+        Policies { versions: vec![Policy::default()], acknowledged: 0 }
     }
 
     pub(super) fn latest(&self) -> u64 {
@@ -35,7 +34,6 @@ impl Policies {
     }
 
     pub(super) fn on_entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {
-        self.index = entry.header.index;
         if entry.header.kind == AuthWrite::KIND {
             let write = AuthWrite::decode(entry.payload).map_err(|why| why.to_string())?;
             let next = successor(write.policy)?;

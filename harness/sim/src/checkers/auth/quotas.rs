@@ -54,10 +54,17 @@ struct Meter {
     /// A lower bound on the tokens in the engine's token bucket. All traffic is charged to this bound, whether admitted
     /// or not.
     least: f64,
+    /// The largest charge in this loop iteration. The checker does not know the order in which the engine admitted the
+    /// iteration's requests, and the last one may leave the bucket in debt.
+    largest: f64,
 }
 
 impl Meter {
     fn advance(&mut self, seconds: f64) {
+        if seconds > 0.0 {
+            self.largest = 0.0;
+        }
+
         let rate = self.rate;
         self.most = (self.most + seconds * rate * (1.0 + DRIFT)).min(rate);
         self.least = (self.least + seconds * rate * (1.0 - DRIFT)).min(rate);
@@ -65,8 +72,10 @@ impl Meter {
 
     /// Charges an admitted request. Returns false if earlier requests had already used up the quota.
     fn admit(&mut self, amount: f64) -> bool {
-        let had_room = self.most + self.rate * STEP >= 0.0;
         self.most -= amount;
+        self.largest = self.largest.max(amount);
+
+        let had_room = self.most + self.largest + self.rate * STEP >= 0.0;
         self.rate == 0.0 || had_room
     }
 
@@ -96,7 +105,7 @@ impl Rates {
         for (meter, rate) in [&mut self.requests, &mut self.bytes].into_iter().zip(rates) {
             meter.advance(seconds);
             if quota != self.quota {
-                *meter = Meter { rate, most: rate, least: rate };
+                *meter = Meter { rate, most: rate, least: rate, largest: 0.0 };
             }
         }
         self.quota = quota;

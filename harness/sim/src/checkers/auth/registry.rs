@@ -1,14 +1,14 @@
 //! Checks the shards' committed entries against the principals that sent them, and tracks the owner of each session.
 
-use crate::checkers::shadows::Shadows;
+use crate::model::Model;
 use crate::workload::auth::{
     GREEN, HELD, HOLDER_MARK, Id, Names, RED, body_of, own_session, sessions_of,
 };
 use crate::workload::coverage::Coverage;
-use engine::entry::Entry;
+use engine::entry::{Entry, kind};
 use engine::ids::SessionId;
 use engine::machine::{Applied, Machine, Outcome, View};
-use engine::time::Time;
+use engine::time::{Duration, Elapsed, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::PrincipalId;
 use wire::locks::read_parties;
@@ -32,8 +32,12 @@ pub(super) struct Arrival {
 }
 
 /// A live session or lease.
+#[derive(Clone)]
 struct Session {
     owner: PrincipalId,
+    /// The TTL and the deadline, as of the shard's last entry.
+    ttl: Duration,
+    deadline: Elapsed,
     /// The time until which a leader has guaranteed that the session stays alive.
     promised: Time,
     /// True for a lease. Unlike a session, a lease also ends as soon as it owns nothing, whatever its TTL.
@@ -41,7 +45,7 @@ struct Session {
 }
 
 /// The checker's state for one shard.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ShardRegistry {
     /// The arrivals of each write, keyed by (request kind, session id, sequence number).
     arrivals: BTreeMap<(Kind, Id, u64), Vec<Arrival>>,
@@ -52,9 +56,9 @@ struct ShardRegistry {
     /// Maps (message id, delivery number) to the session that received the delivery. Only sessions of `Holder` clients,
     /// the simulated well-behaved tenants, are tracked.
     deliveries: BTreeMap<(u64, u32), Id>,
-    /// Maps a fencing token to the session that has the grant. Only sessions of `Holder` clients, the simulated
+    /// Maps a fencing token to the session that has the grant, and to the lock. Only sessions of `Holder` clients, the simulated
     /// well-behaved tenants, are tracked.
-    held: BTreeMap<u64, Id>,
+    held: BTreeMap<u64, (Id, Vec<u8>)>,
     /// The grants that are counted against each principal's lock quota, as a map from fencing token to lock name. Only
     /// grants that did not have to wait are included.
     counted: BTreeMap<PrincipalId, BTreeMap<u64, Vec<u8>>>,
@@ -62,16 +66,26 @@ struct ShardRegistry {
 
 /// The sessions, grants and writes of all shards.
 pub(super) struct Registry {
-    pub(super) shadows: Shadows,
     shards: Vec<ShardRegistry>,
     /// For each session id, the principals that have used that id in a request.
     claimants: BTreeMap<Id, BTreeSet<PrincipalId>>,
 }
 
 impl Registry {
-    pub(super) fn new(shadows: Shadows) -> Registry {
-        let shards = shadows.machines().iter().map(|_| ShardRegistry::default()).collect();
-        Registry { shadows, shards, claimants: BTreeMap::new() }
+    pub(super) fn new(shards: u32) -> Registry {
+        Registry {
+            shards: vec![ShardRegistry::default(); shards as usize],
+            claimants: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn shard_count(&self) -> u32 {
+        self.shards.len() as u32
+    }
+
+    /// Adds the child of a split, which begins with all sessions of `parent`.
+    pub(super) fn fork(&mut self, parent: u32) {
+        self.shards.push(self.shards[parent as usize].clone());
     }
 
     pub(super) fn on_request(&mut self, shard: u32, request: &Request<'_>, arrival: Arrival) {
@@ -131,43 +145,56 @@ impl Registry {
     /// Records that a leader confirmed a heartbeat that arrived at `heard`, which guarantees the session one more TTL.
     /// The recorded guarantee is slightly shorter, because the leader's clock may run 5 % fast.
     pub(super) fn on_alive(&mut self, shard: u32, session: Id, heard: Time) {
-        let ttl = self.shadows.machines()[shard as usize].session_ttl(SessionId(session));
-        if let (Some(ttl), Some(it)) = (ttl, self.shards[shard as usize].live.get_mut(&session)) {
-            it.promised = it.promised.max(heard + ttl * 100 / 106);
+        if let Some(it) = self.shards[shard as usize].live.get_mut(&session) {
+            it.promised = it.promised.max(heard + it.ttl * 100 / 106);
         }
     }
 
-    /// Checks and applies a shard's next committed entry.
+    /// Checks a shard's next committed entry, which `model` has applied.
     pub(super) fn on_entry(
         &mut self,
         now: Time,
-        shard: u32,
         entry: &Entry<'_>,
+        model: &Model,
         names: &Names,
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        let request = Request::read(entry.header.kind, entry.payload).ok();
-        let registry = &mut self.shards[shard as usize];
-        let machine = &self.shadows.machines()[shard as usize];
+        let machine = model.shadow();
+        let registry = &mut self.shards[model.range.shard as usize];
+        if entry.header.kind == kind::SPLIT_RESUME {
+            registry.held.retain(|_, (_, lock)| model.range.contains(lock));
+            registry.note_deadlines(machine);
+            return Ok(());
+        }
+        if machine.is_paused() && entry.header.kind != kind::SPLIT {
+            return Ok(());
+        }
+
         // Applying an entry first expires overdue sessions, so a session counts as alive only if its deadline is after
         // the entry's time.
-        let survives = |id| machine.session_deadline(SessionId(id)) > Some(entry.header.time);
+        let due = registry.live.iter().filter(|(_, session)| session.deadline <= entry.header.time);
+        let due: Vec<Id> = due.map(|(id, _)| *id).collect();
+        let request = Request::read(entry.header.kind, entry.payload).ok();
         let sender = match &request {
-            Some(request) => registry.sender(request, survives)?,
+            Some(request) => registry.sender(request, |id| !due.contains(&id))?,
             None => None,
         };
-        let ended = registry.live.keys().copied().filter(|id| !survives(*id));
-        let ended: Vec<Id> = ended.collect();
-        let (applied, _) = self.shadows.apply(shard, entry)?;
-        let machine = &self.shadows.machines()[shard as usize];
+
         let sent = request.as_ref().filter(|_| sender.is_some());
         let named = sent.map(sessions_of).unwrap_or_default();
-        registry.end_sessions(now, machine, &named, &ended, cells)?;
+        registry.end_sessions(now, machine, &named, &due, cells)?;
         if let (Some(request), Some(sender)) = (sent, sender) {
             registry.begin_sessions(machine, request, sender);
-            registry.count_grant(machine, request, sender, applied, cells)?;
+            registry.count_grant(machine, request, sender, &model.topics.applied, cells)?;
         }
-        let locks = [RED, GREEN].map(|tenant| names.name(tenant, shard, HELD));
+        registry.note_deadlines(machine);
+        if machine.is_paused() {
+            return Ok(());
+        }
+
+        let locks = (0..names.slots())
+            .flat_map(|slot| [RED, GREEN].map(|tenant| names.name(tenant, slot, HELD)));
+        let locks = Vec::from_iter(locks.filter(|lock| model.range.contains(lock)));
         registry.follow_grants(machine, &locks, &named)
     }
 }
@@ -224,9 +251,9 @@ impl ShardRegistry {
         };
         let ended: Vec<Id> = self.live.keys().copied().filter(is_over).collect();
         for id in ended {
-            let Session { owner, promised, is_lease } =
+            let Session { owner, promised, is_lease, .. } =
                 self.live.remove(&id).expect("it was listed");
-            let holds_lock = self.held.values().any(|holder| *holder == id);
+            let holds_lock = self.held.values().any(|(holder, _)| *holder == id);
             let is_unused_lease = is_lease && !holds_lock && !due.contains(&id);
             if id[15] != HOLDER_MARK || named.contains(&id) || is_unused_lease {
                 continue;
@@ -247,25 +274,36 @@ impl ShardRegistry {
             calling => calling.map_or(PrincipalId::ANONYMOUS, |it| it.owner),
         };
         for id in sessions_of(request) {
-            if machine.session_ttl(SessionId(id)).is_some() && !self.live.contains_key(&id) {
+            if let Some(ttl) = machine.session_ttl(SessionId(id))
+                && !self.live.contains_key(&id)
+            {
                 let is_lease = own_session(request) != Some(id);
-                self.live.insert(id, Session { owner, promised: Time(0), is_lease });
+                self.live.insert(
+                    id,
+                    Session { owner, ttl, deadline: Elapsed::MAX, promised: Time(0), is_lease },
+                );
                 self.owners.entry(id).or_default().insert(owner);
             }
         }
     }
 
-    /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a wait need no check,
-    /// because the simulated tenant that has a lock quota never waits.
+    fn note_deadlines(&mut self, machine: &Machine) {
+        for (id, session) in &mut self.live {
+            session.ttl = machine.session_ttl(SessionId(*id)).unwrap_or(session.ttl);
+            session.deadline = machine.session_deadline(SessionId(*id)).unwrap_or(Elapsed::ZERO);
+        }
+    }
+
+    /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a wait are not counted.
     fn count_grant(
         &mut self,
         machine: &Machine,
         request: &Request<'_>,
         sender: Arrival,
-        applied: Applied,
+        applied: &Applied,
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        let Applied::Done(Outcome::Done { token }) = applied else { return Ok(()) };
+        let Applied::Done(Outcome::Done { token }) = *applied else { return Ok(()) };
         let is_owned = |id: &Id| self.live.get(id).is_some_and(|it| it.owner == sender.principal);
         if !ACQUIRES.contains(&request.facts().kind()) || !sessions_of(request).iter().all(is_owned)
         {
@@ -295,11 +333,17 @@ impl ShardRegistry {
     ) -> Result<(), String> {
         let holders = self.live.keys().filter(|id| id[15] == HOLDER_MARK);
         let holder = |owner| holders.clone().find(|id| wire::detail::owner(**id) == owner);
-        let held = locks.iter().flat_map(|name| grants(machine, name));
-        let held = held.filter(|(.., lease_ms)| *lease_ms == 0);
-        let held: BTreeMap<u64, Id> =
-            held.filter_map(|(fence, owner, _)| Some((fence, *holder(owner)?))).collect();
-        for (fence, id) in &self.held {
+        let mut held = BTreeMap::new();
+        for lock in locks {
+            let unleased =
+                grants(machine, lock).into_iter().filter(|(.., lease_ms)| *lease_ms == 0);
+            held.extend(
+                unleased
+                    .filter_map(|(fence, owner, _)| Some((fence, (*holder(owner)?, lock.clone())))),
+            );
+        }
+
+        for (fence, (id, _)) in &self.held {
             let is_explained = !self.live.contains_key(id) || named.contains(id);
             hold!(is_explained || held.contains_key(fence), "a holder has lost its grant {fence}");
         }

@@ -20,8 +20,16 @@ use wire::{Code, HEADER_BYTES, Header, Request};
 const DENIALS: [Code; 2] = [Code::NotAllowed, Code::CredentialMissing];
 /// The errors that are accepted whatever the caller's permissions. The engine may return them before it checks
 /// permissions, and they reveal nothing about the requested lock, queue or key.
-const NEUTRAL: [Code; 5] =
-    [Code::Busy, Code::NotLeader, Code::Unavailable, Code::LevelTooLow, Code::BadMessage];
+const NEUTRAL: [Code; 8] = [
+    Code::UnknownKind,
+    Code::WrongShard,
+    Code::DeadlineExceeded,
+    Code::Busy,
+    Code::NotLeader,
+    Code::Unavailable,
+    Code::LevelTooLow,
+    Code::BadMessage,
+];
 /// The principal of a connection that has no valid credential.
 const NOBODY: PrincipalId = PrincipalId(u32::MAX);
 
@@ -72,9 +80,9 @@ impl Received {
 }
 
 impl AuthChecker {
-    /// Records a tenant's request before the engine receives it. Returns true if the sender certainly owns the session
-    /// that the request uses.
-    pub(crate) fn on_request(
+    /// Records a tenant's request before the engine receives it. Returns false if the session that the request uses
+    /// may belong to another principal.
+    pub(super) fn record_request(
         &mut self,
         now: Time,
         at: EngineId,
@@ -85,8 +93,13 @@ impl AuthChecker {
         let scope = self.scope(now, at);
         let connection = scope.engine.connections.get(&conn.index);
         let Some(connection) = connection.filter(|_| engine.is_connected(conn)) else {
-            return false;
+            return true;
         };
+        // The client that imitates an old release sends a request of an unknown kind.
+        if Request::facts_of(frame.header.kind).is_none() {
+            return true;
+        }
+
         let group = GroupId::of_shard(frame.header.shard);
         let replica = engine.shards().iter().find(|it| it.group() == group);
         let level = Request::facts_of(SessionOpenFor::KIND).map(|facts| Level(facts.level));
@@ -105,11 +118,13 @@ impl AuthChecker {
             exhausted: None,
         };
         let is_own = |(session, principal)| {
-            (0..scope.names.shards()).all(|it| !scope.registry.is_contested(it, session, principal))
+            (0..scope.registry.shard_count())
+                .all(|it| !scope.registry.is_contested(it, session, principal))
         };
         let is_own = own_session(&asked.request()).zip(connection.principal).is_some_and(is_own);
-        scope.engine.arrived.push(frame.header.request);
-        scope.engine.asked.insert(frame.header.request, asked);
+        let id = (conn.index, frame.header.request);
+        scope.engine.arrived.push(id);
+        scope.engine.asked.insert(id, asked);
         is_own
     }
 }
@@ -137,7 +152,7 @@ impl Scope<'_> {
     /// The shards that a request concerns.
     fn shards_of(&self, asked: &Received) -> Range<u32> {
         let Header { kind, shard, .. } = asked.header;
-        if kind == Heartbeat::KIND { 0..self.names.shards() } else { shard..shard + 1 }
+        if kind == Heartbeat::KIND { 0..self.registry.shard_count() } else { shard..shard + 1 }
     }
 
     fn classify(&mut self, asked: &mut Received) {
@@ -175,7 +190,9 @@ impl Scope<'_> {
     /// is exceeded. The engine did not refuse these requests, so they count as admitted.
     pub(super) fn charge_admitted(&mut self) -> Result<(), String> {
         for id in std::mem::take(&mut self.engine.arrived) {
-            if let Some(asked) = self.engine.asked.remove(&id) {
+            // A closed connection gets no reply, so it is unknown whether its last requests were admitted.
+            let is_open = self.engine.connections.contains_key(&id.0);
+            if let Some(asked) = self.engine.asked.remove(&id).filter(|_| is_open) {
                 self.charge(&asked)?;
                 self.engine.asked.insert(id, asked);
             }
@@ -201,7 +218,9 @@ impl Scope<'_> {
         if let Some(rates) = principal.and_then(|it| self.engine.rates.get_mut(&it)) {
             rates.on_traffic(0, frame.used);
         }
-        let Some(asked) = self.engine.asked.remove(&frame.header.request) else { return Ok(()) };
+        let Some(asked) = self.engine.asked.remove(&(index, frame.header.request)) else {
+            return Ok(());
+        };
         let (request, refusal) = (asked.request(), refusal_of(frame)?);
         let checked = match refusal {
             Some(Refusal { is_quota: true, .. }) => {
@@ -306,7 +325,7 @@ impl Scope<'_> {
         if asked.arrived == self.now {
             self.charge(asked)?;
         }
-        let shown = names_shown(&request, asked.header.shard, reply.body, self.names);
+        let shown = names_shown(&request, reply.body, self.names);
         for name in shown.iter().filter(|name| !contains(&asked.body, name)) {
             let is_visible = self.ever(asked, |it| it.sees(&request, name));
             hold!(is_visible, "it shows \"{}\"", name.escape_ascii());

@@ -36,7 +36,7 @@ pub(super) fn identify(policy: &Policy, credential: &Credential) -> Option<(Prin
     }
 }
 
-/// A principal under one version of the policy. Only the built-in administrator has `cluster:admin` in this workload.
+/// A principal under one version of the policy.
 #[derive(Clone, Copy)]
 pub(super) struct Subject<'p> {
     pub(super) policy: &'p Policy,
@@ -62,8 +62,9 @@ impl<'p> Subject<'p> {
     }
 
     fn has(self, verbs: &[Verb], fits: impl Fn(&[u8]) -> bool) -> bool {
-        self.id <= PrincipalId::ADMIN
-            || self.permissions().any(|(verb, prefix)| verbs.contains(&verb) && fits(prefix))
+        let permits =
+            |(verb, prefix)| verb == Verb::ClusterAdmin || verbs.contains(&verb) && fits(prefix);
+        self.id <= PrincipalId::ADMIN || self.permissions().any(permits)
     }
 
     fn may(self, verbs: &[Verb], name: &[u8]) -> bool {
@@ -227,12 +228,7 @@ fn only_opens(request: &Request<'_>) -> bool {
 
 /// Returns the workload's lock, queue, key or namespace names that occur in a reply. It searches the raw bytes, so that
 /// a leaked name is found in any field, including error texts.
-pub(super) fn names_shown(
-    request: &Request<'_>,
-    shard: u32,
-    reply: &[u8],
-    names: &Names,
-) -> Vec<Vec<u8>> {
+pub(super) fn names_shown(request: &Request<'_>, reply: &[u8], names: &Names) -> Vec<Vec<u8>> {
     if lists_namespaces(request) {
         let row = |tenant: &str| [&(tenant.len() as u16).to_le_bytes(), tenant.as_bytes()].concat();
         let listed = TENANTS.into_iter().filter(|tenant| contains(reply, &row(tenant)));
@@ -245,7 +241,9 @@ pub(super) fn names_shown(
     }
     let leaves = || LEAVES.into_iter().chain([HELD]);
     let all = TENANTS.into_iter().flat_map(|it| leaves().map(move |leaf| (it, leaf)));
-    let all = all.map(|(tenant, leaf)| names.name(tenant, shard, leaf));
+    let all = all.flat_map(|(tenant, leaf)| {
+        (0..names.slots()).map(move |slot| names.name(tenant, slot, leaf))
+    });
     all.filter(|name| contains(reply, name)).collect()
 }
 

@@ -1,31 +1,30 @@
-//! Checks a run with gateways. All times are the simulator's true time, not a node's clock.
+//! Checks the gateways and their callers. All times are the simulator's true time, not a node's clock.
 //!
-//! The reference model does not implement the requests that gateways send. Instead, the checker applies every committed
-//! entry to its own copy of each shard's state machine, called the *shadow*. Replicas must have the same state as the
-//! shadow.
-//!
-//! [`locks`] compares the shadow's waits and grants with what callers and gateways saw. This file checks writes with
-//! idempotency keys and message deliveries. It also checks that no leases, locks, waiters or messages remain at the
-//! end.
+//! The reference model does not implement the requests that gateways send. So [`locks`] compares the waits and grants of
+//! each shard's shadow state machine with what callers and gateways saw. This file checks writes with idempotency keys,
+//! and message deliveries.
 
 pub(crate) mod locks;
 
-use super::shadows::Shadows;
+use super::Checker;
+use crate::model::Model;
 use crate::workload::coverage::Coverage;
 use engine::entry::{Entry, kind};
-use engine::machine::{Applied, Machine, MachineConfig, View};
+use engine::machine::{Applied, Machine, View};
 use engine::time::Time;
 use locks::LockChecker;
 use std::collections::BTreeMap;
+use wire::message::CacheOnce;
 use wire::message::{LockAcquireAs, LockConvertAs};
 use wire::queues::Receipt;
 
 /// Checks a run with gateways, by comparing what gateways and their callers report with the shadow state machines.
 pub(crate) struct GatewayChecker {
-    pub(crate) shadows: Shadows,
     pub(crate) locks: LockChecker,
     /// The first reply to each write with an idempotency key, by the name of the counter that the write increments.
     writes: BTreeMap<Vec<u8>, Option<u64>>,
+    /// The version with which each counter was created.
+    counters: BTreeMap<Vec<u8>, u64>,
     /// The deliveries, by shard, message id and delivery number.
     deliveries: BTreeMap<(u32, u64, u32), Delivery>,
     pub(crate) cells: Coverage,
@@ -42,38 +41,9 @@ pub(crate) struct Delivery {
 }
 
 impl GatewayChecker {
-    pub(crate) fn new(config: MachineConfig, shards: u32, locks: LockChecker) -> GatewayChecker {
-        let (writes, deliveries, cells) = Default::default();
-        GatewayChecker { shadows: Shadows::new(config, shards), locks, writes, deliveries, cells }
-    }
-
-    /// Applies a shard's next committed entry.
-    pub(crate) fn on_entry(
-        &mut self,
-        now: Time,
-        shard: u32,
-        entry: &Entry<'_>,
-    ) -> Result<(), String> {
-        let (applied, wakes) = self.shadows.apply(shard, entry)?;
-        if let Applied::Done(outcome) = &applied
-            && [LockAcquireAs::KIND, LockConvertAs::KIND].contains(&entry.header.kind)
-        {
-            self.locks.on_outcome(shard, outcome);
-        }
-        wakes.iter().for_each(|wake| self.locks.on_outcome(shard, &wake.outcome));
-        if entry.header.kind == kind::DEADLOCK && !wakes.is_empty() {
-            self.cells.add("cross-shard deadlock", "broken");
-        }
-        if entry.header.kind == kind::SPLIT_RESUME {
-            self.locks.on_resumed(now);
-        }
-        self.locks.on_state(now, shard, &self.shadows.machines()[shard as usize], &mut self.cells)
-    }
-
-    /// Updates the checker for a split of `parent` that results in `layout`.
-    pub(crate) fn fork(&mut self, parent: u32, layout: wire::layout::Layout) {
-        self.shadows.fork(parent);
-        self.locks.fork(parent, layout, &mut self.cells);
+    pub(crate) fn new(locks: LockChecker) -> GatewayChecker {
+        let (writes, counters, deliveries, cells) = Default::default();
+        GatewayChecker { locks, writes, counters, deliveries, cells }
     }
 
     /// Records an attempt at a write with an idempotency key, and its reply if it got one. The write increments
@@ -99,38 +69,32 @@ impl GatewayChecker {
         Ok(())
     }
 
-    /// The number of messages in all queues.
-    pub(crate) fn messages(&self) -> u64 {
-        let all = self.shadows.machines().iter().map(Machine::status);
-        all.map(|it| it.messages_ready + it.messages_in_flight + it.messages_delayed).sum()
-    }
-
-    /// Describes the first shard that still has leases, locks, waiters or messages. Returns `None` if no shard has any.
-    pub(crate) fn leftovers(&self) -> Option<String> {
-        self.shadows.machines().iter().enumerate().find_map(|(shard, machine)| {
-            let (it, leases) = (machine.status(), machine.leases() as u64);
-            let left =
-                [leases, it.locks, it.lock_waiters, it.messages_ready + it.messages_in_flight];
-            (left != [0; 4])
-                .then(|| format!("shard {shard} has leases, locks, waiters and messages: {left:?}"))
-        })
+    /// Checks that a committed write with an idempotency key has incremented none of its counters for a second time. A
+    /// counter may have been evicted since the first time, so its version is compared as well as its value.
+    fn check_counters(&mut self, first: &[u8], shadow: &Machine) -> Result<(), String> {
+        let Some(prefix) = first.strip_suffix(b"/0") else { return Ok(()) };
+        for counter in [first.to_vec(), [prefix, b"/1"].concat()] {
+            let View::Entry { value, version, .. } = shadow.get(&counter, shadow.clock()) else {
+                continue;
+            };
+            let name = counter.escape_ascii().to_string();
+            let first_version = *self.counters.entry(counter).or_insert(version);
+            hold!(
+                value == b"1" && version == first_version,
+                "a keyed write to {name} was applied twice"
+            );
+        }
+        Ok(())
     }
 
     /// Runs the checks that need the whole history.
     pub(crate) fn check_history(&self) -> Result<(), String> {
         self.locks.check_history()?;
         for (counter, answer) in &self.writes {
-            let shard = wire::name::shard(counter, self.shadows.machines().len() as u32);
-            let machine = &self.shadows.machines()[shard as usize];
-            let times = match machine.get(counter, machine.clock()) {
-                View::Entry { value, .. } => value,
-                _ => b"0",
-            };
             hold!(
-                times == b"1" || (times == b"0" && answer.is_none()),
-                "a keyed write to {} was applied {} times, and answered with {answer:?}",
-                counter.escape_ascii(),
-                times.escape_ascii()
+                answer.is_none() || self.counters.contains_key(counter),
+                "a keyed write to {} was never applied, and answered with {answer:?}",
+                counter.escape_ascii()
             );
         }
         let pairs = self.deliveries.iter().zip(self.deliveries.iter().skip(1));
@@ -142,5 +106,39 @@ impl GatewayChecker {
             hold!(next.received >= first.hidden_until, "{what} while hidden: {first:?}, {next:?}");
         }
         Ok(())
+    }
+}
+
+impl Checker for GatewayChecker {
+    fn on_entry(&mut self, now: Time, entry: &Entry<'_>, model: &Model) -> Result<(), String> {
+        let shard = model.range.shard;
+        let kind = entry.header.kind;
+        if let Applied::Done(outcome) = &model.topics.applied
+            && [LockAcquireAs::KIND, LockConvertAs::KIND].contains(&kind)
+        {
+            self.locks.on_outcome(shard, outcome);
+        }
+        for wake in &model.topics.woken {
+            self.locks.on_outcome(shard, &wake.outcome);
+        }
+
+        match kind {
+            kind::DEADLOCK
+                if model.topics.woken.iter().any(|wake| !model.lives(wake.session.0)) =>
+            {
+                self.cells.add("cross-shard deadlock", "broken");
+            }
+            kind::SPLIT_RESUME => self.locks.on_resumed(now),
+            CacheOnce::KIND => {
+                let write = CacheOnce::decode(entry.payload).map_err(|why| why.to_string())?;
+                self.check_counters(write.name, model.shadow())?;
+            }
+            _ => {}
+        }
+        self.locks.on_state(now, shard, model.shadow(), &mut self.cells)
+    }
+
+    fn on_split(&mut self, parent: u32, layout: wire::layout::Layout) {
+        self.locks.fork(parent, layout, &mut self.cells);
     }
 }

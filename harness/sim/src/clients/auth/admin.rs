@@ -1,8 +1,13 @@
 //! The simulated administrator, which repeatedly reads the access policy, changes it and writes it back.
+//!
+//! It also manages a principal for each other feature whose clients are a tenant. Their quotas and shares hold them up as a
+//! fault does, so the administrator lifts those limits when the faults end.
 
 use super::Shared;
-use super::links::Route;
+use super::links::{Place, Route};
 use crate::workload::auth::{GREEDY, GREEN, INTRUDER, RED, TENANTS};
+use crate::workload::names::namespaces;
+use crate::{Feature, Features};
 use engine::ids::GroupId;
 use engine::time::Time;
 use wire::auth::{Credential, Permission, Policy, Principal, Quota, Token, TokenHash, Verb};
@@ -14,6 +19,8 @@ pub(super) const ACTOR: usize = 0;
 const CREDENTIAL: Credential = Credential::Initial(TokenHash([0xad; 32]));
 /// The role that gives the intruder permissions on other tenants' names.
 const CROSS_TENANT: &str = "guest";
+/// The role that exempts a principal from the shares of tables.
+const UNRESTRICTED: &str = "unrestricted";
 const FAMILIES: [[Verb; 3]; 3] = [
     [Verb::LockUse, Verb::LockInspect, Verb::LockForce],
     [Verb::QueuePush, Verb::QueuePop, Verb::QueueManage],
@@ -24,6 +31,8 @@ const AMPLE: Quota =
     Quota { connections: 0, requests_per_second: 500, bytes_per_second: 0, locks: 0, waiters: 0 };
 
 pub(super) struct Admin {
+    /// The other features whose clients are tenants.
+    features: Features,
     read_at: Time,
     change_at: Time,
     /// A second policy document, sent right after the last policy write so that the two writes conflict: both are based
@@ -32,8 +41,8 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new() -> Admin {
-        Admin { read_at: Time(0), change_at: Time(0), rival: None }
+    pub(super) fn new(features: Features) -> Admin {
+        Admin { features, read_at: Time(0), change_at: Time(0), rival: None }
     }
 
     pub(super) fn step(&mut self, shared: &mut Shared) {
@@ -65,10 +74,18 @@ impl Admin {
     fn on_policy(&mut self, shared: &mut Shared, body: &[u8]) {
         let policy = AuthPolicy::decode(body).and_then(|it| Policy::decode(it.policy));
         let policy = policy.expect("the checker has read it");
-        if shared.cluster.now >= self.change_at {
+        if !shared.cluster.is_faulty {
+            self.rival = None;
+            if !are_limits_lifted(&policy) {
+                send(
+                    shared,
+                    AuthWrite { policy: &self.lift_limits(policy.clone()).to_bytes() }.into(),
+                );
+            }
+        } else if shared.cluster.now >= self.change_at {
             self.change_at = shared.soon(if policy.version == 0 { 20..40 } else { 30..200 });
-            let write = changed(shared, policy.clone()).to_bytes();
-            self.rival = shared.one_in(4).then(|| changed(shared, policy.clone()).to_bytes());
+            let write = self.changed(shared, policy.clone()).to_bytes();
+            self.rival = shared.one_in(4).then(|| self.changed(shared, policy.clone()).to_bytes());
             for policy in self.rival.iter().chain([&write]).rev() {
                 send(shared, AuthWrite { policy }.into());
             }
@@ -77,17 +94,69 @@ impl Admin {
             shared.policy = policy;
         }
     }
+
+    /// Makes a random change to the policy, and sometimes gives a feature's principal another quota.
+    fn changed(&self, shared: &mut Shared, policy: Policy) -> Policy {
+        let mut policy = change_tenants(shared, policy);
+        for feature in self.features.iter() {
+            let is_new = policy.named(feature.name()).is_none();
+            if is_new || shared.one_in(8) {
+                principal_of(&mut policy, feature).quota = quota_of(shared, feature);
+            }
+        }
+        policy
+    }
+
+    fn lift_limits(&self, mut policy: Policy) -> Policy {
+        policy.set_role(UNRESTRICTED, vec![Permission::new(Verb::ClusterAdmin, "")]);
+        for feature in self.features.iter() {
+            let principal = principal_of(&mut policy, feature);
+            principal.quota = Quota::default();
+            principal.roles.push(UNRESTRICTED.into());
+        }
+        policy
+    }
+}
+
+pub(super) fn are_limits_lifted(policy: &Policy) -> bool {
+    policy.role(UNRESTRICTED).is_some()
+}
+
+/// Returns the principal of a feature's clients. A missing one is created, with all rights on the feature's namespaces.
+fn principal_of(policy: &mut Policy, feature: Feature) -> &mut Principal {
+    let name = feature.name();
+    if policy.named(name).is_none() {
+        let permissions =
+            namespaces(feature).iter().flat_map(|namespace| own_permissions(namespace, None));
+        policy.set_role(name, permissions.collect());
+        policy.add_principal(name).expect("the name is free").roles.push(name.into());
+    }
+    policy.named_mut(name).expect("it exists")
+}
+
+/// Draws a quota that a feature's clients sometimes reach.
+fn quota_of(shared: &mut Shared, feature: Feature) -> Quota {
+    let mut one_of = |values: [u32; 3]| values[shared.rng.usize(..3)];
+    // Each operation of a list counts as a request.
+    let factor = if feature == Feature::Redis { 10 } else { 1 };
+    Quota {
+        connections: 0,
+        requests_per_second: factor * one_of([0, 60, 300]),
+        bytes_per_second: one_of([0, 0, 100_000]).into(),
+        locks: one_of([0, 0, 3]),
+        waiters: one_of([0, 0, 3]),
+    }
 }
 
 fn send(shared: &mut Shared, request: Request<'_>) {
     if let Some(to) = shared.leader(GroupId::META.0) {
-        shared.links.send(Route { actor: ACTOR, to, nth: 0 }, &CREDENTIAL, 0, &request);
+        shared.links.send(Route { actor: ACTOR, to, nth: 0 }, &CREDENTIAL, Place::NONE, &request);
     }
 }
 
 /// Makes one random change to the policy, creates any missing principals, and replaces some tokens that are no longer
 /// valid.
-fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
+fn change_tenants(shared: &mut Shared, mut policy: Policy) -> Policy {
     let tenant = [RED, RED, INTRUDER, GREEDY][shared.rng.usize(..4)];
     // If the intruder has lost all of its permissions, restore them soon.
     if policy.role(INTRUDER).is_some_and(|it| it.permissions.is_empty()) && shared.one_in(2) {

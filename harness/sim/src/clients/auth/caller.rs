@@ -1,5 +1,6 @@
-//! The part that all tenants have in common: a credential, and a session that is open in every shard.
+//! The part that all tenants have in common: a credential, and a session that is open in the shard of every slot.
 
+use super::links::Place;
 use super::links::{Answer, Route};
 use super::{Leak, Shared};
 use crate::workload::auth::{HOLDER_MARK, INTRUDER, Id};
@@ -32,7 +33,7 @@ pub(super) struct Caller {
     pub(super) session: Id,
     /// True if this caller's session ids carry `HOLDER_MARK`, by which the checker recognizes a `Holder`.
     pub(super) is_holder: bool,
-    /// The shards that have confirmed the session.
+    /// The slots whose shards have confirmed the session.
     opened: BTreeSet<u32>,
     heartbeat_at: Time,
     /// The id of the last request sent before the previous session was abandoned. `step` discards the answers to that
@@ -80,7 +81,7 @@ impl Caller {
                 self.credential.take_if(|_| self.identity == Identity::Certificate);
             }
             _ if answer.request <= self.earlier => {}
-            (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.shard)),
+            (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.slot)),
             // The intruder ignores the session errors below, because they mostly concern other tenants' sessions.
             (_, Err(Some(Code::SessionUnknown))) if self.tenant == INTRUDER => {}
             (SessionOpen::KIND, Err(Some(Code::NotAllowed))) if self.tenant == INTRUDER => {}
@@ -116,16 +117,16 @@ impl Caller {
                     .insert(self.actor, Leak { session: self.session, sequence: 1, fence: 1 });
             }
         }
-        let (session, shards) = (self.session, shared.names.shards());
-        for shard in 0..shards {
-            match self.is_open(shard) {
-                true => self.send(shared, shard, Heartbeat { session }),
+        let (session, slots) = (self.session, shared.names.slots());
+        for slot in 0..slots {
+            match self.is_open(slot) {
+                true => self.send(shared, slot, Heartbeat { session }),
                 false => {
-                    self.send(shared, shard, SessionOpen { session, ttl_ms: SESSION_TTL_MS_MIN })
+                    self.send(shared, slot, SessionOpen { session, ttl_ms: SESSION_TTL_MS_MIN })
                 }
             };
         }
-        let is_complete = self.opened.len() as u32 == shards;
+        let is_complete = self.opened.len() as u32 == slots;
         self.heartbeat_at = shared.soon(if is_complete { 120..250 } else { 30..80 });
     }
 
@@ -142,8 +143,8 @@ impl Caller {
         self.opened.clear();
     }
 
-    pub(super) fn is_open(&self, shard: u32) -> bool {
-        self.opened.contains(&shard)
+    pub(super) fn is_open(&self, slot: u32) -> bool {
+        self.opened.contains(&slot)
     }
 
     /// Allocates the sequence number of a new call. `answered_below` tells the shard that the client no longer waits
@@ -159,14 +160,15 @@ impl Caller {
         }
     }
 
-    /// Sends a request to a leader of a shard. Returns the request's id, or `None` if nothing was sent.
+    /// Sends a request to a leader of a slot's shard. Returns the request's id, or `None` if nothing was sent.
     pub(super) fn send<'a>(
         &self,
         shared: &mut Shared,
-        shard: u32,
+        slot: u32,
         request: impl Into<Request<'a>>,
     ) -> Option<u64> {
-        let route = Route { actor: self.actor, to: shared.leader(shard + 1)?, nth: 0 };
-        shared.links.send(route, self.credential.as_ref()?, shard, &request.into())
+        let route = Route { actor: self.actor, to: shared.leader_of(slot)?, nth: 0 };
+        let place = Place { slot, shard: shared.shard_of(slot) };
+        shared.links.send(route, self.credential.as_ref()?, place, &request.into())
     }
 }

@@ -20,7 +20,7 @@ const KEYED: [Kind; 4] = [CachePut::KIND, CacheAppend::KIND, CacheBatch::KIND, L
 
 /// The inputs from which a random request is generated.
 pub(super) struct Recipe<'a> {
-    pub(super) shard: u32,
+    pub(super) slot: u32,
     pub(super) call: Call,
     /// The tenants whose names the request may use. The caller's own names are used more often.
     pub(super) tenants: &'a [&'static str],
@@ -45,7 +45,7 @@ impl Recipe<'_> {
     fn name(&self, names: &Names, rng: &mut Random) -> Vec<u8> {
         let is_held = self.own == INTRUDER && rng.u32(..3) == 0;
         let leaf = if is_held { HELD } else { LEAVES[rng.usize(..LEAVES.len())] };
-        names.name(self.tenant(rng), self.shard, leaf)
+        names.name(self.tenant(rng), self.slot, leaf)
     }
 
     fn draw_for(&self, name: &[u8], kind: Kind, names: &Names, rng: &mut Random) -> Vec<u8> {
@@ -60,7 +60,7 @@ impl Recipe<'_> {
             _ => Kind(0),
         };
         let (other, mut rows) = (self.name(names, rng), Vec::new());
-        let script = names.name(SCRIPTS, self.shard, LEAVES[0]);
+        let script = names.name(SCRIPTS, self.slot, LEAVES[0]);
         let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&kind);
         let or_script = if is_list && rng.bool() { &script } else { &other };
         match kind {

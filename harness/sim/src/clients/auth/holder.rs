@@ -24,7 +24,7 @@ pub(super) struct Holder {
 
 /// One use of the lock, from the acquire to the release.
 struct Claim {
-    shard: u32,
+    slot: u32,
     /// The call's identity, which a retry of the acquire repeats.
     call: Call,
     /// The id of the lock's owner: a lease if the caller is a gateway, otherwise the caller's session.
@@ -50,7 +50,7 @@ impl Holder {
         for answer in answers.iter().filter(|it| it.kind == QueuePop::KIND) {
             if let Ok(Ok(it)) = answer.result.as_deref().map(Delivery::decode) {
                 let receipt = Receipt { id: it.id, number: it.delivery };
-                shared.receipt = Some((self.caller.tenant, answer.shard, receipt));
+                shared.receipt = Some((self.caller.tenant, answer.slot, receipt));
             }
         }
         self.claim.take_if(|claim| claim.call.session != self.caller.session);
@@ -58,14 +58,14 @@ impl Holder {
         if let Some(answer) = answers.into_iter().find(|it| Some(it.request) == awaited) {
             self.on_answer(shared, answer.result);
         }
-        let shard = shared.any_shard();
-        if self.claim.is_none() && self.caller.is_open(shard) {
+        let slot = shared.any_slot();
+        if self.claim.is_none() && self.caller.is_open(slot) {
             let call = self.caller.call(shared);
             let owner = match self.caller.identity {
                 Identity::Gateway => self.caller.new_id(shared),
                 _ => call.session,
             };
-            self.claim = Some(Claim { shard, call, owner, grant: None, asked: (None, Time(0)) });
+            self.claim = Some(Claim { slot, call, owner, grant: None, asked: (None, Time(0)) });
         }
         if let Some(mut claim) = self.claim.take() {
             if shared.cluster.now >= claim.asked.1 {
@@ -109,12 +109,12 @@ impl Holder {
 
     /// Sends the claim's next request: a release if the lock has been granted, and otherwise an acquire.
     fn ask(&self, shared: &mut Shared, claim: &Claim) -> Option<u64> {
-        let (caller, &Claim { shard, owner, call, .. }) = (&self.caller, claim);
-        let name = &shared.names.name(caller.tenant, shard, HELD)[..];
+        let (caller, &Claim { slot, owner, call, .. }) = (&self.caller, claim);
+        let name = &shared.names.name(caller.tenant, slot, HELD)[..];
         let (wait_ms, lease_ms, mode) = (WAIT_MS, 0, LockMode::Exclusive);
         match (claim.grant.as_ref().map(|it| it.fence), owner == call.session) {
             (None, true) => {
-                caller.send(shared, shard, LockAcquire { call, wait_ms, lease_ms, mode, name })
+                caller.send(shared, slot, LockAcquire { call, wait_ms, lease_ms, mode, name })
             }
             (None, false) => {
                 #[rustfmt::skip]
@@ -125,50 +125,50 @@ impl Holder {
                 let (key, is_callers_key, ttl_ms, keep_ms) = (owner, 0, SESSION_TTL_MS_MIN, 0);
                 #[rustfmt::skip]
                 let acquire = LockAcquireAs { call, owner, key, is_callers_key, ttl_ms, keep_ms, wait_ms, name, request };
-                caller.send(shared, shard, acquire)
+                caller.send(shared, slot, acquire)
             }
             (Some(fence), true) => {
                 let call = caller.call(shared);
-                caller.send(shared, shard, LockRelease { call, fence, name })
+                caller.send(shared, slot, LockRelease { call, fence, name })
             }
             (Some(fence), false) => {
                 let (call, scope) = (caller.call(shared), ReleaseScope::Owner);
                 let release =
                     LockReleaseAs { call, owner, fence, scope, stores: 0, name, value: b"" };
-                caller.send(shared, shard, release)
+                caller.send(shared, slot, release)
             }
         }
     }
 
     /// Does some work while the lock is held. Renews the lease, if there is one. Then, at random, appends to a key,
     /// pushes and pops a message, or increments a key under the idempotency key that all holders share.
-    fn work(&self, shared: &mut Shared, &Claim { shard, owner, .. }: &Claim) {
+    fn work(&self, shared: &mut Shared, &Claim { slot, owner, .. }: &Claim) {
         let caller = &self.caller;
         if owner != caller.session {
             let call = caller.call(shared);
-            caller.send(shared, shard, OwnerRenew { call, owner });
+            caller.send(shared, slot, OwnerRenew { call, owner });
         }
         let (call, period) = (caller.call(shared), shared.cluster.now.0 / KEY_PERIOD);
-        let name = &shared.names.name(caller.tenant, shard, LEAVES[0])[..];
+        let name = &shared.names.name(caller.tenant, slot, LEAVES[0])[..];
         match shared.rng.u32(..4) {
-            0 => caller.send(shared, shard, CacheAppend { call, key: name, value: b"v" }),
+            0 => caller.send(shared, slot, CacheAppend { call, key: name, value: b"v" }),
             1 => {
-                let name = &shared.names.name(caller.tenant, shard, HELD)[..];
-                caller.send(shared, shard, QueuePush { call, priority: 0, name, payload: b"m" });
+                let name = &shared.names.name(caller.tenant, slot, HELD)[..];
+                caller.send(shared, slot, QueuePush { call, priority: 0, name, payload: b"m" });
                 // Use a long visibility timeout, so that the delivery lasts as long as the session.
                 let call = caller.call(shared);
                 caller.send(
                     shared,
-                    shard,
+                    slot,
                     QueuePop { call, wait_ms: 0, visibility_ms: 60_000, name },
                 )
             }
             _ => {
-                let name = &shared.names.name(caller.tenant, shard, &format!("{ONCE}{period}"))[..];
+                let name = &shared.names.name(caller.tenant, slot, &format!("{ONCE}{period}"))[..];
                 let by = shared.policy.named(caller.tenant).map_or(0, |it| it.id.0.into());
                 let request = &body_of(CacheIncrement { call, by, ttl_ms: 0, key: name });
                 let (key, kind) = (u128::from(period + 1).to_le_bytes(), CacheIncrement::KIND.0);
-                caller.send(shared, shard, CacheOnce { call, key, kind, name, request })
+                caller.send(shared, slot, CacheOnce { call, key, kind, name, request })
             }
         };
     }

@@ -1,14 +1,15 @@
 //! The simulated tenants' connections. They bypass the client core, so that they can also send frames that a real
 //! client never would.
 
+use crate::clients::sends::{Send, Sent, encode};
 use crate::layout::EngineId;
 use engine::ids::ConnId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use wire::auth::Credential;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::{DetailedError, Error, Hello};
-use wire::{Code, Header, Kind, Request};
+use wire::message::{DetailedError, Error, Hello, LayoutFollow};
+use wire::{Code, Kind, Request};
 
 /// The connection indexes reserved for tenants. New connections to an engine cycle through this range, so that the
 /// engine has to reuse its connection slots.
@@ -16,18 +17,23 @@ pub(crate) const TENANT_CONNECTIONS: Range<u32> = 600..648;
 /// The maximum number of unanswered requests on a connection.
 const UNANSWERED_MAX: usize = 128;
 
-/// An output of the simulated connections, which the simulator delivers to an engine.
-pub(crate) enum Output {
-    Open { conn: ConnId, request: u64, credential: Credential },
-    Frame(ConnId, Vec<u8>),
-    Close(ConnId),
+/// The destination of a request: the slot of its names, and the shard that has them.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    pub(super) slot: u32,
+    pub(super) shard: u32,
+}
+
+impl Place {
+    /// The destination of a request that concerns no data shard.
+    pub(super) const NONE: Place = Place { slot: 0, shard: 0 };
 }
 
 /// The result of a request. If `kind` is that of [`Hello`], it is the result of opening a connection.
 pub(super) struct Answer {
     pub(super) request: u64,
     pub(super) kind: Kind,
-    pub(super) shard: u32,
+    pub(super) slot: u32,
     /// The reply's body, or the error code. `Err(None)` if the connection ended before the reply.
     pub(super) result: Result<Vec<u8>, Option<Code>>,
 }
@@ -45,7 +51,7 @@ struct Link {
     route: Route,
     conn: ConnId,
     credential: Credential,
-    /// The kind and the shard of each unanswered request.
+    /// The kind and the slot of each unanswered request.
     asked: BTreeMap<u64, (Kind, u32)>,
     hello: u64,
 }
@@ -58,7 +64,7 @@ pub(crate) struct Links {
     opened: BTreeMap<EngineId, u32>,
     /// The last request id. All connections share the numbering.
     pub(crate) requests: u64,
-    pub(crate) outputs: Vec<(EngineId, Output)>,
+    pub(crate) sends: Vec<Send>,
     /// The unread answers, by actor.
     answers: BTreeMap<usize, Vec<Answer>>,
 }
@@ -70,7 +76,7 @@ impl Links {
         &mut self,
         route: Route,
         credential: &Credential,
-        shard: u32,
+        place: Place,
         request: &Request<'_>,
     ) -> Option<u64> {
         if self.links.iter().any(|it| it.route == route && it.credential != *credential) {
@@ -83,11 +89,9 @@ impl Links {
             return None;
         }
         self.requests += 1;
-        let (kind, mut frame) = (request.facts().kind(), Vec::new());
-        let header = Header { shard, ..Header::new(kind, self.requests) };
-        wire::frame(&mut frame, &header, |body| request.encode(body));
-        link.asked.insert(self.requests, (kind, shard));
-        self.outputs.push((route.to, Output::Frame(link.conn, frame)));
+        link.asked.insert(self.requests, (request.facts().kind(), place.slot));
+        let what = Sent::frame(encode(place.shard, self.requests, request));
+        self.sends.push(Send { to: route.to, conn: link.conn, what });
         Some(self.requests)
     }
 
@@ -104,8 +108,14 @@ impl Links {
         };
         self.requests += 1;
         let (hello, credential) = (self.requests, credential.clone());
-        let open = Output::Open { conn, request: hello, credential: credential.clone() };
-        self.outputs.push((route.to, open));
+        let what = Sent::OpensAs { request: hello, credential: credential.clone() };
+        self.sends.push(Send { to: route.to, conn, what });
+
+        // Without this, a shard that has split would stop renewing the connection's sessions.
+        self.requests += 1;
+        let follow = encode(0, self.requests, &LayoutFollow { reserved: 0 }.into());
+        self.sends.push(Send { to: route.to, conn, what: Sent::frame(follow) });
+
         let asked = BTreeMap::from([(hello, (Hello::KIND, 0))]);
         self.links.push(Link { route, conn, credential, asked, hello });
         self.links.len() - 1
@@ -118,16 +128,15 @@ impl Links {
         let is_idle = |link: &Link| link.asked.values().all(|(kind, _)| waits(*kind));
         let link = self.links.iter().find(|it| it.route == route && is_idle(it));
         if let Some(conn) = link.map(|it| it.conn) {
-            self.outputs.push((route.to, Output::Close(conn)));
-            self.forget(|to, other| (to, other) == (route.to, conn));
+            self.sends.push(Send { to: route.to, conn, what: Sent::Closes });
+            self.on_closed(route.to, conn);
         }
     }
 
-    /// Forgets the connections that have ended, and fails their requests.
-    pub(crate) fn forget(&mut self, has_ended: impl Fn(EngineId, ConnId) -> bool) {
-        for link in self.links.extract_if(.., |it| has_ended(it.route.to, it.conn)) {
-            let lost =
-                |(request, (kind, shard))| Answer { request, kind, shard, result: Err(None) };
+    /// Forgets a connection that has ended, and fails its requests.
+    pub(crate) fn on_closed(&mut self, at: EngineId, conn: ConnId) {
+        for link in self.links.extract_if(.., |it| (it.route.to, it.conn) == (at, conn)) {
+            let lost = |(request, (kind, slot))| Answer { request, kind, slot, result: Err(None) };
             self.answers
                 .entry(link.route.actor)
                 .or_default()
@@ -144,7 +153,7 @@ impl Links {
                 0 => (link.hello, Some((Hello::KIND, 0))),
                 request => (request, link.asked.remove(&request)),
             };
-            let Some((kind, shard)) = asked else { continue };
+            let Some((kind, slot)) = asked else { continue };
             let code = match frame.header.kind {
                 Error::KIND => Error::decode(frame.body).ok().map(|it| it.code),
                 DetailedError::KIND => DetailedError::decode(frame.body).ok().map(|it| it.code),
@@ -152,7 +161,7 @@ impl Links {
             };
             let result =
                 code.map_or_else(|| Ok(frame.body.into()), |it| Err(Code::from_number(it)));
-            let answer = Answer { request, kind, shard, result };
+            let answer = Answer { request, kind, slot, result };
             self.answers.entry(link.route.actor).or_default().push(answer);
         }
     }

@@ -1,4 +1,4 @@
-//! The administrator and the tenants, which replace the ordinary clients in a run with [`Shape::Auth`](crate::Shape::Auth).
+//! The administrator and the tenants of the access workload.
 //!
 //! They check nothing themselves: [`crate::checkers::auth`] sees all their requests and replies at the engines.
 
@@ -10,11 +10,13 @@ mod holder;
 pub(crate) mod links;
 mod prober;
 
+use crate::Features;
 use crate::layout::EngineId;
 use crate::workload::auth::{GREEDY, GREEN, INTRUDER, Id, Names, RED};
 use crate::workload::coverage::Coverage;
 use admin::Admin;
 use caller::{Caller, Identity};
+use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 use greedy::Greedy;
 use holder::Holder;
@@ -22,6 +24,7 @@ use links::Links;
 use prober::Prober;
 use std::collections::BTreeMap;
 use wire::auth::Policy;
+use wire::layout::Layout;
 use wire::queues::Receipt;
 use wire::random::Random;
 
@@ -33,6 +36,10 @@ pub(crate) struct ClusterView {
     /// For each Raft group, the engines that consider themselves its leader. This includes deposed leaders that have
     /// not noticed yet.
     pub(crate) leaders: Vec<Vec<EngineId>>,
+    /// The committed layout of the shards.
+    pub(crate) layout: Layout,
+    /// False once the faults have ended. Only the administrator still works then.
+    pub(crate) is_faulty: bool,
     /// The engines that are running.
     pub(crate) engines: Vec<EngineId>,
 }
@@ -58,7 +65,7 @@ pub(crate) struct Shared {
     policy: Policy,
     /// For each actor, the latest session whose id the intruder has learned.
     leaks: BTreeMap<usize, Leak>,
-    /// The receipt of the last message delivered to a simulated `Holder` client, with the tenant and the shard.
+    /// The receipt of the last message delivered to a simulated `Holder` client, with the tenant and the slot.
     receipt: Option<(&'static str, u32, Receipt)>,
     /// The last sequence number used. All sessions share this counter, so that a call's number identifies its sender.
     sequence: u64,
@@ -74,8 +81,17 @@ impl Shared {
         self.cluster.now + Duration::from_millis(self.rng.u64(millis))
     }
 
-    fn any_shard(&mut self) -> u32 {
-        self.rng.u32(..self.names.shards())
+    fn any_slot(&mut self) -> u32 {
+        self.rng.u32(..self.names.slots())
+    }
+
+    fn shard_of(&self, slot: u32) -> u32 {
+        self.names.shard(slot, self.cluster.layout)
+    }
+
+    /// One of the engines that believe that they lead a slot's shard.
+    fn leader_of(&mut self, slot: u32) -> Option<EngineId> {
+        self.leader(GroupId::of_shard(self.shard_of(slot)).0)
     }
 
     fn leader(&mut self, group: u32) -> Option<EngineId> {
@@ -93,15 +109,19 @@ pub(crate) struct Tenants {
 }
 
 impl Tenants {
-    pub(crate) fn new(seed: u64, shards: u32) -> Tenants {
-        let cluster =
-            ClusterView { now: Time(0), unix_ms: 0, leaders: Vec::new(), engines: Vec::new() };
+    /// `features` are the other features whose clients are tenants. The administrator creates a principal for each.
+    pub(crate) fn new(
+        seed: u64,
+        names: Names,
+        features: Features,
+        cluster: ClusterView,
+    ) -> Tenants {
         let shared = Shared {
             links: Links::default(),
             cells: Coverage::default(),
             cluster,
             rng: Random::new(seed ^ 0x7465_6e61_6e74_7300),
-            names: Names::new(shards),
+            names,
             policy: Policy::default(),
             leaks: BTreeMap::new(),
             receipt: None,
@@ -119,11 +139,16 @@ impl Tenants {
         ];
         Tenants {
             shared,
-            admin: Admin::new(),
+            admin: Admin::new(features),
             holders: holders.map(|(tenant, identity)| Holder::new(caller(tenant, identity))),
             probers: [RED, INTRUDER].map(|tenant| Prober::new(caller(tenant, Identity::Token))),
             greedy: Greedy::new(caller(GREEDY, Identity::Token)),
         }
+    }
+
+    /// True once the administrator has lifted the limits of the other features' clients, so that they can finish.
+    pub(crate) fn are_finished(&self) -> bool {
+        admin::are_limits_lifted(&self.shared.policy)
     }
 
     /// Lets each actor read its answers and send its next requests.
@@ -131,6 +156,10 @@ impl Tenants {
         let shared = &mut self.shared;
         shared.cluster = cluster;
         self.admin.step(shared);
+        if !shared.cluster.is_faulty {
+            return;
+        }
+
         self.holders.iter_mut().for_each(|holder| holder.step(shared));
         self.probers.iter_mut().for_each(|prober| prober.step(shared));
         self.greedy.step(shared);

@@ -3,6 +3,7 @@
 
 use super::caller::Caller;
 use super::drawn::Recipe;
+use super::links::Place;
 use super::links::Route;
 use super::{Leak, Shared};
 use crate::workload::auth::{HELD, INTRUDER, Id, TENANTS};
@@ -89,8 +90,8 @@ impl Prober {
                 Some(known) => *known = leak,
                 None => {
                     let call = Call { session: leak.session, ..self.caller.call(shared) };
-                    let shard = shared.any_shard();
-                    self.caller.send(shared, shard, CallCancel { call, waits: leak.sequence });
+                    let slot = shared.any_slot();
+                    self.caller.send(shared, slot, CallCancel { call, waits: leak.sequence });
                     self.known.push_back(leak);
                 }
             }
@@ -101,19 +102,19 @@ impl Prober {
     /// Tries to renew, close or reopen another principal's session.
     fn use_session(&self, shared: &mut Shared) {
         let Some(&Leak { session, .. }) = shared.rng.choice(&self.known) else { return };
-        let shard = shared.any_shard();
+        let slot = shared.any_slot();
         match shared.rng.u32(..8) {
-            0 => self.caller.send(shared, shard, SessionClose { session }),
-            1 => self.caller.send(shared, shard, SessionOpen { session, ttl_ms: 1_000 }),
-            _ => self.caller.send(shared, shard, Heartbeat { session }),
+            0 => self.caller.send(shared, slot, SessionClose { session }),
+            1 => self.caller.send(shared, slot, SessionOpen { session, ttl_ms: 1_000 }),
+            _ => self.caller.send(shared, slot, Heartbeat { session }),
         };
     }
 
     /// Tries to acknowledge a message that another tenant has received.
     fn use_receipt(&self, shared: &mut Shared) {
-        if let Some((tenant, shard, Receipt { id, number })) = shared.receipt {
-            let (call, name) = (self.caller.call(shared), &shared.names.name(tenant, shard, HELD));
-            self.caller.send(shared, shard, QueueAck { call, id, delivery: number, name });
+        if let Some((tenant, slot, Receipt { id, number })) = shared.receipt {
+            let (call, name) = (self.caller.call(shared), &shared.names.name(tenant, slot, HELD));
+            self.caller.send(shared, slot, QueueAck { call, id, delivery: number, name });
         }
     }
 
@@ -132,7 +133,7 @@ impl Prober {
             _ => AuthWho { reserved: 0 }.into(),
         };
         let route = Route { actor: self.caller.actor, to, nth: 1 };
-        shared.links.send(route, credential, 0, &request);
+        shared.links.send(route, credential, Place::NONE, &request);
     }
 
     /// Sends one generated request.
@@ -141,9 +142,9 @@ impl Prober {
             true => FAVOURED[shared.rng.usize(..FAVOURED.len())],
             false => FACTS[shared.rng.usize(..FACTS.len())].kind(),
         };
-        let shard = shared.any_shard();
+        let slot = shared.any_slot();
         let excluded = [Hello::KIND, Watch::KIND, SessionOpen::KIND, SessionClose::KIND];
-        if !self.caller.is_open(shard) || excluded.contains(&kind) {
+        if !self.caller.is_open(slot) || excluded.contains(&kind) {
             return;
         }
         let leak = shared.rng.choice(&self.known).copied();
@@ -159,7 +160,7 @@ impl Prober {
         let Some(Credential::Token(token)) = self.caller.credential else { return };
         let own = [self.caller.tenant];
         let recipe = Recipe {
-            shard,
+            slot,
             call,
             tenants: if self.caller.tenant == INTRUDER { &TENANTS } else { &own },
             own: self.caller.tenant,
@@ -169,7 +170,7 @@ impl Prober {
         };
         let body = recipe.draw(kind, &shared.names, &mut shared.rng);
         if let Ok(request) = Request::decode(kind, &body) {
-            self.caller.send(shared, shard, request);
+            self.caller.send(shared, slot, request);
         }
     }
 }

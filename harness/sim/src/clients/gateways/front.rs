@@ -55,6 +55,8 @@ struct Pending {
 pub(super) struct Front {
     pub(super) now: Time,
     pub(super) is_faulty: bool,
+    /// True while the callers' queue has messages.
+    pub(super) has_messages: bool,
     pub(super) rng: Random,
     /// The ids of the gateways that are running.
     pub(super) live: Vec<u32>,
@@ -71,7 +73,18 @@ impl Front {
     pub(super) fn new(rng: Random, checker: Rc<RefCell<GatewayChecker>>) -> Front {
         let (live, alarms, inputs, pending) = Default::default();
         let (now, is_faulty) = (Time(0), true);
-        Front { now, is_faulty, rng, live, alarms, checker, exchanges: 0, inputs, pending }
+        Front {
+            now,
+            is_faulty,
+            has_messages: false,
+            rng,
+            live,
+            alarms,
+            checker,
+            exchanges: 0,
+            inputs,
+            pending,
+        }
     }
 
     pub(super) fn checker(&self) -> RefMut<'_, GatewayChecker> {

@@ -7,15 +7,16 @@ use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, WELCOME_MAX, moment};
 use crate::clients::encoded::Encoded;
 use crate::clock::Clock;
-use crate::layout::{INITIAL_MEMBERS, engine_at};
+use crate::layout::{EngineId, engine_at, initial_addresses};
 use client::core::gateway::{Acquisition, Progress};
 use client::core::{
     CallId, Caller, ConnectionError, Core, Event, Finished, Moment, Outcome, Reply, Settings,
     Submission,
 };
+use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+
 use wire::limits::{FRAME_BYTES_MAX, SESSION_TTL_MS_MAX};
 use wire::message::{LockRequest, OwnerRenew, Welcome};
 use wire::{Code, Request};
@@ -27,8 +28,7 @@ pub(crate) struct Gateway {
     /// The gateway's id, which is also its connection index at each engine. A restarted gateway gets a new one.
     pub(crate) id: u32,
     pub(crate) conns: Connections,
-    /// The arrival time of the gateway's last frame. Later frames are scheduled after it, to keep them in order.
-    pub(crate) last_arrival: Time,
+
     pub(super) paused_until: Time,
     pub(super) is_alive: bool,
     core: Core<Encoded>,
@@ -60,10 +60,8 @@ fn submission(ask: Encoded, shard: Option<u32>) -> Submission<Encoded> {
 
 impl Gateway {
     pub(super) fn start(id: u32, now: Time, clock: Clock, seed: [u8; 16]) -> Gateway {
-        let addresses =
-            (1..=INITIAL_MEMBERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
         let settings = Settings {
-            addresses,
+            addresses: initial_addresses(),
             map: None,
             session_ttl: Duration::from_millis(SESSION_TTL_MS_MAX.into()),
             ready_within: Duration::MAX,
@@ -77,7 +75,7 @@ impl Gateway {
         Gateway {
             id,
             conns: Connections::new(id),
-            last_arrival: now,
+
             paused_until: now,
             is_alive: true,
             core,
@@ -112,13 +110,11 @@ impl Gateway {
         }
     }
 
-    /// Drops the connections to a node that has crashed or restarted.
-    pub(crate) fn forget(&mut self, now: Time, node: u32) {
-        for at in self.conns.all().into_iter().filter(|at| at.node == node) {
-            if let Some(link) = self.conns.forget(at).filter(|_| self.is_alive) {
-                self.core.on_closed(self.local(now), link, ConnectionError::io("the node is gone"));
-                self.has_output = true;
-            }
+    /// Drops a connection that its engine has closed or lost.
+    pub(crate) fn on_closed(&mut self, now: Time, at: EngineId, conn: ConnId) {
+        if self.is_alive {
+            self.conns.on_closed(self.local(now), at, conn, &mut self.core);
+            self.has_output = true;
         }
     }
 

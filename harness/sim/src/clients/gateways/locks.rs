@@ -218,7 +218,9 @@ impl Caller {
                     | Code::LockTimeout
                     | Code::Deadlock
                     | Code::KeyUsed
-                    | Code::LevelTooLow,
+                    | Code::LevelTooLow
+                    | Code::UnknownKind
+                    | Code::StateFull,
                 ) => return Ok(None),
                 other => return Err(format!("claim {} is answered with {other:?}", want.claim)),
             }

@@ -1,5 +1,4 @@
-//! The gateways and their callers, which replace the ordinary clients in a run with
-//! [`Shape::Gateways`](crate::Shape::Gateways).
+//! The gateways and their callers.
 //!
 //! Each initial node has a [`Gateway`]. A fault can pause a gateway, or kill it alone or together with its node. A
 //! killed gateway restarts with no state and a new clock origin. Callers reach any live gateway through the load
@@ -20,13 +19,14 @@ use engine::time::{Duration, Time};
 use front::Front;
 use gateway::Gateway;
 use std::cell::RefCell;
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use wire::random::Random;
 
-/// The connection index of the first gateway. Later gateways get consecutive indexes.
-pub(crate) const FIRST_GATEWAY: u32 = 920;
+/// The connection indexes of the gateways. Each start of a gateway takes the next one.
+pub(crate) const GATEWAY_CONNECTIONS: Range<u32> = 920..1_100;
 /// The maximum error of a gateway's clock rate, in parts per million.
 const CLOCKS_OFF_MAX: i32 = 50_000;
 /// One in this many node crashes also kills the node's gateway. Nodes crash so often that a gateway would get no work
@@ -95,8 +95,14 @@ impl Gateways {
         self.front.borrow_mut().alarms.push(Time(0));
     }
 
-    pub(crate) fn get(&self, id: u32) -> Option<&Gateway> {
-        self.all.get(id.checked_sub(FIRST_GATEWAY)? as usize)
+    /// The gateway that uses this connection index.
+    pub(crate) fn get_mut(&mut self, index: u32) -> &mut Gateway {
+        &mut self.all[(index - GATEWAY_CONNECTIONS.start) as usize]
+    }
+
+    /// Tells the callers whether their queue has messages, which they must remove once the faults have ended.
+    pub(crate) fn set_has_messages(&mut self, has_messages: bool) {
+        self.front.borrow_mut().has_messages = has_messages;
     }
 
     fn live(&self) -> impl Iterator<Item = &Gateway> {
@@ -164,7 +170,7 @@ impl Gateways {
     }
 
     fn start(&mut self, node: usize, front: &mut Front) {
-        let id = FIRST_GATEWAY + self.all.len() as u32;
+        let id = GATEWAY_CONNECTIONS.start + self.all.len() as u32;
         self.clocks[node].restart(front.now, &mut self.rng);
         self.places[node] = Ok(self.all.len());
         self.all.push(Gateway::start(id, front.now, self.clocks[node], self.rng.id()));

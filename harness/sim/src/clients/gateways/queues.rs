@@ -40,7 +40,7 @@ impl Caller {
     pub(super) async fn consume_with_lease(self) -> Result<(), String> {
         let lease = self.new_id();
         loop {
-            if self.works() || self.report(|it| it.messages()) > 0 {
+            if self.works() || self.front.borrow().has_messages {
                 self.consume(Behalf::Lease(lease)).await?;
             }
             self.sleep(1..100).await;

@@ -3,6 +3,7 @@
 
 use super::caller::Caller;
 use super::front::{Answer, Order};
+use crate::workload::names::GATEWAYS;
 use client::core::gateway::Behalf;
 use wire::message::{CacheBatch, CacheIncrement};
 use wire::{Call, Code, batch};
@@ -42,7 +43,7 @@ impl Caller {
 
     fn draw_write(&self, number: usize) -> Write {
         let (call, behalf) = (Call::NONE, Some(Behalf::Once(self.new_id())));
-        let counter = |nth| format!("{{{}/{number}}}/{nth}", self.id).into_bytes();
+        let counter = |nth| format!("{GATEWAYS}/{{{}/{number}}}/{nth}", self.id).into_bytes();
         let counters: Vec<_> = (0..self.draw(1..3)).map(counter).collect();
         let (name, increment) =
             (&counters[0], |key| CacheIncrement { call, by: 1, ttl_ms: 0, key });
@@ -66,7 +67,8 @@ impl Caller {
         self.count_answer(write.kind, &answer);
         let token = match answer {
             Answer::Done(token) => Some(token),
-            Answer::Lost | Answer::Refused(Code::LevelTooLow) => None,
+            Answer::Lost
+            | Answer::Refused(Code::LevelTooLow | Code::UnknownKind | Code::StateFull) => None,
             other => return Err(format!("a {} is answered with {other:?}", write.kind)),
         };
         for counter in &write.counters {

@@ -4,9 +4,11 @@
 use super::generator::Parameters;
 use super::roles::{ClientState, Role};
 use crate::clients::connections::Connections;
-use crate::clients::driver::{SESSION, Send, Sent, WELCOME_MAX, moment};
+use crate::clients::driver::{SESSION, WELCOME_MAX, moment};
 use crate::clients::encoded::Encoded;
-use crate::layout::{EngineId, INITIAL_MEMBERS, engine_at};
+use crate::clients::sends::{Send, Sent};
+use crate::layout::engine_at;
+use crate::layout::initial_addresses;
 use crate::model::topics::replies::refusal;
 use crate::model::{Model, owner};
 use crate::workload::topics::is_topic_workload;
@@ -16,7 +18,7 @@ use client::core::{
 use engine::ids::Index;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+
 use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::Welcome;
@@ -35,8 +37,8 @@ pub(crate) struct TopicClient {
     pub conns: Connections,
     pub rng: Random,
     pub now: Time,
-    /// The arrival time of the client's last frame. Later frames are scheduled after it, to keep them in order.
-    pub last_arrival: Time,
+    /// The time of the client's next step.
+    pub step_at: Time,
     pub open: Vec<CallId>,
     /// The unanswered attempts, by connection generation and request id. Each has its shard's commit index at the time
     /// of sending.
@@ -47,10 +49,8 @@ pub(crate) struct TopicClient {
 
 impl TopicClient {
     pub fn new(id: u32, role: Role, parameters: Parameters, mut rng: Random) -> TopicClient {
-        let addresses =
-            (1..=INITIAL_MEMBERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
         let settings = Settings {
-            addresses,
+            addresses: initial_addresses(),
             map: None,
             session_ttl: SESSION_TTL,
             ready_within: Duration::MAX,
@@ -69,7 +69,7 @@ impl TopicClient {
             conns: Connections::new(id),
             rng,
             now,
-            last_arrival: now,
+            step_at: now,
             open: Vec::new(),
             tries: BTreeMap::new(),
             is_ready: false,
@@ -100,13 +100,6 @@ impl TopicClient {
             _ => {}
         }
         true
-    }
-
-    /// Drops the connection to an engine that is down.
-    pub fn forget(&mut self, now: Time, at: EngineId) {
-        if let Some(link) = self.conns.forget(at) {
-            self.core.on_closed(moment(now), link, ConnectionError::io("the node is gone"));
-        }
     }
 
     pub fn ask<'a>(&mut self, request: impl Into<Request<'a>>) {
@@ -143,7 +136,7 @@ impl TopicClient {
     pub fn take_sends(&mut self, models: &[Model]) -> Vec<Send> {
         self.drain_core();
         self.conns.send_untracked(&mut self.core);
-        let sends = if self.now < self.asleep_until { Vec::new() } else { self.conns.take_sends() };
+        let sends = self.conns.take_sends(|_| self.now >= self.asleep_until);
         for Send { conn, what, .. } in &sends {
             if let Sent::Frame { frame, .. } = what
                 && let Ok(Some(frame)) = wire::split(frame, FRAME_BYTES_MAX)
@@ -172,12 +165,12 @@ impl TopicClient {
                 && let shard = owner(models, ask.name())
                 && !(refusal(&frame) == Some(wire::Code::WrongShard)
                     && models[shard].unheard_of().is_some_and(|(_, index)| index >= since))
-                && let Some(topics) = &mut models[shard].topics
             {
                 let request = ask.request();
-                let explained = topics.check_reply(&request, since, &frame);
-                explained
-                    .map_err(|why| format!("hand {}, shard {shard}, {request}: {why}", self.id))?;
+                let explained = models[shard].topics.check_reply(&request, since, &frame);
+                explained.map_err(|why| {
+                    format!("topic client {}, shard {shard}, {request}: {why}", self.id)
+                })?;
             }
             let Some(link) = self.conns.link(generation) else { continue };
             if frame.header.kind == Welcome::KIND {

@@ -5,6 +5,7 @@
 //! applies the same log. It does so for each log entry, after due timers have fired and before the entry's request is
 //! applied. `Machine::verify` checks that the state machine counts correctly.
 
+use engine::budget::node::Shortage;
 use engine::machine::Machine;
 use wire::Code;
 
@@ -24,16 +25,20 @@ pub struct Room {
     /// is negative if one call overshot the limit.
     rows: (u64, i128),
     bodies: (u64, u64),
+    /// The kinds of state that must not grow, because a node of the shard is short of memory or disk space.
+    shortage: Shortage,
 }
 
 impl Room {
-    pub const AMPLE: Room = Room { rows: (0, u64::MAX as i128), bodies: (0, u64::MAX) };
+    pub const AMPLE: Room =
+        Room { rows: (0, u64::MAX as i128), bodies: (0, u64::MAX), shortage: Shortage::NONE };
 
     pub fn of(machine: &Machine, name: &[u8]) -> Room {
         let ((all_rows, most), (rows, bodies)) = (machine.queue_room(), machine.queue_bytes(name));
         Room {
             rows: (rows, i128::from(most.rows_bytes) - i128::from(all_rows)),
             bodies: (bodies, most.bodies_bytes.saturating_sub(machine.bodies_bytes())),
+            shortage: machine.shortage(),
         }
     }
 
@@ -43,6 +48,11 @@ impl Room {
         let rows = each.iter().map(|it| it.rows.0).sum();
         each.iter()
             .any(|it| Room { rows: (rows, it.rows.1), ..*it }.refuses(SEND_BYTES_MAX).is_some())
+    }
+
+    /// True if a node's shortage keeps the shard from taking new messages and partitions.
+    pub fn is_short(&self) -> bool {
+        self.shortage.has(Shortage::DATA)
     }
 
     pub fn has_rows(&self) -> bool {
@@ -67,6 +77,9 @@ impl Room {
     pub fn refuses(&self, bytes: u64) -> Option<Code> {
         let free = self.bodies.1.saturating_sub(bytes);
         let is_full = self.bodies.0 >= free.saturating_mul(SHARE_OF_FREE);
-        is_full.then_some(Code::QueueDisk).or(self.refuses_rows())
+        if is_full || self.is_short() && self.shortage.has(Shortage::DISK) {
+            return Some(Code::QueueDisk);
+        }
+        self.is_short().then_some(Code::QueueMemory).or(self.refuses_rows())
     }
 }

@@ -72,7 +72,11 @@ impl Partition {
                 self.end_topic();
             }
         }
-        self.is_held = matches!(order, Control::Reserve | Control::Seal) && self.is_empty();
+
+        let is_refused = matches!(order, Control::Reserve) && self.room.is_short();
+        if !is_refused {
+            self.is_held = matches!(order, Control::Reserve | Control::Seal) && self.is_empty();
+        }
         Ok(())
     }
 
@@ -97,12 +101,16 @@ impl Partition {
 pub fn check_topics(models: &[Model]) -> Result<(), String> {
     let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();
+    if all.is_empty() {
+        return Ok(());
+    }
+
     let is_idle = |it: &TopicModel| {
         it.shadow.topics_due().is_none()
             && !it.shadow.has_outbox_messages()
             && !it.shadow.is_paused()
     };
-    check_subscriptions(&all, models.iter().flat_map(|it| &it.topics).all(|it| is_idle(it)))?;
+    check_subscriptions(&all, models.iter().all(|model| is_idle(&model.topics)))?;
     let mut groups = BTreeMap::new();
     for (place, it) in &all {
         let grouped = it.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept);

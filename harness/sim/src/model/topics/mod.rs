@@ -43,7 +43,7 @@ use wire::{Code, Request, batch};
 /// The topic model of one shard.
 pub struct TopicModel {
     pub shadow: Machine,
-    config: MachineConfig,
+    pub config: MachineConfig,
     /// The range of names that the shard owns.
     range: Range,
     /// The pages of message bodies that the shadow uses, each with the index of the log entry that sealed it.
@@ -65,9 +65,13 @@ pub struct TopicModel {
     pub(crate) last_dead_letters: BTreeMap<u64, Vec<Rc<[u8]>>>,
     /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump, no run lasts long
     /// enough to miss one.
-    may_miss_ticks: bool,
+    pub may_miss_ticks: bool,
     /// True if the run's topics have subscriptions.
     pub has_subscriptions: bool,
+    /// The shadow's result for the current log entry.
+    pub applied: Applied,
+    /// The waiting calls that the current log entry has ended in the shadow.
+    pub woken: Vec<Wake>,
 }
 
 /// A log entry that the shadow state machine (`TopicModel::shadow`) has applied.
@@ -87,14 +91,11 @@ struct Step<'a> {
 
 /// The partitions of all shards.
 pub(crate) fn partitions(models: &[Model]) -> impl Iterator<Item = &Partition> {
-    models
-        .iter()
-        .filter_map(|model| model.topics.as_ref())
-        .flat_map(|topics| topics.partitions.values())
+    models.iter().flat_map(|model| model.topics.partitions.values())
 }
 
 impl TopicModel {
-    pub fn new(config: MachineConfig, range: Range, may_miss_ticks: bool) -> TopicModel {
+    pub fn new(config: MachineConfig, range: Range) -> TopicModel {
         let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
         TopicModel {
             shadow: Machine::new(config),
@@ -109,8 +110,10 @@ impl TopicModel {
             bodies,
             ended_bodies: Vec::new(),
             last_dead_letters: BTreeMap::new(),
-            may_miss_ticks,
+            may_miss_ticks: false,
             has_subscriptions: false,
+            applied: Applied::Nothing,
+            woken: Vec::new(),
         }
     }
 
@@ -132,6 +135,7 @@ impl TopicModel {
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
+        self.woken.clear();
         self.shadow.set_index(entry.header.index.0);
         self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
         if let Some(request) = self.own_request(entry) {
@@ -151,29 +155,33 @@ impl TopicModel {
         }
     }
 
-    /// Applies and checks the part of a log entry that [`TopicModel::begin`] did not apply. `lives` returns true for a
-    /// session that survives the entry.
-    pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
+    /// Applies and checks the part of a log entry that [`TopicModel::begin`] did not apply.
+    pub fn step(&mut self, entry: &Entry<'_>) -> Result<(), String> {
         if !matches!(entry.header.kind, kind::SPLIT | kind::OUTAGE) {
-            return self.check(entry, lives);
+            return self.check(entry);
         }
         // Timers that fired at this entry may have changed the states of messages. Check those changes first, as if this
-        // were a `TICK` entry with the same timestamp: a `SPLIT` freezes `shadow`, which then cannot report them, and an
+        // were a `NOOP` entry with the same timestamp: a `SPLIT` freezes `shadow`, which then cannot report them, and an
         // `OUTAGE` postpones only the deadlines that have not passed.
-        let header = EntryHeader { kind: kind::TICK, ..entry.header };
-        self.check(&Entry { header, payload: &[], ..*entry }, &lives)?;
+        let header = EntryHeader { kind: kind::NOOP, ..entry.header };
+        self.check(&Entry { header, payload: &[], ..*entry })?;
         if entry.header.kind == kind::OUTAGE {
-            return self.check(entry, lives);
+            return self.check(entry);
         }
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
         Ok(())
     }
 
-    fn check(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
-        let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
+    fn check(&mut self, entry: &Entry<'_>) -> Result<(), String> {
         let (header, mut wakes) = (entry.header, take(&mut self.wakes));
         let downtime = self.shadow.downtime();
         let applied = self.shadow.apply_rest(header.kind, entry.payload, &mut wakes);
+        self.applied = applied.clone();
+        self.woken.extend_from_slice(&wakes);
+
+        let mut ended = take(&mut self.deadlines);
+        ended.retain(|id, _| self.shadow.session_deadline(SessionId(*id)).is_none());
+        let ended = &ended;
         if header.kind == kind::OUTAGE {
             let outage = (self.shadow.downtime() - downtime).as_nanos() as u64;
             self.partitions.values_mut().for_each(|it| it.count_outage(outage));
@@ -319,7 +327,10 @@ impl TopicModel {
             orders.partition(|(place, _)| self.range.contains(&place.name()));
         self.cells.extend(forwarded.first().map(|_| ("mail", "forwarded".into())));
         for &(place, order) in &orders {
-            let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            let it = self.partitions.entry(place).or_insert_with(|| Partition {
+                room: Room::of(&self.shadow, &place.name()),
+                ..Partition::new(place)
+            });
             if matches!(order, Control::Release) && it.version > 0 {
                 self.cells.insert(("a topic", "is deleted with several partitions".into()));
             }

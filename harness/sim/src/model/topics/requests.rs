@@ -52,6 +52,11 @@ impl Partition {
             {
                 Some(Code::TopicChanged)
             }
+            QueueRequest::QueueConfigure(it)
+                if it.how == PolicyAction::Set && self.version == 0 =>
+            {
+                self.room.is_short().then_some(Code::StateFull)
+            }
             QueueRequest::QueueConfigure(it) if it.how == PolicyAction::Delete => {
                 (!self.is_empty() && !self.is_newer_than(it.version)).then_some(Code::TopicInUse)
             }
@@ -86,7 +91,7 @@ impl Partition {
         let partitions = self.policy.partitions;
         match it.how {
             PolicyAction::Set => {
-                code == Code::Busy
+                matches!(code, Code::Busy | Code::StateFull)
                     && Policy::only(it.policy).is_ok_and(|it| it.partitions > partitions)
             }
             PolicyAction::Delete => partitions > 1 && matches!(code, Code::Busy | Code::TopicInUse),

@@ -22,7 +22,8 @@ impl Clone for TopicModel {
             bodies: self.bodies.clone(),
             last_dead_letters: self.last_dead_letters.clone(),
             has_subscriptions: self.has_subscriptions,
-            ..TopicModel::new(self.config, self.range, self.may_miss_ticks)
+            may_miss_ticks: self.may_miss_ticks,
+            ..TopicModel::new(self.config, self.range)
         }
     }
 }
@@ -37,7 +38,8 @@ impl TopicModel {
     /// Applies a log entry while the shard is paused for a split. No message changes its state during the pause.
     pub fn step_paused(&mut self, entry: &Entry<'_>) {
         let header = entry.header;
-        self.shadow.apply(header.time, header.kind, entry.payload, &mut self.wakes);
+        self.woken.clear();
+        self.applied = self.shadow.apply(header.time, header.kind, entry.payload, &mut self.wakes);
         self.note_pages(header.index);
     }
 

@@ -11,6 +11,7 @@ use super::transitions::Claims;
 use super::{Step, TopicModel};
 use crate::model::Id;
 use crate::workload::topics::Place;
+use engine::budget::node::Shortage;
 use engine::entry::kind;
 use engine::machine::{Applied, Machine, Outcome, View};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -418,7 +419,9 @@ impl TopicModel {
             Some(it) if it.owner != is_temporary.then_some(request.call.session) => {
                 Some(Code::SubscriptionOwned)
             }
-            _ => (request.version != found.map_or(0, |_| it.version)).then_some(Code::TopicChanged),
+            _ if request.version != found.map_or(0, |_| it.version) => Some(Code::TopicChanged),
+            None => self.shadow.shortage().has(Shortage::DATA).then_some(Code::StateFull),
+            Some(_) => None,
         };
         hold!(refused == due, "a change of a subscription comes to {refused:?}, not {due:?}");
         Ok(due.is_none().then_some(request))

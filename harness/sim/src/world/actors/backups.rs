@@ -99,7 +99,8 @@ impl World {
         self.backups.generation += 1;
         let conn = ConnId { index: BACKUP_CLIENT, generation: self.backups.generation };
         let incarnation = self.nodes[node as usize].incarnation;
-        let least = group.shard().map_or(0, |s| self.clients.history.applied[s as usize]);
+        let least =
+            group.shard().map_or(0, |s| self.invariants.models[s as usize].acknowledged_index);
         let (total, bytes) = (0, Vec::new());
         self.backups.asked = Some(Asked { at, incarnation, conn, group, least, total, bytes });
         self.deliver(at, Incoming::Opened(conn));
@@ -208,7 +209,7 @@ impl World {
             (self.restore_plan(ClusterId([8; 16])), BackupPages::default());
         let named = |why| format!("a backup of group {group}: {why}");
         while let Some((_, length)) = carried.take(bytes).map_err(named)? {
-            self.clients.history.cells.add("page", "backed up");
+            self.cells.add("page", "backed up");
             bytes = &bytes[length..];
         }
         let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
@@ -248,7 +249,7 @@ impl World {
         let (now, wakes) = (machine.clock(), &mut Vec::new());
         machine.apply(now, SessionOpen::KIND, &open, wakes);
         let granted = machine.apply(now, LockAcquire::KIND, &acquire, wakes);
-        let given = self.clients.history.tokens[shard as usize];
+        let given = self.invariants.models[shard as usize].acknowledged_token;
         match granted {
             Applied::Done(Outcome::Done { token }) if token > given => Ok(()),
             other => Err(format!("a restored group {group} grants {other:?} after {given}")),

@@ -4,10 +4,10 @@
 //! is allowed for client entries, or fill the WAL. This tests that the leader can still append its own entries, such as
 //! those that expire sessions.
 
-use crate::Shape;
 use crate::workload::calls::{Action, Stamp};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
+use crate::{Feature, Shape};
 use engine::effects::Effects;
 use engine::engine::{Engine, Input};
 use engine::ids::{ConnId, GroupId};
@@ -83,11 +83,14 @@ impl Flood {
 impl World {
     /// Schedules the write floods, if this simulation seed has any.
     pub(in crate::world) fn schedule_floods(&mut self) {
-        let calm = self.options.shape != Shape::Drawn || self.options.splits;
-        if calm || self.options.seed % FLOODS_ONE_IN != FLOODS_ONE_IN - 2 {
+        // The flood writes to a key of the native clients, which only a small cluster has in each shard.
+        let is_small = self.options.shape == Shape::Drawn && self.layout.is_small();
+        let is_possible =
+            is_small && self.options.has(Feature::Clients) && !self.options.has(Feature::Splits);
+        if !is_possible || self.options.seed % FLOODS_ONE_IN != FLOODS_ONE_IN - 2 {
             return;
         }
-        let each = self.options.faulty / FLOODS;
+        let each = self.options.faulty() / FLOODS;
         for number in 0..FLOODS {
             let begins = Duration::from_millis(self.floods.u64(500..1_500));
             let lasts = Duration::from_millis(self.floods.u64(300..2_500));

@@ -5,11 +5,14 @@
 //! the log without affecting other clients.
 
 use crate::layout::EngineId;
+use crate::layout::Layout;
 use crate::workload::calls::NO_KIND;
 use crate::workload::{gateways, lists, topics};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
+use crate::{Feature, Options};
 use engine::ids::ConnId;
+use engine::level::Level;
 use engine::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -97,6 +100,8 @@ struct Asked {
 /// A simulated client that sends random requests, including ones that no real client would send.
 pub(in crate::world) struct Fuzzer {
     rng: Random,
+    /// True in a run with a rolling upgrade.
+    has_older_builds: bool,
     /// The fuzzer's current connection: the engine, the incarnation of that engine's node, and the connection id.
     at: Option<(EngineId, u64, ConnId)>,
     generation: u32,
@@ -112,17 +117,33 @@ pub(in crate::world) struct Fuzzer {
 }
 
 impl Fuzzer {
-    pub(in crate::world) fn new(seed: u64) -> Fuzzer {
-        let rng = Random::new(seed ^ 0x7374_7261_6e67_6500);
+    pub(in crate::world) fn new(options: &Options) -> Fuzzer {
+        let has_older_builds = options.has(Feature::Upgrades);
+        let rng = Random::new(options.seed ^ 0x7374_7261_6e67_6500);
         let (asked, answered) = (BTreeMap::new(), Vec::new());
         let (generation, request, before, sequence) = (0, 0, 0, 0);
         let (at, last_call) = (None, None);
-        Fuzzer { rng, at, generation, request, before, sequence, asked, last_call, answered }
+        Fuzzer {
+            rng,
+            has_older_builds,
+            at,
+            generation,
+            request,
+            before,
+            sequence,
+            asked,
+            last_call,
+            answered,
+        }
     }
 
-    /// True if the simulation with this seed includes the fuzzer.
-    pub(in crate::world) fn runs_in(seed: u64) -> bool {
-        seed.is_multiple_of(FUZZED_ONE_IN)
+    /// True if a run includes the fuzzer. The model predicts its replies only while no Redis database is converted, and while
+    /// no shard has a number that it uses for an impossible one.
+    pub(in crate::world) fn runs_in(options: &Options, layout: Layout) -> bool {
+        let is_predictable = !options.has(Feature::Redis) && u64::from(layout.target) < NOWHERE;
+        options.seed.is_multiple_of(FUZZED_ONE_IN)
+            && options.has(Feature::Clients)
+            && is_predictable
     }
 
     /// Generates a valid or an invalid request: its header, body and expected reply.
@@ -238,7 +259,7 @@ impl Fuzzer {
                 self.asked.insert(request, asked);
                 continue;
             }
-            if !asked.takes(kind, code) {
+            if !asked.takes(kind, code, self.has_older_builds) {
                 let name = asked.facts.map_or("no kind", |facts| facts.message.name);
                 let expected = asked.expected;
                 return Err(format!(
@@ -259,11 +280,16 @@ impl Fuzzer {
 
 impl Asked {
     /// True if a reply of this kind, or with this error code, is acceptable.
-    fn takes(&self, kind: Kind, code: Option<Code>) -> bool {
+    fn takes(&self, kind: Kind, code: Option<Code>, has_older_builds: bool) -> bool {
         let Some(facts) = self.facts else { return code == Some(Code::UnknownKind) };
         match (self.expected, code) {
-            // The simulated older build does not know `CacheDelete`, so accept `UnknownKind` for it.
-            (_, Some(Code::UnknownKind)) if facts.kind() == CacheDelete::KIND => true,
+            // The simulated older build knows neither `CacheDelete` nor the kinds of later feature levels.
+            (_, Some(Code::UnknownKind))
+                if has_older_builds
+                    && (facts.level > Level::OLDEST.0 || facts.kind() == CacheDelete::KIND) =>
+            {
+                true
+            }
             (_, Some(Code::BadMessage)) if self.is_cut => true,
             (Expected::Refusal(expected), code) => code == Some(expected),
             (Expected::Answer, None) => {
@@ -317,7 +343,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             led || of_calls || loose || matches!(code, QueueEmpty | TopicUnknown | TopicChanged)
         }
         Family::Queue => {
-            let of_queues = matches!(code, QueueEmpty | QueueFull | WaitersFull);
+            let of_queues =
+                matches!(code, QueueEmpty | QueueFull | QueueMemory | QueueDisk | WaitersFull);
             led || of_calls || of_queues || matches!(code, MessageUnknown | StaleDelivery)
         }
         Family::Cache => {
@@ -328,7 +355,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
             let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&facts.kind())
-                || facts.level >= engine::level::Level::LAYOUTS.0;
+                || facts.level >= Level::LAYOUTS.0;
             mixed
                 || (is_list && matches!(code, BadMessage | BatchApart | HoldEnded))
                 || led
@@ -484,7 +511,7 @@ mod tests {
 
     /// Creates a fuzzer that has sent this request.
     fn asked(kind: Kind, body: &[u8]) -> Fuzzer {
-        let mut fuzzer = Fuzzer::new(1);
+        let mut fuzzer = Fuzzer::new(&Options::only(1, crate::Features::NONE));
         fuzzer.at = Some((AT, 1, ConnId { index: FUZZER, generation: 1 }));
         fuzzer.asked.insert(1, Fuzzer::expect(&Header::new(kind, 1), body, 2));
         fuzzer

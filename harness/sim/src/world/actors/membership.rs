@@ -8,6 +8,7 @@
 //! a unique incarnation, because the engine assumes that incarnations are unique.
 
 use crate::Failure;
+use crate::Feature;
 use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::world::World;
 use crate::world::disk::Disk;
@@ -40,7 +41,7 @@ impl World {
             self.operate(id);
         }
         // Changes are rarer in a run with splits, because a shard cannot split while its members change.
-        let slowness = if self.options.splits { 5 } else { 1 };
+        let slowness = if self.options.has(Feature::Splits) { 5 } else { 1 };
         let next = Duration::from_millis(slowness * self.membership.u64(10..120));
         self.schedule(next, Event::ChangeMembers);
     }

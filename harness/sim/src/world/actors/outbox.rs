@@ -1,10 +1,10 @@
 //! Makes leaders send cross-shard messages and probes, in a fraction of the simulation runs.
 //! [`crate::checkers::outbox`] checks their delivery.
 
-use crate::Shape;
 use crate::checkers::outbox::Outgoing;
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
+use crate::{Feature, Shape};
 use engine::ids::GroupId;
 use engine::time::Duration;
 use wire::bytes::Put;
@@ -21,8 +21,11 @@ const AT_ONCE_MAX: u32 = 12;
 impl World {
     /// True if cross-shard messages are generated in this run.
     pub(in crate::world) fn has_shard_messages(&self) -> bool {
-        let one_in = if self.options.splits { 4 * WRITTEN_ONE_IN } else { WRITTEN_ONE_IN };
-        self.options.shape == Shape::Drawn && self.options.seed % one_in == 1
+        let one_in =
+            if self.options.has(Feature::Splits) { 4 * WRITTEN_ONE_IN } else { WRITTEN_ONE_IN };
+        // No budget limits these messages, because only the simulator sends large ones.
+        let has_room = !self.options.has(Feature::Tight);
+        self.options.shape != Shape::Steady && has_room && self.options.seed % one_in == 1
     }
 
     /// Makes a random shard's leader send messages or probes to a random shard.

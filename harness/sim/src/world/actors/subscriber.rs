@@ -459,7 +459,7 @@ impl World {
     /// injection ends, so that the engine's timeout for unread notifications expires when faults no longer break the
     /// connection.
     fn subscriber_stops_at_end(&self) -> bool {
-        let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty;
+        let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty();
         let stops = self.options.seed % STOPS_AT_END_ONE_IN < WATCHED_ONE_IN;
         soon && stops && self.is_faulty()
     }

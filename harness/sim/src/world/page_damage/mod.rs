@@ -8,6 +8,7 @@
 //!   two nodes, the *survivors*, whose pages are damaged. No recovered body may be wrong, every body that either
 //!   survivor has intact must be kept, and lost bodies must be reported.
 
+mod member;
 mod rig;
 
 use super::World;
@@ -41,7 +42,7 @@ impl World {
     pub(super) fn drill_pages(&mut self, cells: &mut Coverage) -> Result<(), Failure> {
         let mut rng = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
         let done = match self.options.seed % DRILL_ONE_IN {
-            _ if self.options.shape != Shape::Drawn => Ok(()),
+            _ if self.options.shape == Shape::Steady => Ok(()),
             1 => {
                 let nodes = [1, 2, 3, 3, 3][rng.usize(..5)];
                 Rig::start(self.drill_configs(nodes), rng).and_then(|rig| rot(rig, cells))

@@ -1,6 +1,6 @@
 //! The cluster for the page damage tests: one shard, real engines, instantaneous disks, a lossy network and one client.
 
-use crate::world::member::Member;
+use super::member::Member;
 use engine::effects::Note;
 use engine::engine::{EngineConfig, Input};
 use engine::ids::{GroupId, NodeId};

@@ -1,10 +1,10 @@
 //! Faults that are timed to hit specific steps of a shard split.
 
 use crate::checkers::splits::{Progress, Step};
-use crate::layout::EngineId;
 use crate::world::World;
 use crate::world::events::Event;
-use engine::ids::GroupId;
+use crate::world::workloads::Signal;
+
 use engine::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
@@ -43,13 +43,11 @@ impl World {
                 self.invariants.splits.cells.add("cut", "during the faults");
                 if self.growth.rng.bool() {
                     let lasts = Duration::from_millis(self.growth.rng.u64(1_000..4_500));
-                    self.clients
-                        .cut_off_from_child(self.invariants.splits.layout, self.now + lasts);
+                    self.signal(Signal::CutOffFromChild { until: self.now + lasts });
                 }
             }
             if let (Step::Resumed, Some(shard)) = (progress.step, progress.group.shard()) {
-                self.clients.list_at_once(self.now, shard);
-                self.client_at.iter_mut().for_each(|at| *at = self.now);
+                self.signal(Signal::Resumed { shard });
             }
             // Target `Step::Live` more often, because few splits reach it during the fault phase.
             let one_in = if progress.step == Step::Live { 2 } else { self.growth.faults_one_in };
@@ -95,20 +93,5 @@ impl World {
             Fault::Move => self.change_members(group),
         }
         true
-    }
-
-    /// The engine that a client must not reach while a fault cuts it off from a split's child shard. This is the engine
-    /// that leads the child.
-    ///
-    /// Returns `None` if the client is not cut off, the child has no leader, the same engine also leads the parent, or
-    /// the fault phase is over.
-    pub(in crate::world) fn out_of_reach(&self, client: u32) -> Option<EngineId> {
-        let [parent, child] = self.clients.cut_off(client, self.now)?.map(|shard| {
-            let group = GroupId::of_shard(shard);
-            let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
-            let (node, _) = leaders.max_by_key(|(_, it)| it.raft().term())?;
-            Some(self.layout.engine_for(node, group))
-        });
-        child.filter(|_| child != parent && self.is_faulty())
     }
 }

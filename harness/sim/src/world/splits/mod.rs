@@ -8,8 +8,10 @@ mod faults;
 
 use super::World;
 use super::events::Event;
+use crate::clients::sends::encode;
 use crate::layout::NODES_MAX;
-use crate::{Coverage, Failure, Options};
+use crate::{Coverage, Failure, Feature, Options};
+use engine::ids::ConnId;
 use engine::ids::{GroupId, NodeId};
 use engine::limits::CACHE_BYTES_MIN;
 use engine::shard::Shard;
@@ -40,7 +42,7 @@ pub(super) struct Growth {
     split_at: Time,
     /// True if the operator asks for the final shard count at once, instead of one doubling at a time.
     is_one_request: bool,
-    changes_settings: bool,
+    pub(super) changes_settings: bool,
     has_zones: bool,
     has_observer: bool,
     /// True if each shard grows to five replicas before the split, provided that there are spare nodes.
@@ -54,9 +56,10 @@ pub(super) struct Growth {
 impl Growth {
     pub(super) fn new(options: &Options) -> Growth {
         let mut rng = Random::new(options.seed ^ 0x7370_6c69_7473_0000);
-        let mut one_in = |seeds| options.splits && rng.u32(..seeds) == 0;
+        let mut one_in = |seeds| options.has(Feature::Splits) && rng.u32(..seeds) == 0;
         let (changes_settings, has_zones) = (one_in(SETTINGS_ONE_IN), one_in(SETTINGS_ONE_IN));
-        let has_observer = options.splits && options.seed.is_multiple_of(OBSERVER_ONE_IN);
+        let has_observer =
+            options.has(Feature::Splits) && options.seed.is_multiple_of(OBSERVER_ONE_IN);
         Growth {
             faults_one_in: [3, 6, 12, 50][rng.usize(..4)],
             split_at: Time(0) + Duration::from_millis(rng.u64(1_000..3_500)),
@@ -100,10 +103,14 @@ fn announces_split(mut bytes: &[u8]) -> bool {
 impl World {
     /// Draws the delay of replies on a client's connection. Replies may overtake each other, but not the announcement
     /// of a split: the protocol relies on TCP to deliver that before the replies that depend on it.
-    pub(super) fn reply_delay(&mut self, index: u32, generation: u32, bytes: &[u8]) -> Duration {
+    pub(super) fn reply_delay(
+        &mut self,
+        ConnId { index, generation }: ConnId,
+        bytes: &[u8],
+    ) -> Duration {
         let (drawn, conn) = (self.now + self.delay(), (index, generation));
         let arrival = self.growth.announced_at.get(&conn).map_or(drawn, |at| drawn.max(*at));
-        if self.options.splits && announces_split(bytes) {
+        if self.options.has(Feature::Splits) && announces_split(bytes) {
             self.growth.announced_at.insert(conn, arrival);
         }
         arrival.since(self.now)
@@ -167,6 +174,8 @@ impl World {
         let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
         let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
         match rng.u32(..8) {
+            // The budgets of a tight run and of the Redis port are sized for their data.
+            0..2 if self.host.is_some() => Change::Replicas(3),
             0..2 => {
                 Change::CacheTotal(CACHE_BYTES_MIN * u64::from(self.layout.target * rng.u32(1..4)))
             }
@@ -177,13 +186,11 @@ impl World {
         }
     }
 
-    fn ask_meta_leader<'a>(&mut self, request: impl Into<wire::Request<'a>>) {
-        let leaders = self.replicas(GroupId::META).filter(|(_, it)| it.raft().is_leader());
-        let Some((node, _)) = leaders.max_by_key(|(_, it)| it.raft().term()) else { return };
-        let (request, mut frame) = (request.into(), Vec::new());
-        let header = wire::Header::new(request.facts().kind(), 1);
-        wire::frame(&mut frame, &header, |body| request.encode(body));
-        self.send_as_operator(node, frame);
+    /// Sends a request to the meta shard's leader, if it has one, and does not wait for the reply.
+    pub(super) fn ask_meta_leader<'a>(&mut self, request: impl Into<wire::Request<'a>>) {
+        if let Some(leader) = self.leading_engine(GroupId::META) {
+            self.send_as_operator(leader.node, encode(0, 1, &request.into()));
+        }
     }
 
     /// Describes any splits or setting changes that have not finished yet.
@@ -205,7 +212,9 @@ impl World {
     /// At the end of a run with splits, verifies each replica's state and each shard's spread over zones. Adds the
     /// cases that the splits covered to `cells`.
     pub(super) fn check_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
-        let Some(meta) = self.newest_nodes().filter(|_| self.options.splits) else { return Ok(()) };
+        let Some(meta) = self.newest_nodes().filter(|_| self.options.has(Feature::Splits)) else {
+            return Ok(());
+        };
         for group in self.groups().skip(1) {
             self.replicas(group).for_each(|(_, shard)| shard.state().verify());
             self.check_zones(group).map_err(Failure::Safety)?;

@@ -3,8 +3,12 @@
 //! It knows exactly what it has stored. So it detects data that was lost, a refused write that took effect, and a removal
 //! that was refused.
 
-use crate::world::stepped::Cluster;
-use engine::ids::GroupId;
+use super::sends::encode;
+use crate::workload::names::{TIGHT, TIGHT_PINNED};
+use std::ops::Range;
+use wire::Header;
+use wire::layout::Layout;
+
 use engine::time::{Duration, Time};
 use std::collections::VecDeque;
 use wire::cache::namespaces::Policy;
@@ -17,12 +21,13 @@ use wire::{Call, Code, Request};
 
 /// A TTL that outlasts the run.
 const FOREVER_MS: u32 = 600_000;
-/// The number of items at which a worker turns back, if it was not refused before.
-const ITEMS_MAX: usize = 120;
+/// The id of the first worker's session is this byte, repeated.
+const FIRST_SESSION: u8 = 0x70;
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 const RESEND_AFTER: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Service {
+pub(crate) enum Service {
     Queue,
     /// Keys in a namespace that never evicts.
     Pinned,
@@ -31,7 +36,7 @@ pub(super) enum Service {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Aim {
+pub(crate) enum Aim {
     /// Fill and empty in turn.
     Cycle {
         fills: bool,
@@ -60,11 +65,23 @@ struct Item {
     token: u64,
 }
 
-pub(super) struct Worker {
+/// A worker's request, for the leader of `shard`.
+pub(crate) struct Ask {
+    pub shard: u32,
+    pub frame: Vec<u8>,
+    /// True if only an administrator may make the request.
+    pub is_privileged: bool,
+}
+
+pub(crate) struct Worker {
     id: u8,
     pub service: Service,
     pub aim: Aim,
+    /// The number of items at which the worker turns back, if it was not refused before.
+    pub items_max: usize,
     pub calls: u64,
+    /// The id of the first attempt of the current call, and of the last attempt so far.
+    attempts: Range<u64>,
     prefix: String,
     items: VecDeque<Item>,
     added: u64,
@@ -75,13 +92,17 @@ pub(super) struct Worker {
 
 impl Worker {
     pub fn new(id: u8, service: Service, seed: u64) -> Worker {
-        let (prefix, rng) = (format!("{service:?}/{{{seed:x}}}"), Random::new(seed));
+        let namespace = if service == Service::Pinned { TIGHT_PINNED } else { TIGHT };
+        let prefix = format!("{namespace}/{{{seed:x}}}");
+        let rng = Random::new(seed);
         let (items, action, aim) = (VecDeque::new(), Some(Action::Open), Aim::Rest);
         Worker {
             id,
             service,
             aim,
+            items_max: 0,
             calls: 1,
+            attempts: 1..1,
             prefix,
             items,
             added: 0,
@@ -95,43 +116,64 @@ impl Worker {
         self.aim == Aim::Rest && self.action.is_none()
     }
 
+    /// The shard that has the worker's names.
+    pub fn shard(&self, layout: Layout) -> u32 {
+        layout.shard(self.prefix.as_bytes())
+    }
+
+    pub fn describe(&self) -> String {
+        format!("{:?} of {}", self.action, self.prefix)
+    }
+
     /// The size of the stored values or messages.
     pub fn bytes(&self) -> u64 {
         self.items.iter().map(|it| it.bytes as u64).sum()
     }
 
-    fn request_id(&self) -> u64 {
-        self.calls << 8 | u64::from(self.id)
+    /// Handles a reply, unless it is for another worker or an earlier call.
+    pub fn on_reply(&mut self, now: Time, header: &Header, body: &[u8]) -> Result<(), String> {
+        let is_own =
+            header.request as u8 == self.id && self.attempts.contains(&(header.request >> 8));
+        let Some(action) = self.action.filter(|_| is_own) else { return Ok(()) };
+        self.send_at = now;
+
+        let error = Error::decode(body).ok().filter(|_| header.kind == Error::KIND);
+        let code = error.and_then(|it| Code::from_number(it.code));
+        if matches!(
+            code,
+            Some(
+                Code::NotLeader
+                    | Code::WrongShard
+                    | Code::Unavailable
+                    | Code::Busy
+                    | Code::LevelTooLow
+                    | Code::UnknownKind
+            )
+        ) {
+            self.send_at = now + RETRY_AFTER;
+            return Ok(());
+        }
+
+        self.action = self.on_outcome(action, code, body)?;
+        self.calls += 1;
+        self.attempts = self.attempts.end..self.attempts.end;
+        Ok(())
     }
 
-    pub fn step(&mut self, cluster: &mut Cluster) -> Result<(), String> {
-        if let Some((action, (kind, body))) =
-            self.action.zip(cluster.replies.remove(&self.request_id()))
-        {
-            let error = Error::decode(&body).ok().filter(|_| kind == Error::KIND);
-            match error.and_then(|it| Code::from_number(it.code)) {
-                Some(Code::NotLeader | Code::WrongShard | Code::Unavailable | Code::Busy) => {}
-                code => {
-                    (self.action, self.calls) =
-                        (self.on_outcome(action, code, &body)?, self.calls + 1)
-                }
-            }
-            self.send_at = cluster.now;
-        }
+    /// Returns the next attempt of a call, if one is due.
+    pub fn step(&mut self, now: Time, layout: Layout) -> Option<Ask> {
         self.action = self.action.or_else(|| self.choose());
-        // The namespace's policy needs the newest feature level, which the cluster has once the worker gets an aim.
-        let is_early = self.calls == 1 && self.aim == Aim::Rest;
-        if let Some(action) = self.action.filter(|_| self.send_at <= cluster.now && !is_early) {
-            self.send_at = cluster.now + RESEND_AFTER;
-            self.send(cluster, action);
-        }
-        Ok(())
+        let action = self.action.filter(|_| self.send_at <= now)?;
+
+        self.send_at = now + RESEND_AFTER;
+        self.attempts.end += 1;
+        Some(self.ask(action, layout))
     }
 
     fn choose(&mut self) -> Option<Action> {
         match (self.aim, self.items.front().copied()) {
             (Aim::Rest, _) => return None,
-            (Aim::Fill | Aim::Cycle { fills: true }, _) if self.items.len() < ITEMS_MAX => {
+            (Aim::Fill | Aim::Cycle { fills: true }, _) if self.items.len() < self.items_max => {
                 return Some(Action::Add(Item {
                     number: self.added,
                     bytes: self.rng.usize(2_000..7_000),
@@ -170,6 +212,10 @@ impl Worker {
                 return Ok(Some(Action::Pin));
             }
             (Action::Open | Action::Pin, None) => {}
+            // A split took the worker's names to the child just before its session opened in the parent.
+            (Action::Pin | Action::Add(_), Some(Code::SessionUnknown)) if self.added == 0 => {
+                return Ok(Some(Action::Open));
+            }
             (Action::Add(item), None) => {
                 let token = Done::decode(body).map_err(|why| why.to_string())?.token;
                 self.items.push_back(Item { token, ..item });
@@ -199,8 +245,8 @@ impl Worker {
         Ok(None)
     }
 
-    fn send(&self, cluster: &mut Cluster, action: Action) {
-        let (session, name) = ([self.id + 1; 16], self.prefix.as_bytes());
+    fn ask(&self, action: Action, layout: Layout) -> Ask {
+        let (session, name) = ([FIRST_SESSION + self.id; 16], self.prefix.as_bytes());
         let call = Call { session, sequence: self.calls, answered_below: self.calls };
         let (key, value) = match action {
             Action::Add(it) | Action::Remove(it, _) => {
@@ -212,7 +258,7 @@ impl Worker {
         let request: Request<'_> = match (action, self.service) {
             (Action::Open, _) => SessionOpen { session, ttl_ms: FOREVER_MS }.into(),
             (Action::Pin, _) => {
-                Policy::DEFAULT.request_with(OnFull::Refuse, call, b"Pinned").into()
+                Policy::DEFAULT.request_with(OnFull::Refuse, call, TIGHT_PINNED.as_bytes()).into()
             }
             (Action::Pop(_), _) => {
                 QueuePop { call, wait_ms: 0, visibility_ms: FOREVER_MS, name }.into()
@@ -237,7 +283,10 @@ impl Worker {
                 CacheDelete { call, expect: Expect::Version, version: it.token, key }.into()
             }
         };
-        cluster.send(GroupId::of_shard(cluster.layout.shard(name)), self.request_id(), &request);
+
+        let shard = self.shard(layout);
+        let frame = encode(shard, (self.attempts.end - 1) << 8 | u64::from(self.id), &request);
+        Ask { shard, frame, is_privileged: matches!(action, Action::Pin) }
     }
 }
 

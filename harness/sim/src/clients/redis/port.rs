@@ -3,9 +3,9 @@
 //! The general path is not simulated. A connection that has left its front joins the newest one with its unanswered input.
 
 use super::callers::{Answer, Caller, release_script};
-use super::wires::{Wires, settings};
+use super::wires::{CALLER_CONNECTIONS, Network, Wires, settings};
 use super::{Shared, View};
-use crate::world::stepped::Cluster;
+use crate::workload::names::REDIS_DATABASE;
 use client::core::Moment;
 use engine::time::{Duration, Time};
 use front::{Front, Id, Profile};
@@ -32,14 +32,16 @@ impl Port {
         Port { view: View::default(), fronts: Vec::new(), callers, places }
     }
 
-    pub fn step(&mut self, cluster: &mut Cluster, shared: &mut Shared) -> Result<(), String> {
-        let (now, epoch) = (cluster.now, self.view.follow(cluster, shared));
-        self.fronts.retain(|it| it.0 == epoch || !it.1.is_empty());
+    pub fn step(&mut self, network: &mut Network, shared: &mut Shared) -> Result<(), String> {
+        let (now, epoch) = (network.now, self.view.follow(network.now, shared));
+        for (.., mut wires) in self.fronts.extract_if(.., |it| it.0 != epoch && it.1.is_empty()) {
+            wires.close(network);
+        }
         if epoch.is_serving() && self.fronts.iter().all(|it| it.0 != epoch) {
             let retry_for = Duration::from_millis(shared.rng.u64(500..4_000));
             let mut front = Front::new(Moment(now.0), settings(&mut shared.rng), epoch, retry_for);
             front.local_node = Some(shared.rng.u32(1..=3));
-            self.fronts.push((epoch, front, Wires::new(shared.rng.u64(..))));
+            self.fronts.push((epoch, front, Wires::new(shared.rng.u64(..), CALLER_CONNECTIONS)));
         }
         (0..self.callers.len()).for_each(|at| self.feed(now, at, shared));
         for at in 0..self.fronts.len() {
@@ -48,7 +50,7 @@ impl Port {
                 front.ids().into_iter().for_each(|id| front.dismiss(id));
             }
             front.turn(Moment(now.0));
-            for (link, header, body) in wires.exchange(cluster, &mut front.core) {
+            for (link, header, body) in wires.exchange(network, &mut front.core) {
                 front.on_frame(Moment(now.0), link, &header, &body);
             }
             self.deliver(now, at, shared)?;
@@ -72,7 +74,11 @@ impl Port {
                 front.on_input(*id, tail);
             }
             (Place::Waiting(until, input), Some((epoch, front, _))) if *until <= now => {
-                let profile = Profile { scripts: vec![release_script()], ..Profile::default() };
+                let profile = Profile {
+                    database: REDIS_DATABASE,
+                    scripts: vec![release_script()],
+                    ..Profile::default()
+                };
                 self.places[at] =
                     Place::Front(*epoch, front.adopt(profile, [take(input), bytes].concat(), at));
             }

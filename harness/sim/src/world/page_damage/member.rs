@@ -1,14 +1,14 @@
-//! An engine on an instantaneous disk, with one client connection, for the small clusters that run in fixed steps.
+//! An engine on an instantaneous disk, with one client connection, for the tests of damaged pages.
 
-use super::disk::{Disk, Progress};
-use engine::effects::SnapshotRead;
+use crate::world::disk::{Disk, Progress};
+
 use engine::effects::{Effects, PageJob};
 use engine::engine::{Engine, EngineConfig, Input};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::mem::take;
 use wire::header::PROTOCOL_MAX;
-use wire::limits::PEER_FRAME_BYTES_MAX;
+
 use wire::{Header, Request};
 
 pub(super) const CONN: ConnId = ConnId { index: 0, generation: 1 };
@@ -19,10 +19,7 @@ pub(super) struct Member {
     pub(super) disk: Disk,
     pub(super) engine: Option<Engine>,
     pub(super) effects: Effects,
-    /// True once a replica has read its snapshot again.
-    pub(super) has_reloaded: bool,
-    /// True once a follower was sent a piece of a snapshot file.
-    pub(super) has_streamed: bool,
+
     /// True if the node is partitioned from all others.
     pub(super) is_cut_off: bool,
     /// The time of the node's next crash.
@@ -37,8 +34,7 @@ impl Member {
             config,
             engine: None,
             effects: Effects::default(),
-            has_reloaded: false,
-            has_streamed: false,
+
             is_cut_off: false,
             crash_at: Time::MAX,
             start_at: Time::ZERO,
@@ -107,31 +103,9 @@ impl Member {
                 self.on(now, Input::SnapshotSaved { group, index });
             }
         }
-        take(&mut self.effects.reads).into_iter().for_each(|read| self.read_snapshot(now, read));
+
         jobs.into_iter().for_each(|job| self.do_page_job(now, job));
         is_busy
-    }
-
-    fn read_snapshot(&mut self, now: Time, read: SnapshotRead) {
-        match read {
-            SnapshotRead::Whole(group, index) => {
-                let file = self.disk.snapshot(group, index).expect("the snapshot exists").to_vec();
-                file.chunks(16 << 10)
-                    .chain([&[][..]])
-                    .for_each(|piece| self.on(now, Input::SnapshotRead { group, piece }));
-                self.has_reloaded = true;
-            }
-            SnapshotRead::Piece(read) => {
-                // Every fifth file is unreadable.
-                let file = self
-                    .disk
-                    .snapshot(read.group, read.piece.index)
-                    .filter(|_| !read.piece.index.0.is_multiple_of(5));
-                let bytes = file.map(|it| it[read.piece.range()].to_vec());
-                self.has_streamed |= bytes.is_some();
-                self.on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() });
-            }
-        }
     }
 
     fn do_page_job(&mut self, now: Time, job: PageJob) {
@@ -150,13 +124,4 @@ impl Member {
             }
         }
     }
-}
-
-/// Splits an engine's output into the header and body of each frame.
-pub(super) fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
-    std::iter::from_fn(move || {
-        let frame = wire::split(bytes, PEER_FRAME_BYTES_MAX).expect("an engine sends frames")?;
-        bytes = &bytes[frame.used..];
-        Some((frame.header, frame.body))
-    })
 }

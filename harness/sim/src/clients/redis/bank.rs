@@ -3,8 +3,9 @@
 //! A large transaction changes all accounts under a hold. A small one changes two, if neither has changed since it read them.
 
 use super::tasks::{Client, Runner};
+use super::wires::{CALLER_CONNECTIONS, Network};
 use super::{Shared, View};
-use crate::world::stepped::Cluster;
+use crate::workload::names::REDIS_DATABASE;
 use bytes::Bytes;
 use engine::time::{Duration, Time};
 use resp::held::Group;
@@ -45,7 +46,7 @@ pub(super) struct Teller {
 impl Teller {
     pub fn new(accounts: usize, shared: &mut Shared) -> Teller {
         Teller {
-            runner: Runner::new(&mut shared.rng),
+            runner: Runner::new(&mut shared.rng, CALLER_CONNECTIONS),
             view: View::default(),
             accounts,
             next_at: Time::ZERO,
@@ -54,20 +55,20 @@ impl Teller {
         }
     }
 
-    pub fn step(&mut self, cluster: &mut Cluster, shared: &mut Shared) -> Result<(), String> {
-        self.view.follow(cluster, shared);
-        if cluster.is_lossy && shared.rng.u32(..1_000) == 0 && self.runner.kill() {
+    pub fn step(&mut self, network: &mut Network, shared: &mut Shared) -> Result<(), String> {
+        self.view.follow(network.now, shared);
+        if network.is_faulty && shared.rng.u32(..1_000) == 0 && self.runner.kill() {
             shared.cells.add("large transaction", "abandoned");
         }
         if self.runner.is_idle()
             && self.view.epoch.is_serving()
-            && self.next_at <= cluster.now
+            && self.next_at <= network.now
             && !shared.rests
         {
             self.start(shared);
         }
-        let Some(result) = self.runner.step(cluster) else { return Ok(()) };
-        self.next_at = cluster.now + Duration::from_millis(shared.rng.u64(..300));
+        let Some(result) = self.runner.step(network) else { return Ok(()) };
+        self.next_at = network.now + Duration::from_millis(shared.rng.u64(..300));
         match result {
             Ok(Done::Audit(sum) | Done::Large(sum, _)) if sum != 0 => {
                 return Err(format!(
@@ -76,7 +77,7 @@ impl Teller {
             }
             Ok(Done::Audit(_)) => {
                 shared.cells.add("large transaction", "audited");
-                self.audited_at = cluster.now;
+                self.audited_at = network.now;
             }
             Ok(Done::Large(_, count)) => {
                 shared.cells.add("large transaction", "committed");
@@ -116,7 +117,7 @@ impl Teller {
 fn part(epoch: Epoch, line: &str) -> Part {
     let (words, context) = (
         Vec::from_iter(line.split(' ').map(|it| Bytes::copy_from_slice(it.as_bytes()))),
-        Context { database: 0, layout: epoch.layout(), now_us: 0 },
+        Context { database: REDIS_DATABASE, layout: epoch.layout(), now_us: 0 },
     );
     match Spec::of(&words).and_then(|it| it.parse(&words, context)) {
         Ok(Command::Data(mut data)) => data.parts.remove(0),

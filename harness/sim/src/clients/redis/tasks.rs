@@ -1,8 +1,9 @@
 //! Runs the asynchronous procedures of the `resp` crate on a client core, in simulated time.
 
-use super::wires::{Wires, settings};
+use super::wires::{Network, Wires, settings};
 use crate::clients::encoded::Encoded;
-use crate::world::stepped::Cluster;
+use std::ops::Range;
+
 use bytes::Bytes;
 use client::core::{
     CallId, Caller, Core, Failure, Finished, Moment, Outcome, Reply, SessionKey, Submission,
@@ -43,13 +44,18 @@ struct Calls {
 struct Pending(Client, CallId);
 
 impl<T> Runner<T> {
-    pub fn new(rng: &mut Random) -> Runner<T> {
+    /// The client's connections take their indexes from `indexes`.
+    pub fn new(rng: &mut Random, indexes: Range<u32>) -> Runner<T> {
         let calls = Calls {
             core: Core::new(Moment(0), settings(rng)),
             now: Moment(0),
             awaited: Vec::new(),
         };
-        Runner { client: Client(Rc::new(calls.into())), wires: Wires::new(rng.u64(..)), task: None }
+        Runner {
+            client: Client(Rc::new(calls.into())),
+            wires: Wires::new(rng.u64(..), indexes),
+            task: None,
+        }
     }
 
     /// True if the client knows the cluster, and has no task.
@@ -67,8 +73,8 @@ impl<T> Runner<T> {
     }
 
     /// Runs the client and its task. Returns the task's result once it has one.
-    pub fn step(&mut self, cluster: &mut Cluster) -> Option<T> {
-        let now = Moment(cluster.now.0);
+    pub fn step(&mut self, network: &mut Network) -> Option<T> {
+        let now = Moment(network.now.0);
         {
             let Calls { core, awaited, now: clock } = &mut *self.client.0.borrow_mut();
             let mut finish = |Finished { call, outcome, .. }: Finished<'_, Encoded>| {
@@ -79,7 +85,7 @@ impl<T> Runner<T> {
             };
             *clock = now;
             core.tick(now);
-            for (link, header, body) in self.wires.exchange(cluster, core) {
+            for (link, header, body) in self.wires.exchange(network, core) {
                 core.on_frame(now, link, &header, &body).map(&mut finish);
             }
             std::iter::from_fn(|| core.next_finished()).for_each(finish);

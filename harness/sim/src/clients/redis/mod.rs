@@ -1,0 +1,147 @@
+//! The Redis port's own code, and its callers: the front, the transactions and the converter.
+//!
+//! Their connections stall or break, and an operator changes the layout. The callers check that:
+//!
+//! - A pipeline takes effect in order, and a command that is reported as not applied has no effect ([callers]).
+//! - A lock has one holder, and keeps its token and its TTL across conversions ([callers]).
+//! - No transaction sees a part of another, and none overwrites an increment ([bank]).
+
+mod bank;
+mod callers;
+mod converter;
+mod port;
+mod tasks;
+pub(crate) mod wires;
+
+use crate::Coverage;
+use bank::Teller;
+use callers::Caller;
+use converter::Converter;
+use engine::machine::meta::Meta;
+use engine::time::{Duration, Time};
+use port::Port;
+use std::collections::BTreeSet;
+use wire::cache::redis::{Epoch, Phase};
+use wire::cluster::Change;
+use wire::random::Random;
+use wires::Network;
+
+/// Two nodes' Redis ports, with their callers.
+pub(crate) struct RedisPorts {
+    pub shared: Shared,
+    pub network: Network,
+    ports: Vec<Port>,
+    tellers: Vec<Teller>,
+    converters: Vec<Converter>,
+}
+
+/// The state that the clients and their checks share.
+pub(crate) struct Shared {
+    pub rng: Random,
+    pub cells: Coverage,
+    pub operations: u64,
+    /// The newest epoch on any node.
+    pub epoch: Epoch,
+    counter: Counter,
+    /// The number of the lock in use, and the caller that is known to hold it.
+    lock: u64,
+    holder: Option<usize>,
+    /// True once the clients must start nothing new.
+    pub rests: bool,
+}
+
+/// The results of the acknowledged increments of one key.
+#[derive(Default)]
+struct Counter(BTreeSet<i64>);
+
+/// A server's knowledge of the epoch, which may be seconds old.
+#[derive(Default)]
+struct View {
+    epoch: Epoch,
+    look_at: Time,
+}
+
+impl RedisPorts {
+    /// `accounts` is the number of keys that a large transaction changes.
+    pub fn new(rng: Random, accounts: usize) -> RedisPorts {
+        let (cells, operations, epoch, counter, lock, holder, rests) = Default::default();
+        let mut shared = Shared { rng, cells, operations, epoch, counter, lock, holder, rests };
+
+        let port =
+            |first: usize| Port::new((0..3).map(|at| Caller::new(first + at, at == 0)).collect());
+        let ports = [0, 3].map(port).into();
+        let tellers = (0..2).map(|_| Teller::new(accounts, &mut shared)).collect();
+        let converters = (0..2).map(|_| Converter::new(&mut shared)).collect();
+        RedisPorts { shared, network: Network::default(), ports, tellers, converters }
+    }
+
+    /// Runs all clients. `metas` has each running node's knowledge of the cluster. Returns the lists of changes that the
+    /// converters ask of the meta shard.
+    pub fn step(&mut self, metas: &[&Meta]) -> Result<Vec<Vec<Change>>, String> {
+        self.note_epoch(metas);
+
+        let RedisPorts { shared, network, .. } = self;
+        self.ports.iter_mut().try_for_each(|port| port.step(network, shared))?;
+        self.tellers.iter_mut().try_for_each(|teller| teller.step(network, shared))?;
+        Ok(self.converters.iter_mut().filter_map(|it| it.step(network, shared, metas)).collect())
+    }
+
+    fn note_epoch(&mut self, metas: &[&Meta]) {
+        let before = self.shared.epoch;
+        let epoch = metas.iter().map(|meta| meta.resp_layout().epoch).fold(before, Epoch::max);
+        self.shared.epoch = epoch;
+
+        let cells = &mut self.shared.cells;
+        match (before.phase(), epoch.phase()) {
+            (Phase::Moving, Phase::Serving) => {
+                cells.add("conversion", &format!("to {}", epoch.layout()))
+            }
+            (Phase::Moving, Phase::Moving) if epoch != before => {
+                cells.add("conversion", "turned back")
+            }
+            _ => {}
+        }
+    }
+
+    /// True if every caller has had a reply after `since`, and a large transaction has read all accounts.
+    pub fn are_served(&self, since: Time) -> bool {
+        let mut callers = self.ports.iter().flat_map(|port| &port.callers);
+        callers.all(|caller| caller.answered_at > since)
+            && self.tellers.iter().any(|teller| teller.audited_at > since)
+    }
+
+    /// Describes the result of a converter's last step.
+    pub fn describe_conversion(&self) -> String {
+        format!("{:?}", self.converters[0].last)
+    }
+}
+
+impl Counter {
+    /// The highest result so far.
+    fn floor(&self) -> i64 {
+        self.0.last().copied().unwrap_or(0)
+    }
+
+    /// Checks the result of an increment that began when the floor was `floor`.
+    fn on_increment(&mut self, floor: i64, count: i64) -> Result<(), String> {
+        hold!(
+            count > floor && self.0.insert(count),
+            "an increment was lost: one that began after {floor} gave {count}"
+        );
+        Ok(())
+    }
+}
+
+impl View {
+    fn follow(&mut self, now: Time, shared: &mut Shared) -> Epoch {
+        if self.look_at <= now || !self.epoch.is_serving() {
+            self.epoch = shared.epoch;
+            self.look_at = now + Duration::from_millis(shared.rng.u64(..1_500));
+        }
+        self.epoch
+    }
+
+    fn refresh(&mut self) {
+        self.look_at = Time::ZERO;
+    }
+}
