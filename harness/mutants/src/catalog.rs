@@ -17,7 +17,7 @@ pub struct Bug {
     pub caught_by: Vec<Detector>,
     /// The scope that a model check explores, in the syntax that `make model` accepts.
     pub scope: Option<String>,
-    /// The simulator seed at which the search starts. It once caught the bug, and usually still does.
+    /// The simulator seed at which the search starts. It caught the bug when `--renew` last ran.
     #[serde(default)]
     pub seed: u64,
     #[serde(rename = "edit")]
@@ -26,24 +26,19 @@ pub struct Bug {
 
 /// A check that detects a planted bug by failing when the bug is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum Detector {
-    /// The simulator with ordinary clients.
+    /// The simulator, with native clients forced on. The next detectors each force another feature on.
     Sim,
-    /// The simulator, on the seeds whose workload uses topics.
+    NearCaches,
     Topics,
-    /// The simulator, with simulated gateways enabled.
-    Gateways,
-    /// The simulator with authenticated clients.
-    Auth,
-    /// The simulator with shard splits enabled.
-    Splits,
-    /// The simulator, with little memory and disk space.
-    Tight,
-    /// The simulator, with the Redis port.
-    Redis,
-    /// The simulator, with subscriptions.
     Subscriptions,
+    Gateways,
+    Auth,
+    Redis,
+    Tight,
+    Splits,
+    Upgrades,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.
@@ -98,4 +93,25 @@ pub fn load(root: &Path) -> Result<Catalog> {
         }
     }
     Ok(catalog)
+}
+
+/// Writes a bug's new first seed into the catalog of the source tree at `root`.
+pub fn renew_seed(root: &Path, name: &str, seed: u64) -> Result<()> {
+    for file in fs::read_dir(root.join("harness/mutants/bugs"))? {
+        let path = file?.path();
+        if let Some(text) = with_seed(&fs::read_to_string(&path)?, name, seed) {
+            return Ok(fs::write(path, text)?);
+        }
+    }
+    Err(format!("harness/mutants/bugs has no bug named {name}").into())
+}
+
+/// Returns a catalog file's text with another seed for the bug `name`, or `None` if the file lacks that bug.
+pub fn with_seed(text: &str, name: &str, seed: u64) -> Option<String> {
+    let start = text.find(&format!("[{name}]\n"))?;
+    let end = start + text[start..].find(&format!("[[{name}.edit]]"))?;
+
+    let fields = text[start..end].lines().filter(|line| !line.starts_with("seed = "));
+    let fields: String = fields.map(|line| format!("{line}\n")).collect();
+    Some(format!("{}{fields}seed = {seed}\n{}", &text[..start], &text[end..]))
 }

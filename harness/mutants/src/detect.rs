@@ -43,7 +43,9 @@ impl Detector {
     /// The program that runs this detector, and its arguments.
     pub fn invocation(self) -> (Program, &'static [&'static str]) {
         match self {
-            Detector::Sim => (Program::Simulator, &[]),
+            Detector::Sim => (Program::Simulator, &["--clients"]),
+            Detector::NearCaches => (Program::Simulator, &["--near-caches"]),
+            Detector::Upgrades => (Program::Simulator, &["--clients", "--upgrades"]),
             Detector::Topics => (Program::Simulator, &["--topics"]),
             Detector::Gateways => (Program::Simulator, &["--gateways"]),
             Detector::Auth => (Program::Simulator, &["--auth"]),
@@ -84,8 +86,8 @@ pub struct Search<'a> {
 
 impl Search<'_> {
     /// Runs the detector (the test or simulation that should catch the bug) with the bug enabled, and returns its
-    /// failure message. Returns an error if the detector passes, or if the failing seed also fails without the bug.
-    pub fn run(&self) -> Result<String> {
+    /// failure. Returns an error if the detector passes, or if the failing seed also fails without the bug.
+    pub fn run(&self) -> Result<Failure> {
         let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());
         };
@@ -95,10 +97,10 @@ impl Search<'_> {
             if !is_exhaustive && self.attempt(None, self.first_seed, 1)?.is_some() {
                 return Err("the detector also fails without the bug".into());
             }
-            return Ok(failure.message);
+            return Ok(failure);
         };
         match self.attempt(None, seed, 1)? {
-            None => Ok(format!("seed {seed}: {}", failure.message)),
+            None => Ok(failure),
             Some(_) => Err(format!("seed {seed} also fails without the bug").into()),
         }
     }

@@ -13,10 +13,11 @@ mod tests;
 
 use catalog::Detector;
 use clap::Parser;
-use detect::Search;
+use detect::{Failure, Program, Search};
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Instant;
@@ -38,6 +39,9 @@ struct Args {
     /// The maximum number of seeds for each bug.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
+    /// Write each seed that catches a bug into the catalog. Any change to the simulator changes what a seed does.
+    #[arg(long)]
+    renew: bool,
     /// Plant only the bugs with these names.
     #[arg(value_delimiter = ',')]
     bugs: Vec<String>,
@@ -79,6 +83,7 @@ fn run(args: &Args) -> Result<()> {
     }
 
     let (next, missed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let found = Mutex::new(BTreeMap::new());
     let work = || {
         while let Some(&(number, name, bug, detector)) = jobs.get(next.fetch_add(1, Relaxed)) {
             let program = &programs[&detector.invocation().0];
@@ -92,10 +97,19 @@ fn run(args: &Args) -> Result<()> {
                 first_seed: bug.seed,
                 seeds: args.seeds,
             };
-            let outcome = search.run().unwrap_or_else(|reason| {
-                missed.fetch_add(1, Relaxed);
-                format!("NOT CAUGHT, {reason}. {}", bug.description)
-            });
+            let outcome = match search.run() {
+                Ok(Failure { seed: Some(seed), message }) => {
+                    if args.renew && detector.invocation().0 == Program::Simulator {
+                        found.lock().expect("no search panics").insert(name, seed);
+                    }
+                    format!("seed {seed}: {message}")
+                }
+                Ok(Failure { seed: None, message }) => message,
+                Err(reason) => {
+                    missed.fetch_add(1, Relaxed);
+                    format!("NOT CAUGHT, {reason}. {}", bug.description)
+                }
+            };
             println!("{name} ({detector:?}, {} s): {outcome:.200}", began.elapsed().as_secs());
         }
     };
@@ -104,12 +118,19 @@ fn run(args: &Args) -> Result<()> {
             scope.spawn(work);
         }
     });
-    match missed.into_inner() {
-        0 => println!("all {} searches caught their bug", jobs.len()),
-        missed => {
-            return Err(format!("{missed} of {} searches missed their bug", jobs.len()).into());
-        }
+    for (name, seed) in found.into_inner().expect("no search panics") {
+        catalog::renew_seed(Path::new("."), name, seed)?;
     }
+
+    summarize(missed.into_inner(), jobs.len())
+}
+
+fn summarize(missed: usize, searches: usize) -> Result<()> {
+    if missed > 0 {
+        return Err(format!("{missed} of {searches} searches missed their bug").into());
+    }
+
+    println!("all {searches} searches caught their bug");
     Ok(())
 }
 

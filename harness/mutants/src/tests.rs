@@ -72,3 +72,12 @@ fn only_a_finding_or_a_failed_assertion_counts_as_a_catch() {
     assert_eq!(Failure::parse("thread 'a' panicked at a.rs:1:\nthe scope is too large"), None);
     assert_eq!(Failure::parse("error: unexpected argument"), None);
 }
+
+#[test]
+fn a_renewed_seed_replaces_only_the_seed_of_its_bug() {
+    let text = "[One]\nseed = 1\n[[One.edit]]\n\n[Two]\nseed = 2\nscope = \"a\"\n[[Two.edit]]\n";
+    let renewed = "[One]\nseed = 1\n[[One.edit]]\n\n[Two]\nscope = \"a\"\nseed = 9\n[[Two.edit]]\n";
+
+    assert_eq!(crate::catalog::with_seed(text, "Two", 9).as_deref(), Some(renewed));
+    assert_eq!(crate::catalog::with_seed(text, "Three", 9), None);
+}
