@@ -6,8 +6,9 @@
 //!
 //! # Invariants
 //!
-//! - A heartbeat is answered `Alive` only if the session's deadline in the applied state is at least a whole TTL away.
-//!   So no session expires early, even if the leader fails before the renewal that this heartbeat caused is committed.
+//! - A heartbeat is answered `Alive` only if the session's deadline in the applied state is at least a whole TTL away,
+//!   plus a margin for clock drift. So no session expires early, even if the leader fails before the renewal that this
+//!   heartbeat caused is committed.
 
 use super::Context;
 use crate::ids::SessionId;
@@ -19,6 +20,11 @@ use hashbrown::HashTable;
 
 /// The maximum number of times that the leader renews a session within one TTL.
 const RENEWALS_PER_TTL: u32 = 8;
+
+/// A confirmed session must outlast its TTL by 1/40 of it. The next leader may have measured the time since the last
+/// renewal with its own clock, which can be 11 % faster than this leader's. With this margin, that time is at most 9/40
+/// of the TTL here, and so at most the 1/4 that a renewal adds there.
+const DRIFT_MARGINS_PER_TTL: u32 = 40;
 
 struct Renewal {
     session: SessionId,
@@ -105,7 +111,8 @@ impl Context<'_> {
     /// True if the session is guaranteed to live for a full TTL from now, even if the leader changes.
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
         let deadline = self.replica.state.session_deadline(session);
-        let lasts = deadline.is_some_and(|deadline| deadline >= self.replica.raft.clock(now) + ttl);
+        let needed = self.replica.raft.clock(now) + ttl + ttl / DRIFT_MARGINS_PER_TTL;
+        let lasts = deadline.is_some_and(|deadline| deadline >= needed);
         // `is_confirmed` requires, among other things, a committed entry in this term. Only then do all later leaders
         // inherit this leader's clock, by which `lasts` was computed.
         lasts && self.replica.raft.is_confirmed(now)
