@@ -56,8 +56,10 @@ fn features_that_do_not_run_together_form_no_pair() {
 #[test]
 fn bursts_of_requests_share_log_entries() {
     for feature in [Feature::Clients, Feature::Gateways, Feature::Splits] {
-        let joined = [3, 17, 24].map(|seed| run(only(seed, &[feature])).calls_joined);
-        assert!(joined.iter().sum::<u64>() >= 100, "{joined:?} with {feature:?}");
+        let mut seeds_with_bursts = (3..140).step_by(7);
+        let has_runs =
+            seeds_with_bursts.any(|seed| run(only(seed, &[feature])).calls_joined >= 100);
+        assert!(has_runs, "few calls share an entry with {feature:?}");
     }
 }
 

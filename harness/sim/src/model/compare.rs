@@ -505,6 +505,9 @@ pub(crate) mod tests {
         }
     }
 
+    /// The version of the first put after the session has opened.
+    pub const FIRST_VERSION: u64 = 2;
+
     fn done(token: u64) -> Seen {
         Seen::Done { token, index: 1 }
     }
@@ -516,7 +519,7 @@ pub(crate) mod tests {
         let absent = Action::Put { key: 0, value: 7, ttl_ms: 0, expect: Expect::Absent };
         log.call(1, &put);
         log.call(2, &absent);
-        assert_eq!(log.seen(1, &put, done(5)), Ok(()));
+        assert_eq!(log.seen(1, &put, done(FIRST_VERSION)), Ok(()));
         assert!(log.seen(2, &absent, done(6)).unwrap_err().contains("VersionMismatch"));
         assert_eq!(log.seen(2, &absent, Seen::Refused(Code::VersionMismatch)), Ok(()));
         assert!(log.seen(3, &put, done(7)).is_err(), "no entry did it");
@@ -525,7 +528,8 @@ pub(crate) mod tests {
     #[test]
     fn a_number_given_twice_or_falling_is_caught() {
         let mut log = Log::new();
-        let (first, then) = (Action::put(0, 7), Action::put(1, 7));
+        // The model learns the ids of messages only from replies.
+        let [first, then] = [0, 1].map(|queue| Action::Push { queue, value: 7, priority: 0 });
         log.call(1, &first);
         log.call(2, &then);
         assert_eq!(log.seen(1, &first, done(5)), Ok(()));
@@ -555,7 +559,10 @@ pub(crate) mod tests {
         };
         assert_eq!(read(&mut log, 10, Seen::Refused(Code::KeyUnknown)), Ok(()));
         assert!(read(&mut log, SECOND, Seen::Refused(Code::KeyUnknown)).is_err());
-        assert_eq!(read(&mut log, SECOND, Seen::Value { version: 3, value: 7 }), Ok(()));
+        assert_eq!(
+            read(&mut log, SECOND, Seen::Value { version: FIRST_VERSION, value: 7 }),
+            Ok(())
+        );
         assert!(read(&mut log, SECOND, Seen::Value { version: 4, value: 7 }).is_err());
     }
 

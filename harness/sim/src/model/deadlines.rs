@@ -93,7 +93,7 @@ fn versions_in(call: &Answered<'_>) -> Result<Vec<u64>, wire::WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::compare::tests::{Log, SESSION};
+    use crate::model::compare::tests::{FIRST_VERSION, Log, SESSION};
     use crate::workload::calls::Expect;
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
             1,
             &Action::Put { key: 0, value: 7, ttl_ms: 100, expect: Expect::Any },
         );
-        log.model.learn(log.model.entries[0].version, 5).unwrap();
+
         let read_at = |millis: u64| {
             log.model.check_not_expired(&Answered {
                 action: &Action::Get { key: 0 },
@@ -113,7 +113,7 @@ mod tests {
                 sequence: 0,
                 invoked: Time(millis * 1_000_000),
                 replied: Time(200_000_000),
-                seen: Seen::Value { version: 5, value: 7 },
+                seen: Seen::Value { version: FIRST_VERSION, value: 7 },
                 detail: None,
                 body: &[],
             })
