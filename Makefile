@@ -324,15 +324,17 @@ console-pictures: ### Take the pictures of docs/operate/console.md anew (needs c
 ##@ Search for faults
 
 SIMULATE = $(CARGO) run --release -p simulator --
-MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits) $(if $(TIGHT),--tight) $(if $(REDIS),--redis) $(if $(SUBSCRIPTIONS),--subscriptions)
+FEATURES = $(if $(NEAR_CACHES),--near-caches) $(if $(TOPICS),--topics) $(if $(SUBSCRIPTIONS),--subscriptions) \
+	$(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(REDIS),--redis) \
+	$(if $(TIGHT),--tight) $(if $(SPLITS),--splits) $(if $(UPGRADES),--upgrades)
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; TIGHT=1: little memory and disk; REDIS=1: the Redis port; SUBSCRIPTIONS=1: topics that fan out; VERBOSE=1)
-	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
+sim: ## Replay one seed of the simulator (SEED=1; VERBOSE=1; to force features on: NEAR_CACHES, TOPICS, SUBSCRIPTIONS, GATEWAYS, AUTH, REDIS, TIGHT, SPLITS or UPGRADES=1; ARGS=)
+	$(SIMULATE) --seed $(SEED) $(FEATURES) $(if $(VERBOSE),--verbose) $(ARGS)
 
 .PHONY: sims
-sims: ## Run many seeds (N=200; FROM=0: the first; TOPICS=1: only those with topics; the modes of sim)
-	$(SIMULATE) --from $(FROM) --count $(N) --cells $(if $(TOPICS),--topics) $(MODES)
+sims: ## Run many seeds (N=200; FROM=0: the first; the features of sim; ARGS=--only or --largest)
+	$(SIMULATE) --from $(FROM) --count $(N) --cells $(FEATURES) $(ARGS)
 
 ENGINE_TESTS = SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib -- --nocapture
 model.raft = $(ENGINE_TESTS) --ignored no_state_of_a_large
@@ -344,9 +346,10 @@ model: ## Visit every state of small scopes (WHAT=raft, or cache with rumur; SCO
 	$(call choose,raft)
 
 .PHONY: mutants
-mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=sim,raft: some detectors; BUGS=VoteTwice; SEEDS=10000)
+mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=sim,raft: some detectors; BUGS=VoteTwice; SEEDS=10000; RENEW=1: record the seeds)
 	$(call need,git)
-	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --profile=,$(PROFILE)) $(addprefix --detectors=,$(WHAT) $(MODES:--%=%)) $(BUGS)
+	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --profile=,$(PROFILE)) $(addprefix --detectors=,$(WHAT) $(FEATURES:--%=%)) \
+		$(if $(RENEW),--renew) $(BUGS)
 
 .PHONY: chaos
 chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)
