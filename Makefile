@@ -336,6 +336,11 @@ sim: ## Replay one seed of the simulator (SEED=1; VERBOSE=1; to force features o
 sims: ## Run many seeds (N=200; FROM=0: the first; the features of sim; ARGS=--only or --largest)
 	$(SIMULATE) --from $(FROM) --count $(N) --cells $(FEATURES) $(ARGS)
 
+.PHONY: coverage
+coverage: ## List the lines of the engine that no seed executes (the settings of sims; needs LLVM's tools)
+	$(call need,cargo cc)
+	harness/sim/coverage "$(TARGET)" $(FROM) $(N) $(FEATURES) $(ARGS)
+
 ENGINE_TESTS = SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib -- --nocapture
 model.raft = $(ENGINE_TESTS) --ignored no_state_of_a_large
 model.cache = $(ENGINE_TESTS) --ignored no_near_cache_of_a_larger | tee "$(TARGET)/near-caches.txt" \
