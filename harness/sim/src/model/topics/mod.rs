@@ -29,6 +29,7 @@ use partition::{Partition, Receive, Schedule, State, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::rc::Rc;
+use subscriptions::is_temporary;
 use transitions::{Claims, is_asked_for};
 use wire::layout::Range;
 use wire::message::{
@@ -292,25 +293,27 @@ impl TopicModel {
         }
     }
 
-    /// Sets each partition's quota to the namespace's message quota minus the number of messages in the shard's other
-    /// partitions. The message counts come from the shadow, and `Partition::compare` checks them afterwards.
+    /// Sets each partition's quota to the namespace's message quota, minus the messages of the shard's other partitions and
+    /// their subscriptions. The message counts come from the shadow, and `Partition::compare` checks them afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
         let Some(any) = self.partitions.keys().next() else { return };
         let quota =
             Quota::only(&shown(any, QueueReport::Quota)).expect("a machine wrote it").messages_max;
         let count = |it: QueueState<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
-        let has = |place| {
-            if quota == u64::MAX {
-                0
-            } else {
-                QueueState::only(&shown(place, QueueReport::Standing)).map_or(0, count)
+        let mut used = BTreeMap::<Place, u64>::new();
+        for place in self.partitions.keys().filter(|_| quota < u64::MAX) {
+            if !is_temporary(&self.shadow, *place) {
+                let standing = shown(place, QueueReport::Standing);
+                *used.entry(place.topic()).or_default() +=
+                    QueueState::only(&standing).map_or(0, count);
             }
-        };
-        let counts: Vec<u64> = self.partitions.keys().map(has).collect();
-        let all: u64 = counts.iter().sum();
-        for (it, own) in self.partitions.values_mut().zip(counts) {
-            it.quota = quota.saturating_sub(all - own);
+        }
+
+        let all: u64 = used.values().sum();
+        for (place, it) in &mut self.partitions {
+            let others = used.get(place).map_or(0, |own| all - own);
+            it.quota = quota.saturating_sub(others);
         }
     }
 

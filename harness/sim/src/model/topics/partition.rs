@@ -104,8 +104,8 @@ pub(crate) struct Partition {
     pub schedule: Option<Schedule>,
     /// The reader's stored offset, and the time until which the partition is guaranteed to keep that offset.
     pub position: (u64, u64),
-    /// The number of messages that the namespace's quota leaves for this partition, after the shard's other partitions
-    /// are counted.
+    /// The number of messages that the namespace's quota leaves for this partition and its subscriptions, after the shard's
+    /// other partitions are counted. For a subscription, it is the whole quota.
     pub quota: u64,
     /// The capacity that is still available under the nodes' memory and disk limits.
     pub room: Room,

@@ -12,7 +12,7 @@ use wire::message::{
 };
 use wire::queues::{
     Action, Draft, Event, MessageState, Policy, PolicyAction, Receipt, Row, SendStatus, Settlement,
-    SubQueue, Unique, WhenFull,
+    SubQueue, Unique,
 };
 
 /// The time for which a reader's offset is remembered beyond the retention period, in milliseconds.
@@ -150,16 +150,19 @@ impl Partition {
         self.position.0 > 0 && self.now < self.position.1 + millis(POSITION_SLACK_MS)
     }
 
+    /// The error if the namespace's quota, the policy or the shard has no room for `drafts` in a topic without subscriptions.
+    fn limit_or_quota_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
+        self.exceeds_quota(drafts).then_some(Code::NamespaceFull).or(self.limit_met(drafts, room))
+    }
+
     pub fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
         let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
         let count = (self.on(SubQueue::Live).count() + drafts.len()) as u64;
         match () {
             () if drafts.is_empty() => None,
-            () if (self.messages.len() + drafts.len()) as u64 > self.quota => {
-                Some(Code::NamespaceFull)
-            }
-            () if count > self.policy.messages_max || has + bytes > self.policy.bytes_max => {
+
+            () if count > self.messages_max() || has + bytes > self.policy.bytes_max => {
                 Some(Code::QueueFull)
             }
             () => room.refuses(bytes),
@@ -192,8 +195,7 @@ impl Partition {
         if self.fans_out() {
             return self.error_if_full(&drafts);
         }
-        let waits = self.policy.when_full == WhenFull::Wait;
-        self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
+        self.limit_or_quota_met(&drafts, self.room).map(|code| self.when_full(code))
     }
 
     /// The id of a group's last message, if that was never delivered.
@@ -444,7 +446,7 @@ impl Partition {
                 self.error_if_full(&[draft]).is_none()
                     && (!self.fan.is_crowded || self.has_copies(claims))
             }
-            false => self.limit_met(&[draft], self.room.of_tick()).is_none(),
+            false => self.limit_or_quota_met(&[draft], self.room.of_tick()).is_none(),
         };
         if tick.pushes && has_room {
             self.publish(&draft, 0, claims)?;

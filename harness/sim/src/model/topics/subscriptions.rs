@@ -30,6 +30,7 @@ const DROPS_MIN: usize = 8;
 #[derive(Clone, Default)]
 pub(crate) struct Subscriber {
     pub drops_oldest: bool,
+    is_temporary: bool,
     filter: Vec<u8>,
     owner: Option<Id>,
     /// The transitions of the current log entry from the first copy on, which the topic's partition has yet to explain.
@@ -94,13 +95,45 @@ impl Partition {
         self.subscriber.as_ref().is_some_and(|it| it.drops_oldest)
     }
 
-    /// The error of a subscription that has no room for its copies of `drafts`. If several are full, any one may decide.
+    /// True for a temporary subscription, which uses none of its namespace's quota.
+    fn is_temporary(&self) -> bool {
+        self.subscriber.as_ref().is_some_and(|it| it.is_temporary)
+    }
+
+    /// The most live messages. A temporary subscription holds at most its namespace's whole quota.
+    pub fn messages_max(&self) -> u64 {
+        self.policy.messages_max.min(if self.is_temporary() { self.quota } else { u64::MAX })
+    }
+
+    pub fn when_full(&self, code: Code) -> Code {
+        if self.policy.when_full == WhenFull::Wait { Code::Busy } else { code }
+    }
+
+    /// Those of `drafts` of which this subscription gets a copy.
+    fn copies<'a>(&self, drafts: &[Draft<'a>]) -> Vec<Draft<'a>> {
+        drafts.iter().filter(|draft| self.selects(draft) || self.retains_sends()).copied().collect()
+    }
+
+    /// True if the namespace's quota has no room for all copies of `drafts`.
+    pub fn exceeds_quota(&self, drafts: &[Draft<'_>]) -> bool {
+        let all = [self].into_iter().chain(&self.fan.subscriptions);
+        let counted = all.filter(|it| !it.is_temporary());
+
+        let copies: usize = counted.clone().map(|it| it.copies(drafts).len()).sum();
+        let stored: usize = counted.map(|it| it.messages.len()).sum();
+        copies > 0 && (stored + copies) as u64 > self.quota
+    }
+
+    /// The error if the namespace or a subscription has no room for the copies of `drafts`. If several subscriptions are full,
+    /// any one may decide.
     pub fn error_if_full(&self, drafts: &[Draft<'_>]) -> Option<Code> {
+        if self.exceeds_quota(drafts) {
+            return Some(self.when_full(Code::NamespaceFull));
+        }
+
         let all = [self].into_iter().chain(&self.fan.subscriptions);
         let codes = all.filter(|it| !it.drops_oldest()).filter_map(|it| {
-            let own = drafts.iter().filter(|draft| it.selects(draft) || it.retains_sends());
-            let code = it.limit_met(&own.copied().collect::<Vec<_>>(), Room::AMPLE)?;
-            Some(if it.policy.when_full == WhenFull::Wait { Code::Busy } else { code })
+            it.limit_met(&it.copies(drafts), Room::AMPLE).map(|code| it.when_full(code))
         });
         codes.max_by_key(|code| Some(*code) == self.fan.refused)
     }
@@ -188,7 +221,7 @@ impl Partition {
     fn has_excess(&self) -> bool {
         let waiting = self.count(MessageState::Ready) + self.count(MessageState::Delayed);
         self.drops_oldest()
-            && (waiting > self.policy.messages_max
+            && (waiting > self.messages_max()
                 || waiting > 0 && self.bytes() > self.policy.bytes_max)
     }
 
@@ -384,6 +417,7 @@ impl TopicModel {
         let incarnation = if it.version == 0 { version } else { it.incarnation };
         let subscriber = it.subscriber.get_or_insert_default();
         subscriber.filter = filter.to_vec();
+        subscriber.is_temporary = is_temporary;
         subscriber.owner = request.filter(|_| is_temporary).map(|it| it.call.session);
         Ok(Some(Control::Subscribe { incarnation, version, policy, drops_oldest }))
     }
@@ -432,6 +466,10 @@ impl TopicModel {
 fn standing<T>(machine: &Machine, place: Place, read: fn(QueueState<'_>) -> T) -> T {
     let row = super::show(machine, &place.name(), QueueReport::Standing, 0).1;
     read(QueueState::only(&row).expect("a machine wrote it"))
+}
+
+pub(super) fn is_temporary(machine: &Machine, place: Place) -> bool {
+    SubscriptionState::only(&shown(machine, place)).is_ok_and(|it| it.subscription.is_temporary)
 }
 
 /// Returns a subscription's encoded state, which is empty if it does not exist.

@@ -68,9 +68,8 @@ impl Workload for Topics {
         if works {
             // `work` sets quotas only in as many shards as it is given, so pass 0 to disable quotas in a run with
             // splits. For a while after a split, the parent and the child each still store the other's messages,
-            // and the model cannot tell how much quota those use. Nor does it count a send's copies for subscriptions.
-            let has_quotas =
-                !world.options.has(Feature::Splits) && !world.options.has(Feature::Subscriptions);
+            // and the model cannot tell how much quota those use.
+            let has_quotas = !world.options.has(Feature::Splits);
             client.work(if has_quotas { world.layout.shards } else { 0 });
         } else {
             client.drain(&left);
