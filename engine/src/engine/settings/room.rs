@@ -131,7 +131,7 @@ impl Engine {
 
     /// The entry that a shard's leader must propose, if the shortage of the shard's nodes has changed.
     pub(super) fn due_shortage(&self, shard: &Shard, machine: &Machine) -> Option<(Kind, Vec<u8>)> {
-        let shortages = shard.replica.hosts().map(|node| self.shared.rooms.shortage(node));
+        let shortages = shard.replica.storing_nodes().map(|node| self.shared.rooms.shortage(node));
         let shortage = shortages.fold(Shortage::NONE, |all, one| all | one);
         let is_due = shortage != machine.shortage()
             && machine.level() >= Level::LENDING

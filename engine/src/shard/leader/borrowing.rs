@@ -94,7 +94,7 @@ impl Borrowing {
     ) -> bool {
         self.credit = 0;
         let State::Data(machine) = &cx.replica.state else { return false };
-        let critical = cx.replica.hosts().find(|node| step.shared.rooms.is_critical(*node));
+        let critical = cx.replica.storing_nodes().find(|node| step.shared.rooms.is_critical(*node));
         if let Some(node) =
             critical.filter(|_| carries_data(proposal, request) && !machine.adds_nothing(request))
         {

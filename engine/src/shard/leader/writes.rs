@@ -308,7 +308,7 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
     if shortage == Shortage::NONE || (code != Code::StateFull && !shortage.has(Shortage::DATA)) {
         return step.responder().error(caller, code, Hint::NONE);
     }
-    let node = replica.hosts().find(|node| step.shared.rooms.shortage(*node) == shortage);
+    let node = replica.storing_nodes().find(|node| step.shared.rooms.shortage(*node) == shortage);
     let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
     step.responder().explain(caller, code, &shortage.explain(&name));
 }

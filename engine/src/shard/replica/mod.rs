@@ -150,6 +150,12 @@ impl Replica {
         self.moves.wanted().iter().copied()
     }
 
+    /// The nodes that must have room for the shard's state: its hosts, and the voters that have yet to leave. A node may
+    /// occur twice.
+    pub fn storing_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.hosts().chain(self.raft.configuration().voters().map(|voter| voter.node))
+    }
+
     /// True if the cache has begun a compaction, which background work must finish.
     pub fn needs_compaction(&self) -> bool {
         matches!(&self.state, State::Data(machine) if machine.is_compacting())
