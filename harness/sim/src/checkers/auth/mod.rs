@@ -55,6 +55,8 @@ pub(crate) struct AuthChecker {
     policies: Policies,
     registry: Registry,
     calls: SentCalls,
+    /// The cache namespaces for which some request has forbidden eviction.
+    pinned: BTreeSet<Vec<u8>>,
     engines: BTreeMap<EngineId, Observed>,
     pub(crate) cells: Coverage,
 }
@@ -99,6 +101,7 @@ struct Scope<'c> {
     policies: &'c mut Policies,
     registry: &'c mut Registry,
     calls: &'c mut SentCalls,
+    pinned: &'c mut BTreeSet<Vec<u8>>,
     cells: &'c mut Coverage,
 }
 
@@ -110,15 +113,16 @@ impl AuthChecker {
             policies: Policies::new(),
             registry: Registry::new(shards),
             calls: BTreeMap::new(),
+            pinned: BTreeSet::new(),
             engines: BTreeMap::new(),
             cells: Coverage::default(),
         }
     }
 
     fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
-        let AuthChecker { names, policies, registry, calls, engines, cells } = self;
+        let AuthChecker { names, policies, registry, calls, pinned, engines, cells } = self;
         let engine = engines.get_mut(&at).expect("the engine has started");
-        Scope { now, engine, names, policies, registry, calls, cells }
+        Scope { now, engine, names, policies, registry, calls, pinned, cells }
     }
 
     /// Checks that an engine learns each policy in time while it can reach the meta shard's leader.

@@ -167,6 +167,11 @@ impl Scope<'_> {
         let (may_be_allowed, has_owners) = (asked.may_be_allowed, asked.has_owners);
         let arrival = Arrival { principal, may_be_allowed, locks_max, has_owners };
         self.registry.on_request(shard, &request, arrival);
+        if let Request::Cache(CacheRequest::CacheSetPolicy(it)) = request
+            && it.on_full == OnFull::Refuse
+        {
+            self.pinned.insert(it.namespace.to_vec());
+        }
         if let Some(call) = request.call() {
             let sent = self.calls.entry((principal, call.session, call.sequence)).or_default();
             sent.insert((asked.header.kind.0, asked.body.clone()));
@@ -250,6 +255,19 @@ impl Scope<'_> {
         self.policies.subjects(versions, asked.principal).any(test)
     }
 
+    /// Returns true if the request may leave a namespace that forbids eviction without a budget.
+    fn may_pin_without_budget(&self, request: &Request<'_>) -> bool {
+        match request {
+            Request::Cache(CacheRequest::CacheSetPolicy(it)) => {
+                it.bytes_max == 0 && it.on_full == OnFull::Refuse
+            }
+            Request::Cache(CacheRequest::CacheConfigure(it)) => {
+                it.bytes_max == 0 && self.pinned.contains(it.namespace)
+            }
+            _ => false,
+        }
+    }
+
     fn check_denial(&mut self, asked: &Received) -> Result<(), String> {
         let (request, shard) = (asked.request(), asked.header.shard);
         if self.ever(asked, |it| !it.allows(&request)) {
@@ -257,7 +275,7 @@ impl Scope<'_> {
             return Ok(());
         }
         // Only an administrator may forbid eviction without a budget.
-        if matches!(request, Request::Cache(CacheRequest::CacheSetPolicy(it)) if it.bytes_max == 0 && it.on_full == OnFull::Refuse)
+        if self.may_pin_without_budget(&request)
             && self.ever(asked, |it| !it.allows(&ClusterSplit { shards: 2 }.into()))
         {
             return Ok(());
