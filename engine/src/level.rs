@@ -34,6 +34,7 @@
 //! | 21 | log entries that hold several calls |
 //! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
 //! | 23 | subscriptions of topics; snapshots of version 20 |
+//! | 24 | a backfill's copy that expires before it is filtered is discarded |
 //!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
 //! the level with `--level-max` until the new build has proved itself.
@@ -66,7 +67,7 @@ impl Level {
     /// own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level(23);
+    pub const NEWEST: Level = Level(24);
     /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
     /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
@@ -160,6 +161,9 @@ impl Level {
 
     /// From this level on, topics have subscriptions, which share message bodies.
     pub const SUBSCRIPTIONS: Level = Level(23);
+
+    /// From this level on, a backfill's copy that expires before the filter was applied to it leaves no dead letter.
+    pub const UNFILTERED_EXPIRY: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

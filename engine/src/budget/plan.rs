@@ -15,7 +15,8 @@ use alloc::vec::Vec;
 
 /// An idle shard keeps `1 / KEPT_PART` of its share.
 const KEPT_PART: u64 = 16;
-/// A limit is left alone if it is within `1 / TOLERANCE_PART` of its target, so that a steady load causes no entries.
+/// A limit is left alone if it is within `1 / TOLERANCE_PART` of its target, so that a steady load causes no entries. That
+/// does not apply while some shard waits for a loan, which may consist of many such small amounts.
 const TOLERANCE_PART: u64 = 64;
 
 /// A bound on the sum of some shards' limits: a node's budget, or the cluster's.
@@ -52,10 +53,15 @@ pub(super) fn next_limits(
     }
     let (targets, mut affordable) = (targets(bounds, demands, &shares), held.to_vec());
     raise(bounds, &mut affordable, |shard| targets[shard]);
+    let is_awaited = (0..demands.len()).any(|shard| {
+        targets[shard].saturating_sub(affordable[shard]) > demands[shard].limit / TOLERANCE_PART
+    });
+
     Vec::from_iter((0..demands.len()).map(|shard| {
         let (limit, next) = (demands[shard].limit, targets[shard].min(affordable[shard]));
         let is_far = next.abs_diff(limit) > limit / TOLERANCE_PART;
-        if is_far || next == shares[shard] || is_over[shard] { next } else { limit }
+        let lends = is_awaited && next < limit;
+        if is_far || lends || next == shares[shard] || is_over[shard] { next } else { limit }
     }))
 }
 
@@ -130,6 +136,21 @@ mod tests {
     fn unevictable_data_displaces_only_evictable_keys() {
         let [small, large] = [400, 4_000].map(|used| Demand::of_unevictable(4_000, used));
         assert_eq!(divide(&[ALL], [large, small, EVICTING]), [4_100, 600, 100]);
+    }
+
+    #[test]
+    fn many_lenders_each_give_less_than_the_tolerance() {
+        let bounds = [Bound { bytes: 96 * 1_600, shards: Vec::from_iter(0..96) }];
+        let mut demands = alloc::vec![IDLE; 96];
+        demands[0] = Demand::of_unevictable(1_600, 1_500);
+
+        for _lend_then_borrow in 0..2 {
+            let held = Vec::from_iter(demands.iter().map(|it| it.limit));
+            let limits = next_limits(&bounds, &demands, &[1; 96], &held);
+            demands.iter_mut().zip(limits).for_each(|(demand, limit)| demand.limit = limit);
+        }
+
+        assert_eq!(demands[0].limit, 3_000);
     }
 
     #[test]

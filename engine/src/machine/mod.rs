@@ -93,6 +93,8 @@ pub use queues::capacity::QueueRoom;
 pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;
+#[cfg(any(test, feature = "simulator"))]
+pub use queues::topics::BackfillCopy;
 pub use queues::topics::BackfillTurn;
 pub use queues::topics::control::control_message_level;
 pub use sessions::Usage;

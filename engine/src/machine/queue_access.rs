@@ -74,6 +74,12 @@ impl Machine {
         self.queues.backfill_steps(&self.registry, last, body)
     }
 
+    /// Takes the copies that backfills have made since the last call. The first call starts the recording.
+    #[cfg(any(test, feature = "simulator"))]
+    pub fn take_backfill_copies(&mut self) -> Vec<super::BackfillCopy> {
+        self.queues.recorded_copies.replace(Vec::new()).unwrap_or_default()
+    }
+
     /// Sets the log index of the entry that is applied next, so that its effects can record the index.
     #[inline]
     pub fn set_index(&mut self, index: u64) {

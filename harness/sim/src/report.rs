@@ -1,7 +1,9 @@
 //! The result of a run: its statistics, or its failure.
 
+use crate::KnownFault;
 use crate::workload::coverage::Coverage;
 use engine::time::Duration;
+use std::collections::BTreeSet;
 
 /// The statistics of a run that passed.
 #[derive(Clone, Default, Debug)]
@@ -54,6 +56,8 @@ pub struct Report {
     pub deadlocks: u64,
     /// The requests, options and outcomes that occurred.
     pub cells: Coverage,
+    /// The known faults that occurred.
+    pub known_faults: BTreeSet<KnownFault>,
     /// The duration of the run, in virtual time.
     pub elapsed: Duration,
 }

@@ -121,6 +121,9 @@ pub(super) struct Queues {
     temporary: BTreeMap<([u8; 16], u64), u32>,
     /// Maps (slot of the topic's partition, partition number) to each subscription that is loading retained messages.
     backfills: BTreeMap<(u32, u64), u32>,
+    /// The copies that backfills have made, once the simulator has asked for them.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(super) recorded_copies: Option<Vec<topics::BackfillCopy>>,
     /// Metrics over all queues, including removed ones. Not replicated state.
     totals: Totals,
     transitions: Transitions,
@@ -292,6 +295,8 @@ impl Queues {
             due_partitions: BTreeMap::new(),
             temporary: BTreeMap::new(),
             backfills: BTreeMap::new(),
+            #[cfg(any(test, feature = "simulator"))]
+            recorded_copies: None,
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,

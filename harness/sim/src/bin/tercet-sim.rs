@@ -1,8 +1,11 @@
 //! `tercet-sim`: runs simulated clusters by seed. See `--help`.
 
 use clap::Parser;
-use simulator::{self as sim, Coverage, Failure, Feature, Features, Options, Report, Shape};
+use simulator::{
+    self as sim, Coverage, Failure, Feature, Features, KnownFault, Options, Report, Shape,
+};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
@@ -169,6 +172,8 @@ struct Totals {
     on_cpu: Duration,
     operations: u64,
     cells: Coverage,
+    /// The number of seeds in which each known fault occurred.
+    known_faults: BTreeMap<KnownFault, u64>,
 }
 
 impl Totals {
@@ -182,6 +187,10 @@ impl Totals {
                 self.operations += report.operations;
                 self.cells.join(&report.cells);
                 print_report(&report);
+                for fault in report.known_faults {
+                    println!("  known fault: {fault}");
+                    *self.known_faults.entry(fault).or_default() += 1;
+                }
             }
             Err(failure) => {
                 println!("  FAILED, {failure}");
@@ -206,7 +215,8 @@ fn main() -> ExitCode {
 
     name_seed_on_panic();
     let began = Instant::now();
-    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells } = run(&args);
+    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells, known_faults } =
+        run(&args);
     // Timings go to stderr, so that stdout depends only on the seeds.
     let simulated = simulated.as_secs_f64();
     eprintln!(
@@ -217,6 +227,9 @@ fn main() -> ExitCode {
     );
     if args.cells {
         cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
+    }
+    for (fault, seeds) in known_faults {
+        println!("known fault in {seeds} seeds: {fault}");
     }
     let missing = args.coverage_gaps(&cells);
     missing.iter().for_each(|cell| println!("coverage gap: {cell}"));

@@ -5,19 +5,22 @@
 
 use super::Checker;
 use crate::model::Model;
-use crate::{Coverage, Feature, Features};
+use crate::{Coverage, KnownFault};
 use engine::budget::{CACHE, QUEUE_DISK, Report};
 use engine::entry::Entry;
 use engine::time::Time;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use wire::Kind;
 use wire::layout::Layout;
+use wire::message::{CacheConfigure, CacheHold, CacheSetPolicy};
+
+/// The requests that reserve room in the cache.
+const RESERVATIONS: [Kind; 3] = [CacheConfigure::KIND, CacheSetPolicy::KIND, CacheHold::KIND];
 
 pub(crate) struct BudgetChecker {
     /// The cluster's budget for the cache, and for message bodies, in bytes.
     budget: u64,
-    /// True if some clients reserve room in the cache, with a namespace's budget or a staged transaction. A shard accepts a
-    /// reservation first and borrows for it afterwards, so its floor may exceed its limit.
-    has_reservations: bool,
+
     /// True if every node has a replica of every shard. The budget for message bodies is that of each node, so otherwise
     /// the shards may together have more.
     is_fully_replicated: bool,
@@ -26,18 +29,19 @@ pub(crate) struct BudgetChecker {
     /// The number of splits since each shard last accepted a grant.
     splits: BTreeMap<u32, u32>,
     pub cells: Coverage,
+    pub known_faults: BTreeSet<KnownFault>,
 }
 
 impl BudgetChecker {
-    pub fn new(budget: u64, features: Features, is_fully_replicated: bool) -> BudgetChecker {
-        let (reports, splits, cells) = Default::default();
-        let has_reservations = features.has(Feature::Clients) || features.has(Feature::Redis);
-        BudgetChecker { budget, has_reservations, is_fully_replicated, reports, splits, cells }
+    pub fn new(budget: u64, is_fully_replicated: bool) -> BudgetChecker {
+        let (reports, splits, cells, known_faults) = Default::default();
+        BudgetChecker { budget, is_fully_replicated, reports, splits, cells, known_faults }
     }
 
     /// Checks how a shard's limit on one resource has changed with an entry.
     fn check_change(
         &mut self,
+        kind: Kind,
         resource: usize,
         before: &Report,
         after: &Report,
@@ -48,11 +52,13 @@ impl BudgetChecker {
             new.limit >= new.floor.min(old.limit),
             "the shard has lent what it uses of resource {resource}: {new:?}"
         );
-        let may_fall_short = resource == CACHE && self.has_reservations;
-        hold!(
-            may_fall_short || new.floor <= new.limit.max(old.floor),
-            "the shard grows beyond its limit of resource {resource}: {new:?}"
-        );
+        if new.floor > new.limit.max(old.floor) {
+            hold!(
+                resource == CACHE && RESERVATIONS.contains(&kind),
+                "the shard grows beyond its limit of resource {resource}: {new:?}"
+            );
+            self.known_faults.insert(KnownFault::LentReservation);
+        }
 
         let has_loan = new.floor > self.budget / after.modulus;
         if has_loan && after.modulus > before.modulus {
@@ -83,7 +89,7 @@ impl BudgetChecker {
 }
 
 impl Checker for BudgetChecker {
-    fn on_entry(&mut self, _: Time, _: &Entry<'_>, model: &Model) -> Result<(), String> {
+    fn on_entry(&mut self, _: Time, entry: &Entry<'_>, model: &Model) -> Result<(), String> {
         let shard = model.range.shard;
         self.splits.insert(shard, model.splits_since_grant());
         let Some(report) = model.shadow().budget_report([0; 3]) else { return Ok(()) };
@@ -94,9 +100,9 @@ impl Checker for BudgetChecker {
             return Ok(());
         }
 
-        [CACHE, QUEUE_DISK]
-            .into_iter()
-            .try_for_each(|resource| self.check_change(resource, &before, &report))
+        [CACHE, QUEUE_DISK].into_iter().try_for_each(|resource| {
+            self.check_change(entry.header.kind, resource, &before, &report)
+        })
     }
 
     fn on_split(&mut self, parent: u32, _: Layout) {

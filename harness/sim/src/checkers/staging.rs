@@ -4,7 +4,8 @@
 //! - A request that is no longer staged must have been answered or proposed. If the leader has changed, it must have
 //!   been answered.
 //! - Requests that were staged for the same reason are proposed in the order of staging. A write of several keys may be
-//!   overtaken, because it can be staged again for its next key.
+//!   overtaken, because it can be staged again for its next key. After a loan, a write of keys may be staged again for
+//!   room in the cache, so messages may overtake it.
 //! - A leader that is deposed also answers every watch.
 
 use engine::engine::Engine;
@@ -13,9 +14,13 @@ use engine::shard::Awaited;
 use engine::shard::Shard;
 use engine::shard::{CallId, Caller};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::{CacheApply, CacheBatch, CacheExecute, SessionRequest};
+use wire::message::{CacheApply, CacheBatch, CacheExecute, CacheOnce, LockGuarded, SessionRequest};
+use wire::request::Family;
+use wire::{Kind, Request};
+
+/// The requests that may enclose writes of keys as well as messages.
+const ENCLOSING: [Kind; 3] = [CacheBatch::KIND, CacheOnce::KIND, LockGuarded::KIND];
 
 /// The requests that were staged in a shard at the end of a loop iteration.
 struct Staged {
@@ -34,6 +39,25 @@ struct Unstaged {
     calls: Vec<(Awaited, Caller, CallId)>,
     /// The calls that were appended to the log in this iteration. Empty if the leader has changed.
     logged: Vec<CallId>,
+}
+
+/// What a request that waits for a loan writes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Written {
+    Keys,
+    Messages,
+    /// The request encloses other writes. The field is its id, so that it is compared with no other.
+    Unknown(u64),
+}
+
+impl Written {
+    fn of(caller: &Caller) -> Written {
+        match Request::facts_of(caller.kind).map(|facts| facts.family) {
+            _ if ENCLOSING.contains(&caller.kind) => Written::Unknown(caller.request),
+            Some(Family::Queue) => Written::Messages,
+            _ => Written::Keys,
+        }
+    }
 }
 
 /// The checker of all leaders' staged requests.
@@ -116,9 +140,15 @@ impl Unstaged {
     /// Returns the caller of the first request that is missing from the log or out of order in it. Requests that were
     /// staged for the same reason must be logged in the order of staging.
     fn first_missing(&self) -> Option<Caller> {
-        for same_reason in self.calls.chunk_by(|a, b| a.0 == b.0) {
+        let mut sequences = BTreeMap::<_, Vec<_>>::new();
+        for (awaited, caller, call) in &self.calls {
+            let written = (*awaited == Awaited::Loan).then(|| Written::of(caller));
+            sequences.entry((awaited, written)).or_default().push((caller, call));
+        }
+
+        for sequence in sequences.into_values() {
             let mut logged = self.logged.clone();
-            for (_, caller, call) in same_reason {
+            for (caller, call) in sequence {
                 let Some(at) = logged.iter().position(|it| it == call) else {
                     return Some(*caller);
                 };

@@ -194,6 +194,7 @@ const SUBSCRIPTIONS: &[(&str, &[&str])] = &[
     ),
     ("a subscription's message", &["Pushed", "Acked", "Buried", "Redriven", "TimedOut", "Expired"]),
     ("a send", &["is refused for a subscription", "meets no default subscription"]),
+    ("a backfill copies", &["Live", "Kept"]),
 ];
 
 /// The cells of runs of the Redis port.

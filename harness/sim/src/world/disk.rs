@@ -268,6 +268,13 @@ impl Disk {
         snapshots.map(|it| it.1).chain(self.segments.values()).map(|it| it.len() as u64).sum()
     }
 
+    /// The size of a group's snapshots and pages.
+    pub fn bytes_of_group(&self, group: GroupId) -> u64 {
+        let snapshots = self.snapshots.iter().chain(&self.saving).filter(|it| it.0.0 == group);
+        let pages = self.pages.files.iter().filter(|it| it.0.0 == group);
+        snapshots.map(|it| it.1).chain(pages.map(|it| it.1)).map(|it| it.len() as u64).sum()
+    }
+
     /// Removes the snapshots that a newly opened engine has not loaded, as the server does.
     pub fn remove_unreferenced(&mut self, engine: &Engine) {
         let loaded = || engine.shards().iter().map(|it| (it.group(), it.snapshot_index()));

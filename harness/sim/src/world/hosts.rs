@@ -7,6 +7,7 @@ use crate::layout::{EngineId, Layout};
 use crate::{Feature, Options};
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::SnapshotRead;
+use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 use wire::random::Random;
 
@@ -82,6 +83,17 @@ impl World {
         let own = disks().map(|disk| disk.allocated_bytes()).sum();
         let pages = disks().flat_map(|disk| disk.pages.files.values());
         DiskUse { own, all: own + pages.map(|file| file.len() as u64).sum::<u64>() }
+    }
+
+    /// The size of a group's snapshots and pages on a node.
+    pub(super) fn disk_use_of_group(&self, node: u32, group: GroupId) -> u64 {
+        self.layout.engine_ids(node).map(|at| self.slot(at).disk.bytes_of_group(group)).sum()
+    }
+
+    /// The size of a node's state at its last measurement.
+    pub(super) fn measured_state(&self, node: u32) -> Option<u64> {
+        let (host, _) = self.nodes[node as usize].measured?;
+        Some(host.memory - host.memory_free)
     }
 
     /// Polls every node's memory and disk, and schedules the next poll.

@@ -306,6 +306,11 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
+        // The subscription's filter may reject this message, so it must not become one of its dead letters.
+        if registry.level() >= Level::UNFILTERED_EXPIRY && self.is_unfiltered_copy(&message) {
+            return self.discard(&message);
+        }
+
         // A queue without a policy has no dead-letter queue, so discard the message. Otherwise, delivery halts at
         // `dead_max` dead letters. A partition managed by the topic's coordinator leaves expired messages out of that
         // count, so cap them here: keep at most `dead_max`, and discard the rest.

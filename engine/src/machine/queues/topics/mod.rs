@@ -15,6 +15,8 @@ mod participant;
 pub(super) mod subscriptions;
 
 use self::dead_letters::DeadLetters;
+#[cfg(any(test, feature = "simulator"))]
+pub use self::subscriptions::BackfillCopy;
 pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
 use super::{Queue, Queues};

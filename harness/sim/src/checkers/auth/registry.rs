@@ -185,7 +185,7 @@ impl Registry {
         registry.end_sessions(now, machine, &named, &due, cells)?;
         if let (Some(request), Some(sender)) = (sent, sender) {
             registry.begin_sessions(machine, request, sender);
-            registry.count_grant(machine, request, sender, &model.topics.applied, cells)?;
+            registry.count_grant(model, request, sender, cells)?;
         }
         registry.note_deadlines(machine);
         if machine.is_paused() {
@@ -297,22 +297,26 @@ impl ShardRegistry {
     /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a wait are not counted.
     fn count_grant(
         &mut self,
-        machine: &Machine,
+        model: &Model,
         request: &Request<'_>,
         sender: Arrival,
-        applied: &Applied,
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        let Applied::Done(Outcome::Done { token }) = *applied else { return Ok(()) };
+        let Applied::Done(Outcome::Done { token }) = model.topics.applied else { return Ok(()) };
+        // A retry returns an earlier grant, which may have followed a wait.
+        let is_new = token > model.topics.mark_before_request;
         let is_owned = |id: &Id| self.live.get(id).is_some_and(|it| it.owner == sender.principal);
-        if !ACQUIRES.contains(&request.facts().kind()) || !sessions_of(request).iter().all(is_owned)
+        if !is_new
+            || !ACQUIRES.contains(&request.facts().kind())
+            || !sessions_of(request).iter().all(is_owned)
         {
             return Ok(());
         }
         let counted = self.counted.entry(sender.principal).or_default();
-        let is_new = counted.insert(token, request.name().unwrap_or_default().into()).is_none();
-        if is_new && counted.len() >= sender.locks_max as usize {
-            counted.retain(|fence, name| grants(machine, name).iter().any(|it| it.0 == *fence));
+        counted.insert(token, request.name().unwrap_or_default().into());
+        if counted.len() >= sender.locks_max as usize {
+            counted
+                .retain(|fence, name| grants(model.shadow(), name).iter().any(|it| it.0 == *fence));
             let (principal, locks, most) = (sender.principal.0, counted.len(), sender.locks_max);
             hold!(locks <= most as usize, "principal {principal} has {locks} locks of {most}");
             if locks == most as usize {

@@ -63,7 +63,7 @@ impl TopicClient {
         };
         let settings = Subscription {
             policy: generator::policy(&mut self.rng, &policy),
-            from_retained: false,
+            from_retained: self.rng.bool(),
             drops_oldest: self.rng.u32(..3) < 1 + u32::from(is_temporary(place)),
             is_temporary: is_temporary(place),
             filter: &rows(self.one_of(&FILTERS).iter().map(condition)),

@@ -7,7 +7,7 @@ use crate::model::Model;
 use crate::workload::topics::{Place, TOPICS};
 use std::collections::BTreeMap;
 use wire::bytes::Reader;
-use wire::queues::{Policy, Row, SubQueue};
+use wire::queues::{Policy, Row};
 
 /// A control message for a partition. Its format is defined in `engine/src/machine/queues/topics/control.rs`.
 #[derive(Clone, Copy)]
@@ -113,7 +113,7 @@ pub fn check_topics(models: &[Model]) -> Result<(), String> {
     check_subscriptions(&all, models.iter().all(|model| is_idle(&model.topics)))?;
     let mut groups = BTreeMap::new();
     for (place, it) in &all {
-        let grouped = it.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept);
+        let grouped = it.messages.iter().filter(|it| it.keeps_group());
         for group in grouped.map(|it| &it.group).filter(|it| !it.is_empty()) {
             let first = *groups.entry((place.topic().0, group)).or_insert(place.1);
             hold!(first == place.1, "two partitions have group {}", group.escape_ascii());

@@ -8,6 +8,7 @@
 //!
 //! Replicas and replies ([`replies`]) are then compared with the shadow.
 
+mod backfill;
 pub(crate) mod capacity;
 pub(crate) mod control;
 pub(crate) mod delivery_order;
@@ -20,6 +21,7 @@ pub(crate) mod transitions;
 
 use super::{Id, Model};
 use crate::workload::topics::{Place, READER, is_topic_workload};
+use backfill::Copied;
 use capacity::Room;
 use control::Control;
 use engine::entry::{Entry, EntryHeader, kind};
@@ -73,6 +75,8 @@ pub struct TopicModel {
     pub applied: Applied,
     /// The waiting calls that the current log entry has ended in the shadow.
     pub woken: Vec<Wake>,
+    /// The highest token that the shadow had issued before the request of the current log entry.
+    pub mark_before_request: u64,
 }
 
 /// A log entry that the shadow state machine (`TopicModel::shadow`) has applied.
@@ -84,6 +88,10 @@ struct Step<'a> {
     /// The control messages that partitions received.
     orders: Vec<(Place, Control)>,
     tick: Option<ScheduleTick>,
+    /// The copies that the request has made for backfills.
+    copies: Vec<Copied>,
+    /// True for a `BACKFILL` entry.
+    filters_copies: bool,
     may_miss_ticks: bool,
     applied: Applied,
     /// The token, such as a message id, that applying the log entry created.
@@ -115,6 +123,7 @@ impl TopicModel {
             has_subscriptions: false,
             applied: Applied::Nothing,
             woken: Vec::new(),
+            mark_before_request: 0,
         }
     }
 
@@ -138,7 +147,9 @@ impl TopicModel {
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
         self.woken.clear();
         self.shadow.set_index(entry.header.index.0);
+        self.shadow.take_backfill_copies();
         self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
+        self.mark_before_request = self.shadow.mark();
         if let Some(request) = self.own_request(entry) {
             for (place, _) in writes(request) {
                 self.partitions.entry(place).or_insert_with(|| Partition::new(place));
@@ -174,6 +185,8 @@ impl TopicModel {
     }
 
     fn check(&mut self, entry: &Entry<'_>) -> Result<(), String> {
+        self.add_copies_of_timers()?;
+
         let (header, mut wakes) = (entry.header, take(&mut self.wakes));
         let downtime = self.shadow.downtime();
         let applied = self.shadow.apply_rest(header.kind, entry.payload, &mut wakes);
@@ -189,6 +202,7 @@ impl TopicModel {
         }
         self.note_pages(header.index);
         let mut step = self.read(entry, applied);
+        step.copies = self.take_copies()?;
         let served = &self.serve(&step, wakes)?;
         let gone = self.observe_subscriptions(&mut step, header.kind, ended)?;
         self.share_quota();
@@ -256,7 +270,7 @@ impl TopicModel {
             it.is_held = is_held;
         }
         hold!(is_held == it.is_held, "it is held: {is_held}");
-        if rest.is_empty() {
+        if rest.is_empty() && it.backfill().is_none() {
             return Ok(());
         }
         compare_labels(&self.shadow, it)?;
@@ -344,6 +358,8 @@ impl TopicModel {
             subscribe: None,
             orders,
             tick,
+            copies: Vec::new(),
+            filters_copies: entry.header.kind == kind::BACKFILL,
             may_miss_ticks,
             applied,
             made,

@@ -37,6 +37,8 @@ pub(crate) struct Message {
     pub is_suspect: bool,
     /// True if the message was dead-lettered because its TTL expired.
     pub has_expired: bool,
+    /// True for a backfill's copy whose group has moved to another partition, where its later messages go.
+    pub is_detached: bool,
     pub group: Vec<u8>,
     pub tag: Vec<u8>,
     /// The message's encoded `Body`.
@@ -138,6 +140,11 @@ impl Message {
         matches!(self.state, State::Ready | State::Delayed { blocks: true, .. })
     }
 
+    /// True if the message keeps its group in this partition when the topic grows.
+    pub fn keeps_group(&self) -> bool {
+        self.sub_queue != SubQueue::Kept && !self.is_detached
+    }
+
     pub fn matches(&self, group: &[u8], tag: &[u8]) -> bool {
         (group.is_empty() || self.group == group) && (tag.is_empty() || self.tag == tag)
     }
@@ -214,7 +221,7 @@ impl Partition {
     /// The message groups that remain in this partition, because a subscription has live messages or dead letters of them.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
         let all = [self].into_iter().chain(&self.fan.subscriptions).flat_map(|it| &it.messages);
-        all.filter(|it| it.sub_queue != SubQueue::Kept).map(|it| &it.group)
+        all.filter(|it| it.keeps_group()).map(|it| &it.group)
     }
 
     /// True if the number of dead letters whose `has_expired` equals `expired` has reached the policy's `dead_max`.
@@ -226,7 +233,7 @@ impl Partition {
 
     pub fn halt(&self) -> Halt {
         match () {
-            () if self.policy.paused => Halt::Paused,
+            () if self.policy.paused || self.backfill().is_some() => Halt::Paused,
             () if self.breaker.is_open => Halt::Breaker,
             () if self.is_dead_full(false) => Halt::DeadFull,
             () => Halt::No,
@@ -269,22 +276,30 @@ impl Partition {
         }
     }
 
-    /// Appends a message. A new group goes to the end of the round-robin order.
     pub fn append(&mut self, message: Message) -> Result<(), String> {
         hold!(message.id > self.last_id, "id {} does not rise", message.id);
         self.last_id = message.id;
-        if message.sub_queue == SubQueue::Live && !message.group.is_empty() {
-            self.last_rank += 1;
-            let new = Group {
-                rank: self.last_rank,
-                weight: 1,
-                in_flight_max: self.policy.group_flights,
-                ..Group::default()
-            };
-            self.groups.entry(message.group.clone()).or_insert(new);
+        if message.sub_queue == SubQueue::Live {
+            self.add_group(&message.group);
         }
         self.messages.push(message);
         Ok(())
+    }
+
+    /// Puts a group at the end of the round-robin order, unless it exists or has no name.
+    pub fn add_group(&mut self, name: &[u8]) {
+        if name.is_empty() {
+            return;
+        }
+
+        self.last_rank += 1;
+        let new = Group {
+            rank: self.last_rank,
+            weight: 1,
+            in_flight_max: self.policy.group_flights,
+            ..Group::default()
+        };
+        self.groups.entry(name.to_vec()).or_insert(new);
     }
 
     /// Moves a message to another sub-queue, under a new id.

@@ -270,6 +270,7 @@ impl Partition {
             failures: 0,
             is_suspect: false,
             has_expired: false,
+            is_detached: false,
             group: draft.group.into(),
             tag: draft.tag.into(),
             body: draft.body(first.unwrap_or(id)).to_bytes().into(),

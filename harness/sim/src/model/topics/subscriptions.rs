@@ -4,6 +4,7 @@
 //! - how requests and ended sessions must change the subscriptions of partition 0;
 //! - what the other partitions must have fetched. The model observes their subscriptions, and does not predict them.
 
+use super::backfill::{Backfill, Source};
 use super::capacity::Room;
 use super::control::Control;
 use super::partition::Partition;
@@ -33,6 +34,7 @@ pub(crate) struct Subscriber {
     is_temporary: bool,
     filter: Vec<u8>,
     owner: Option<Id>,
+    pub backfill: Option<Backfill>,
     /// The transitions of the current log entry from the first copy on, which the topic's partition has yet to explain.
     unexplained: Vec<Transition>,
 }
@@ -77,14 +79,7 @@ impl Partition {
 
     fn selects(&self, draft: &Draft<'_>) -> bool {
         let Some(it) = &self.subscriber else { return !self.fan.lacks_default };
-        let all = || Condition::each(&it.filter).flatten();
-        let holds = |test: Condition<'_>| {
-            let header = Header::each(draft.headers).flatten().find(|it| it.name == test.header);
-            header.is_some_and(|it| {
-                it.value == test.value || test.is_prefix && it.value.starts_with(test.value)
-            })
-        };
-        all().all(|one| all().filter(|it| it.header == one.header).any(holds))
+        filter_selects(&it.filter, draft.headers)
     }
 
     fn retains_sends(&self) -> bool {
@@ -227,9 +222,11 @@ impl Partition {
 
     /// True if the subscription may drop this message to make room.
     pub fn may_drop(&self, at: usize) -> bool {
-        let oldest = self.on(SubQueue::Live).find(|it| !it.is_in_flight());
+        let id = self.messages[at].id;
+        let mut waiting = self.on(SubQueue::Live).filter(|it| !it.is_in_flight());
+        let oldest = waiting.find(|it| it.id == id || !self.is_recent_copy(it.id));
         (self.has_excess() || self.drops_oldest() && self.fan.is_crowded)
-            && oldest.is_some_and(|it| it.id == self.messages[at].id)
+            && oldest.is_some_and(|it| it.id == id)
     }
 }
 
@@ -255,11 +252,17 @@ impl TopicModel {
     ) -> Result<bool, String> {
         let named = |place: Place| move |why| format!("{}: {why}", place.name().escape_ascii());
         let (mut is_refused, mut subscriptions) = (false, Vec::new());
-        // The timers and the subscription's own calls come before the copies of a send.
+        // The timers and the subscription's own calls come before the copies of a send, and before a backfill's step.
         for (place, rest) in topic.subscriptions().filter_map(|it| Some((it, all.get(&it)?))) {
             let it = self.partitions.get_mut(&place).expect("it has transitions");
+            let is_later = |claim: &Transition| {
+                let is_dead = |at: usize| it.messages[at].sub_queue == SubQueue::Dead;
+                let is_live = it.find(claim.id).is_some_and(|at| !is_dead(at));
+                claim.event == Event::Pushed
+                    || claim.event == Event::Delivered && is_live && it.backfill().is_some()
+            };
             let (before, copies) =
-                rest.split_at(rest.iter().take_while(|it| it.event != Event::Pushed).count());
+                rest.split_at(rest.iter().position(is_later).unwrap_or(rest.len()));
             it.fan.has_made_room = step.refused() == Some(Code::Busy)
                 && it.drops_oldest()
                 && it.fan.is_crowded
@@ -293,9 +296,11 @@ impl TopicModel {
                 it.fan.lacks_default.then(|| ("a send", "meets no default subscription".into())),
             );
         }
+        let source = it.source();
         for it in &mut it.fan.subscriptions {
             let rest = &take(it.unexplained());
-            it.end_entry(&mut Claims { rest, ..claims }).map_err(named(it.place))?;
+            step.end_in_subscription(it, &source, &self.shadow, Claims { rest, ..claims })
+                .map_err(named(it.place))?;
             let drops = rest.iter().filter(|it| it.event == Event::Expired).count();
             let is_trimmed = !sends || rest.is_empty() || !it.has_excess() || drops >= DROPS_MIN;
             hold!(is_trimmed, "{}", named(it.place)("it keeps more than its limit".into()));
@@ -369,6 +374,11 @@ impl TopicModel {
                     step.orders.extend(
                         self.follow_settings(place, seen, request(place))?.map(|it| (place, it)),
                     );
+                    if let Some(backfill) =
+                        self.partitions.get_mut(&place).and_then(Partition::backfill_mut)
+                    {
+                        backfill.continues = seen.is_loading;
+                    }
                 }
             }
         }
@@ -400,12 +410,15 @@ impl TopicModel {
             return Ok(None);
         }
         hold!(it.version < version, "a subscription's version falls");
-        let Subscription { policy, drops_oldest, is_temporary, filter, .. } = seen.subscription;
+        let Subscription { policy, from_retained, drops_oldest, is_temporary, filter } =
+            seen.subscription;
         if let Some(asked) = request.and_then(|it| Subscription::only(it.subscription).ok()) {
             let Policy { partitions, settled, dedup_ms, .. } = policy;
             let policy = Policy { partitions, settled, dedup_ms, ..asked.policy };
+            // Only the creation decides where a subscription starts.
+            let from_retained = if it.version == 0 { asked.from_retained } else { from_retained };
             hold!(
-                seen.subscription == Subscription { policy, ..asked },
+                seen.subscription == Subscription { policy, from_retained, ..asked },
                 "it has other settings than were set"
             );
         }
@@ -416,6 +429,12 @@ impl TopicModel {
         // A partition other than 0 may first see a later version. `check_subscriptions` allows for that.
         let incarnation = if it.version == 0 { version } else { it.incarnation };
         let subscriber = it.subscriber.get_or_insert_default();
+        if it.version == 0 && from_retained {
+            subscriber.backfill = Some(Backfill::default());
+        }
+        if let Some(backfill) = &mut subscriber.backfill {
+            backfill.filters.push(filter.to_vec());
+        }
         subscriber.filter = filter.to_vec();
         subscriber.is_temporary = is_temporary;
         subscriber.owner = request.filter(|_| is_temporary).map(|it| it.call.session);
@@ -460,6 +479,35 @@ impl TopicModel {
         hold!(refused == due, "a change of a subscription comes to {refused:?}, not {due:?}");
         Ok(due.is_none().then_some(request))
     }
+}
+
+impl Step<'_> {
+    /// Checks what is left of a log entry in a subscription's partition, after its topic's partition was checked.
+    fn end_in_subscription(
+        &self,
+        it: &mut Partition,
+        source: &Source,
+        shadow: &Machine,
+        mut claims: Claims<'_>,
+    ) -> Result<(), String> {
+        if self.filters_copies {
+            it.filter_copies(source, shadow, &mut claims)?;
+        }
+        it.advance_backfill(source, &self.copies)?;
+        it.end_entry(&mut claims)
+    }
+}
+
+/// True if `headers` satisfy, for each header that `filter` names, one of the conditions on it.
+pub(super) fn filter_selects(filter: &[u8], headers: &[u8]) -> bool {
+    let all = || Condition::each(filter).flatten();
+    let holds = |test: Condition<'_>| {
+        let header = Header::each(headers).flatten().find(|it| it.name == test.header);
+        header.is_some_and(|it| {
+            it.value == test.value || test.is_prefix && it.value.starts_with(test.value)
+        })
+    };
+    all().all(|one| all().filter(|it| it.header == one.header).any(holds))
 }
 
 /// Returns the state that a topic's partition reports.

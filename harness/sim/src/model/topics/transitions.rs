@@ -83,7 +83,7 @@ impl Partition {
                 drop(self.messages.remove(at))
             }
             (Event::Expired, _) if it.expires <= now && !it.is_in_flight() => {
-                if self.is_dead_full(true) {
+                if self.is_dead_full(true) || self.expires_unfiltered(claim.id) {
                     self.messages.remove(at);
                 } else {
                     self.messages[at].has_expired = true;

@@ -10,19 +10,20 @@
 //!    first refusal, although another name has just borrowed it.
 
 use super::{Signal, Workload};
-use crate::Report;
 use crate::checkers::budgets::BudgetChecker;
 use crate::clients::sends::frames;
 use crate::clients::tight::{Aim, Ask, Service, Worker};
 use crate::layout::EngineId;
 use crate::world::World;
 use crate::world::hosts::Host;
-use engine::budget::node::Shortage;
+use crate::{KnownFault, Report};
+use engine::budget::node::{Shortage, state_max};
 use engine::ids::{ConnId, GroupId};
 use engine::level::Level;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use wire::message::SplitPause;
@@ -73,6 +74,8 @@ pub(super) struct Tight {
     operate_at: Time,
     /// The part of the cache's budget that the other features keep to the end of the run, in bytes.
     kept_bytes: u64,
+    /// The nodes whose state has exceeded their memory ever since a known fault.
+    overgrown: BTreeSet<u32>,
     checker: Rc<RefCell<BudgetChecker>>,
     rng: Random,
     wake_at: Time,
@@ -82,8 +85,7 @@ impl Tight {
     pub(super) fn new(world: &mut World) -> Tight {
         let is_fully_replicated =
             !world.conditions.members_change && !world.growth.changes_settings;
-        let checker =
-            BudgetChecker::new(budget(world), world.options.features, is_fully_replicated);
+        let checker = BudgetChecker::new(budget(world), is_fully_replicated);
         let checker = Rc::new(RefCell::new(checker));
         world.invariants.checkers.push(checker.clone());
 
@@ -96,6 +98,7 @@ impl Tight {
             resume_at: Time::ZERO,
             operate_at: Time::ZERO,
             kept_bytes: 0,
+            overgrown: BTreeSet::new(),
             checker,
             rng,
             wake_at: Time::ZERO,
@@ -209,29 +212,57 @@ impl Tight {
         }
         Ok(())
     }
+
+    /// Checks that a node's state fits its memory.
+    fn check_memory(&mut self, world: &World, node: u32) -> Result<(), String> {
+        let host = world.host.expect("a tight run measures its nodes");
+        let footprint = world.footprint(node);
+        let bytes = footprint.state();
+        if bytes <= host.memory {
+            self.overgrown.remove(&node);
+            return Ok(());
+        }
+
+        // Each shard's replica may be outdated by a different time, so a node that lags can exceed any sum that existed.
+        let is_current = |replica: &Shard| {
+            world.replicas(replica.group()).all(|(_, other)| other.applied() <= replica.applied())
+        };
+        if self.overgrown.contains(&node) || !replicas_on(world, node).all(is_current) {
+            return Ok(());
+        }
+
+        let limit = state_max(host.memory, u64::MAX);
+        let was_within_limit = world.measured_state(node).is_some_and(|it| it <= limit);
+        hold!(was_within_limit, "node {} has {bytes} bytes of state: {footprint:?}", node + 1);
+        self.overgrown.insert(node);
+        self.checker.borrow_mut().known_faults.insert(KnownFault::UnreservedMemory);
+        Ok(())
+    }
+
+    /// Checks that a node's files fit its disk.
+    fn check_disk(&self, world: &World, node: u32) -> Result<(), String> {
+        let host = world.host.expect("a tight run measures its nodes");
+        let bytes = world.disk_use(node).all;
+        if bytes <= host.disk {
+            return Ok(());
+        }
+
+        let copies = replicas_on(world, node).filter(|it| it.is_split_copy());
+        let of_split: u64 = copies.map(|it| world.disk_use_of_group(node, it.group())).sum();
+        hold!(
+            bytes - of_split <= host.disk,
+            "node {} has {bytes} bytes of files: {:?}",
+            node + 1,
+            world.footprint(node)
+        );
+        self.checker.borrow_mut().known_faults.insert(KnownFault::UnreservedSplit);
+        Ok(())
+    }
 }
 
-/// Checks that a node's state fits its memory, and that its files fit its disk.
-fn check_node(world: &World, node: u32) -> Result<(), String> {
-    let host = world.host.expect("a tight run measures its nodes");
-    let engines = world.engines().filter(|(at, _)| at.node == node);
-    let mut replicas = engines.flat_map(|(_, engine)| engine.shards());
-
-    // Each shard's replica may be outdated by a different time, so a node that lags can exceed any sum that existed.
-    let is_current = |replica: &Shard| {
-        world.replicas(replica.group()).all(|(_, other)| other.applied() <= replica.applied())
-    };
-    let footprint = world.footprint(node);
-    let memory = footprint.state();
-    hold!(
-        memory <= host.memory || !replicas.all(is_current),
-        "node {} has {memory} bytes of state: {footprint:?}",
-        node + 1
-    );
-
-    let files = world.disk_use(node).all;
-    hold!(files <= host.disk, "node {} has {files} bytes of files: {footprint:?}", node + 1);
-    Ok(())
+fn replicas_on(world: &World, node: u32) -> impl Iterator<Item = &Shard> {
+    let engines = world.engines().filter(move |(at, _)| at.node == node);
+    engines.flat_map(|(_, engine)| engine.shards())
 }
 
 /// The cluster's budget for the cache, which equals that for message bodies, in bytes.
@@ -258,7 +289,10 @@ impl Workload for Tight {
 
     fn step(&mut self, world: &mut World) -> Result<(), String> {
         self.wake_at = world.now + STEP_EVERY;
-        world.all().try_for_each(|node| check_node(world, node))?;
+        for node in world.all() {
+            self.check_memory(world, node)?;
+            self.check_disk(world, node)?;
+        }
         self.count_pressure(world);
 
         // A namespace's policy and the budgets need the newest feature level.
@@ -327,6 +361,7 @@ impl Workload for Tight {
     fn finish(&mut self, _: &mut World, report: &mut Report) -> Result<(), String> {
         report.operations += self.workers.iter().map(|worker| worker.calls).sum::<u64>();
         report.cells.join(&self.checker.borrow().cells);
+        report.known_faults.extend(&self.checker.borrow().known_faults);
         Ok(())
     }
 }

@@ -62,6 +62,17 @@ impl BackfillTurn {
     pub const FIRST: BackfillTurn = BackfillTurn((0, 0));
 }
 
+/// A copy that a backfill has made. The trace of transitions shows a copy only once its filter has selected it.
+#[cfg(any(test, feature = "simulator"))]
+pub struct BackfillCopy {
+    /// The name of the subscription's partition.
+    pub partition: Vec<u8>,
+    /// The id of the copy.
+    pub id: u64,
+    /// The id of the message in the topic's partition.
+    pub original: u64,
+}
+
 impl Backfill {
     pub(super) fn is_copying(&self) -> bool {
         self.source.is_some()
@@ -160,6 +171,21 @@ impl Queues {
             self.bodies.hold(handle.body, handle.bytes());
         }
         self.link(registry, &message);
+
+        #[cfg(any(test, feature = "simulator"))]
+        if let Some(copies) = &mut self.recorded_copies {
+            let partition = self.queues[queue].name.to_vec();
+            copies.push(BackfillCopy { partition, id, original: original.handle.id });
+        }
+    }
+
+    /// True for a copy to which the leader has yet to apply the subscription's filter.
+    pub(in crate::machine::queues) fn is_unfiltered_copy(&self, message: &QueueMessage) -> bool {
+        let backfill = self.queues[message.queue].subscription().and_then(|it| it.backfill);
+        backfill.is_some_and(|it| {
+            let first_unfiltered = if it.is_copying() { 0 } else { it.from };
+            (first_unfiltered..=it.last).contains(&message.handle.id)
+        })
     }
 
     /// See [`Machine::backfill_steps`](crate::machine::Machine::backfill_steps).

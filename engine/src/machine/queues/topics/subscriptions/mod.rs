@@ -25,6 +25,8 @@ mod show;
 mod sync;
 
 use self::backfill::Backfill;
+#[cfg(any(test, feature = "simulator"))]
+pub use self::backfill::BackfillCopy;
 pub use self::backfill::BackfillTurn;
 use super::{Partition, PolicyId};
 use crate::machine::ApplyContext;

@@ -331,6 +331,21 @@ fn a_backfill_applies_the_filter_and_keeps_groups() {
 }
 
 #[test]
+fn a_copy_that_expires_before_the_filter_rejects_it_leaves_no_dead_letter() {
+    let mut kit = Kit::topic(RETAINING, "");
+    kit.sent(Draft { headers: &header("y"), ttl_ms: 100, ..draft("-other") });
+    kit.sent(Draft { headers: &header("x"), ttl_ms: 500, ..draft("-selected") });
+    kit.subscribe("a", Subscription { filter: &prefix_filter("x"), ..FROM_RETAINED });
+    kit.tick(0);
+
+    kit.tick(200);
+    kit.finish_backfills();
+    kit.tick(400);
+
+    assert_eq!(kit.peeked(QueuePeek { name: &name_of("a", 0), ..PEEK }), "-selected");
+}
+
+#[test]
 fn a_snapshot_that_is_written_during_a_backfill_has_the_state_of_its_beginning() {
     let step = |kit: &mut Kit| {
         match kit.next_backfill() {
