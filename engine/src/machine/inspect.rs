@@ -80,6 +80,11 @@ impl Machine {
         holdings
     }
 
+    /// True while a large Redis transaction holds keys, or is being applied.
+    pub fn has_holds(&self) -> bool {
+        !self.cache.holds.is_empty()
+    }
+
     /// The number of leases: owners that gateways create for callers without a session.
     pub fn leases(&self) -> usize {
         self.registry.leases()

@@ -83,11 +83,6 @@ impl Shard {
         self.replica.state.drain_accepted()
     }
 
-    /// True for the new shard of a split that has not ended.
-    pub fn is_split_copy(&self) -> bool {
-        self.replica.is_split_copy()
-    }
-
     /// Takes the probes of unknown kinds that have arrived since the last call.
     pub fn drain_probes(&mut self) -> Vec<(GroupId, Box<[u8]>)> {
         core::mem::take(&mut self.probes)

@@ -6,12 +6,12 @@
 /// A fault of progress that waits for a redesign of its cause.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum KnownFault {
-    /// Memory is measured, and not reserved. A burst of writes, or the end of a split, can take a node's state from within
-    /// its limit to beyond its memory before the next measurement.
-    #[error("a node's state outgrows its memory between two measurements")]
-    UnreservedMemory,
-    /// A split checks the disks when it is planned. Other data can take that space before a node writes the new shard's files.
-    #[error("the files of a split's new shard do not fit on a disk")]
+    /// Room is measured, and not reserved. A shard stops growing only after a measurement and a log entry, and a node must
+    /// still take all that was admitted before: a burst of writes, or the entries by which it lags.
+    #[error("writes that precede a shortage exceed a node's memory or disk")]
+    LateShortage,
+    /// A split checks the nodes' room when it is planned. Other data can take that room before the new shard does.
+    #[error("the new shard of a split exceeds a node's memory or disk")]
     UnreservedSplit,
     /// A shard accepts a namespace's budget or a staged transaction first, and borrows the room for it afterwards.
     #[error("a shard reserves room in the cache that it has lent")]

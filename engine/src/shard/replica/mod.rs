@@ -168,13 +168,6 @@ impl Replica {
         }
     }
 
-    /// True for the new shard of a split, which is a copy of the old one until the split has ended.
-    pub fn is_split_copy(&self) -> bool {
-        let State::Data(machine) = &self.state else { return false };
-        let is_child = machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
-        self.is_forming() || (is_child && machine.phase() != machine::Phase::Serving)
-    }
-
     /// The replica's use of memory and disk space.
     pub fn footprint(&self) -> Footprint {
         let State::Data(machine) = &self.state else { return Footprint::default() };
@@ -189,8 +182,10 @@ impl Replica {
             awaited: self.awaited_memory(),
             ..Footprint::default()
         };
-        // The split's check has found room for the copy.
-        if self.is_split_copy() {
+        // Until its split has ended, the new shard is a copy of the old one, for which the split's check has found room.
+        let is_copy = machine.phase() != machine::Phase::Serving
+            && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
+        if is_copy || self.is_forming() {
             let copy = if self.is_unloaded { 0 } else { state.state() };
             return Footprint { snapshots: rest.snapshots + copy, ..rest };
         }

@@ -6,8 +6,8 @@
 use super::Checker;
 use crate::model::Model;
 use crate::{Coverage, KnownFault};
-use engine::budget::{CACHE, QUEUE_DISK, Report};
-use engine::entry::Entry;
+use engine::budget::{CACHE, PerResource, QUEUE_DISK, RESOURCES, Report};
+use engine::entry::{Entry, kind};
 use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::Kind;
@@ -20,7 +20,6 @@ const RESERVATIONS: [Kind; 3] = [CacheConfigure::KIND, CacheSetPolicy::KIND, Cac
 pub(crate) struct BudgetChecker {
     /// The cluster's budget for the cache, and for message bodies, in bytes.
     budget: u64,
-
     /// True if every node has a replica of every shard. The budget for message bodies is that of each node, so otherwise
     /// the shards may together have more.
     is_fully_replicated: bool,
@@ -28,20 +27,34 @@ pub(crate) struct BudgetChecker {
     reports: BTreeMap<u32, Report>,
     /// The number of splits since each shard last accepted a grant.
     splits: BTreeMap<u32, u32>,
+    /// For each shard, the bytes that splits have added to the sum of limits since its last grant. The next grant may have been
+    /// planned without them.
+    unplanned: BTreeMap<u32, PerResource<u64>>,
+    /// The shards that had a staged transaction after their last entry. Any later entry may apply a part of it.
+    staging: BTreeSet<u32>,
     pub cells: Coverage,
     pub known_faults: BTreeSet<KnownFault>,
 }
 
 impl BudgetChecker {
     pub fn new(budget: u64, is_fully_replicated: bool) -> BudgetChecker {
-        let (reports, splits, cells, known_faults) = Default::default();
-        BudgetChecker { budget, is_fully_replicated, reports, splits, cells, known_faults }
+        let (reports, splits, unplanned, staging, cells, known_faults) = Default::default();
+        BudgetChecker {
+            budget,
+            is_fully_replicated,
+            reports,
+            splits,
+            unplanned,
+            staging,
+            cells,
+            known_faults,
+        }
     }
 
     /// Checks how a shard's limit on one resource has changed with an entry.
     fn check_change(
         &mut self,
-        kind: Kind,
+        reserves: bool,
         resource: usize,
         before: &Report,
         after: &Report,
@@ -54,7 +67,7 @@ impl BudgetChecker {
         );
         if new.floor > new.limit.max(old.floor) {
             hold!(
-                resource == CACHE && RESERVATIONS.contains(&kind),
+                resource == CACHE && reserves,
                 "the shard grows beyond its limit of resource {resource}: {new:?}"
             );
             self.known_faults.insert(KnownFault::LentReservation);
@@ -68,20 +81,30 @@ impl BudgetChecker {
             self.cells.add("tight", "a loan across a change of leader");
         }
 
-        let is_bounded = resource == CACHE || self.is_fully_replicated;
-        if new.limit > old.limit && is_bounded { self.check_sum(resource) } else { Ok(()) }
+        Ok(())
+    }
+
+    /// Notes that a shard has accepted a grant. If it has had `splits` since the last one, it now counts with its whole limit.
+    fn note_grant(&mut self, shard: u32, splits: u32, limits: PerResource<u64>) {
+        for other in self.reports.keys().filter(|it| **it != shard) {
+            let unplanned = self.unplanned.entry(*other).or_default();
+            RESOURCES
+                .into_iter()
+                .for_each(|it| unplanned[it] += limits[it] - (limits[it] >> splits));
+        }
     }
 
     /// Each half of a split may keep up to its parent's whole limit, while a grant still arrives that was planned without
     /// the split. So a half that has accepted no grant yet counts with half of its limit.
-    fn check_sum(&self, resource: usize) -> Result<(), String> {
+    fn check_sum(&self, borrower: u32, resource: usize) -> Result<(), String> {
         let counted =
             |(shard, report): (&u32, &Report)| report.demands[resource].limit >> self.splits[shard];
         // A shard that has never accepted a grant sets its own limits.
         let has_grant = |(_, report): &(&u32, &Report)| report.term > 0;
         let limits = Vec::from_iter(self.reports.iter().filter(has_grant).map(counted));
+        let unplanned = self.unplanned.get(&borrower).map_or(0, |it| it[resource]);
         hold!(
-            limits.iter().copied().fold(0, u64::saturating_add) <= self.budget,
+            limits.iter().copied().fold(0, u64::saturating_add) <= self.budget + unplanned,
             "resource {resource} was lent twice: {limits:?}"
         );
         Ok(())
@@ -91,7 +114,10 @@ impl BudgetChecker {
 impl Checker for BudgetChecker {
     fn on_entry(&mut self, _: Time, entry: &Entry<'_>, model: &Model) -> Result<(), String> {
         let shard = model.range.shard;
-        self.splits.insert(shard, model.splits_since_grant());
+        let splits = self.splits.insert(shard, model.splits_since_grant()).unwrap_or(0);
+        let reserves = self.staging.remove(&shard) || RESERVATIONS.contains(&entry.header.kind);
+        self.staging.extend(model.shadow().has_holds().then_some(shard));
+
         let Some(report) = model.shadow().budget_report([0; 3]) else { return Ok(()) };
 
         let before = self.reports.insert(shard, report).unwrap_or(report);
@@ -100,9 +126,19 @@ impl Checker for BudgetChecker {
             return Ok(());
         }
 
-        [CACHE, QUEUE_DISK].into_iter().try_for_each(|resource| {
-            self.check_change(entry.header.kind, resource, &before, &report)
-        })
+        for resource in [CACHE, QUEUE_DISK] {
+            self.check_change(reserves, resource, &before, &report)?;
+            let is_bounded = resource == CACHE || self.is_fully_replicated;
+            if is_bounded && report.limits()[resource] > before.limits()[resource] {
+                self.check_sum(shard, resource)?;
+            }
+        }
+
+        if entry.header.kind == kind::BUDGET && report.version > before.version {
+            self.unplanned.remove(&shard);
+            self.note_grant(shard, splits, report.limits());
+        }
+        Ok(())
     }
 
     fn on_split(&mut self, parent: u32, _: Layout) {

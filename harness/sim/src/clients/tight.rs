@@ -23,6 +23,8 @@ use wire::{Call, Code, Request};
 const FOREVER_MS: u32 = 600_000;
 /// The id of the first worker's session is this byte, repeated.
 const FIRST_SESSION: u8 = 0x70;
+/// The same for the sessions of their administrators.
+const FIRST_ADMINISTRATOR_SESSION: u8 = 0x78;
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 const RESEND_AFTER: Duration = Duration::from_millis(300);
 
@@ -50,6 +52,8 @@ pub(crate) enum Aim {
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Open,
+    /// Opens the session in which an administrator pins the namespace.
+    OpenAsAdministrator,
     Pin,
     Add(Item),
     Pop(Item),
@@ -209,8 +213,9 @@ impl Worker {
     ) -> Result<Option<Action>, String> {
         match (action, code) {
             (Action::Open, None) if self.service == Service::Pinned => {
-                return Ok(Some(Action::Pin));
+                return Ok(Some(Action::OpenAsAdministrator));
             }
+            (Action::OpenAsAdministrator, None) => return Ok(Some(Action::Pin)),
             (Action::Open | Action::Pin, None) => {}
             // A split took the worker's names to the child just before its session opened in the parent.
             (Action::Pin | Action::Add(_), Some(Code::SessionUnknown)) if self.added == 0 => {
@@ -246,7 +251,10 @@ impl Worker {
     }
 
     fn ask(&self, action: Action, layout: Layout) -> Ask {
-        let (session, name) = ([FIRST_SESSION + self.id; 16], self.prefix.as_bytes());
+        let is_privileged = matches!(action, Action::OpenAsAdministrator | Action::Pin);
+        let first_session = if is_privileged { FIRST_ADMINISTRATOR_SESSION } else { FIRST_SESSION };
+        let session = [first_session + self.id; 16];
+        let name = self.prefix.as_bytes();
         let call = Call { session, sequence: self.calls, answered_below: self.calls };
         let (key, value) = match action {
             Action::Add(it) | Action::Remove(it, _) => {
@@ -256,7 +264,9 @@ impl Worker {
         };
         let (key, value) = (key.as_bytes(), &value[..]);
         let request: Request<'_> = match (action, self.service) {
-            (Action::Open, _) => SessionOpen { session, ttl_ms: FOREVER_MS }.into(),
+            (Action::Open | Action::OpenAsAdministrator, _) => {
+                SessionOpen { session, ttl_ms: FOREVER_MS }.into()
+            }
             (Action::Pin, _) => {
                 Policy::DEFAULT.request_with(OnFull::Refuse, call, TIGHT_PINNED.as_bytes()).into()
             }
@@ -286,7 +296,7 @@ impl Worker {
 
         let shard = self.shard(layout);
         let frame = encode(shard, (self.attempts.end - 1) << 8 | u64::from(self.id), &request);
-        Ask { shard, frame, is_privileged: matches!(action, Action::Pin) }
+        Ask { shard, frame, is_privileged }
     }
 }
 

@@ -85,8 +85,10 @@ impl Model {
         let marks = self.lists.written.values_mut().chain(&mut self.lists.tracked_from);
         marks.filter(|it| **it == THIS_ENTRY).for_each(|it| *it = shadow.mark());
         let written = self.entries.iter().filter(|cached| cached.version.index == self.index.0);
+        // An owner's write-back keeps the key's TTL, which an outage may have used up.
+        let live = written.filter(|cached| cached.span.deadline > self.clock);
         let reported =
-            written.map(|it| (it.version, shadow.show_entry(&it.key, shadow.clock()).version));
+            live.map(|it| (it.version, shadow.show_entry(&it.key, shadow.clock()).version));
         Vec::from_iter(reported).into_iter().try_for_each(|(made, version)| {
             hold!(version > 0, "a key is missing that this entry has written");
             self.learn(made, version)
@@ -128,7 +130,10 @@ impl Model {
             (Op::Check(version), Some(cached)) => !self.is(cached.version, version),
             (Op::Check(version), None) => version != 0,
             (Op::AbsentSince(mark), cached) => {
-                cached.is_some() || !self.lists.is_unwritten_since(it.key, mark)
+                // Another feature's key may share the bucket in which the engine tracks this key's writes.
+                let collides =
+                    self.is_room_shared() && self.operation_fails(position, Failure::Conflict);
+                cached.is_some() || collides || !self.lists.is_unwritten_since(it.key, mark)
             }
             _ => false,
         };
@@ -207,7 +212,7 @@ impl Model {
             }
         }
 
-        let is_refused = written.next().is_some() && self.operation_lacks_room(position);
+        let is_refused = written.next().is_some() && self.operation_fails(position, Failure::Full);
         if is_refused { Err(Failure::Full) } else { Ok(()) }
     }
 

@@ -90,10 +90,10 @@ impl Model {
         (lacks_room && self.is_room_shared()).then_some(code)
     }
 
-    /// True if the shadow has refused the operation at `position` in the current call's list for lack of room.
-    pub(super) fn operation_lacks_room(&self, position: usize) -> bool {
+    /// True if the shadow has refused the operation at `position` in the current call's list with `failure`.
+    pub(super) fn operation_fails(&self, position: usize, failure: Failure) -> bool {
         let Applied::Done(Outcome::Receipts(receipts)) = &self.topics.applied else { return false };
-        receipts.iter().nth(position).and_then(ops::from_receipt) == Some(Err(Failure::Full))
+        receipts.iter().nth(position).and_then(ops::from_receipt) == Some(Err(failure))
     }
 
     /// True if the shadow has a policy for the namespace.

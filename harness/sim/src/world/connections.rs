@@ -65,6 +65,12 @@ impl World {
         Some(self.connections.get(&(to, index))?.conn)
     }
 
+    /// The workloads' open connections to an engine.
+    pub(super) fn connections_to(&self, to: EngineId) -> Vec<ConnId> {
+        let open = self.connections.range((to, 0)..=(to, u32::MAX));
+        open.map(|(_, it)| it.conn).collect()
+    }
+
     /// The input with which a connection begins. A tenant's has the credential of its feature's principal.
     fn opening(&self, conn: ConnId) -> Incoming {
         let Some(sender) = self.sender_of(conn.index).filter(|sender| sender.is_tenant) else {

@@ -7,9 +7,11 @@ use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::model::Model;
 use crate::workload::names::is_modelled;
 use engine::engine::Engine;
+use engine::entry::kind;
 use engine::ids::{GroupId, NodeId};
 use engine::level::Level;
 use engine::limits::SNAPSHOT_IDLE_MS_MAX;
+use engine::machine::SharedTable;
 use engine::machine::meta::Meta;
 use engine::raft::{Configuration, Suffrage};
 use engine::shard::Shard;
@@ -17,6 +19,9 @@ use engine::time::Duration;
 
 /// The interval between checks for overdue work.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// An abandoned shard must have forgotten its clients after this many ticks, which are `FORGETTING_STEP` apart.
+const FORGETTING_TICKS: u32 = 100;
+const FORGETTING_STEP: Duration = Duration::from_secs(24 * 3_600);
 
 impl World {
     pub(super) fn has_converged(&self) -> bool {
@@ -176,6 +181,25 @@ impl World {
             // value.
             if things != [model.values.len() as u64, 0, model.messages.len() as u64, 0] {
                 return Err(Failure::Safety(format!("something is left: {left:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no shard would keep a session, a lease or an idempotency record forever, if all clients vanished.
+    pub(super) fn check_forgetting(&self) -> Result<(), Failure> {
+        for model in &self.invariants.models {
+            let mut machine = model.topics.copy_of_shadow();
+            for _ in 0..FORGETTING_TICKS {
+                let later = machine.clock() + FORGETTING_STEP;
+                machine.apply(later, kind::TICK, &[], &mut Vec::new());
+            }
+            machine.verify();
+
+            let tables = [SharedTable::RecentSessions, SharedTable::Leases, SharedTable::Records];
+            if let Some(table) = tables.into_iter().find(|it| machine.fill_of(*it).used > 0) {
+                let shard = model.range.shard;
+                return Err(Failure::Safety(format!("shard {shard} never empties {table:?}")));
             }
         }
         Ok(())

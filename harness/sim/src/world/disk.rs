@@ -263,16 +263,22 @@ impl Disk {
 
     /// The size of the WAL and of the snapshots that the engine has not dropped.
     pub fn allocated_bytes(&self) -> u64 {
-        let snapshots =
-            self.snapshots.iter().chain(&self.saving).filter(|it| !self.replaced.contains(it.0));
-        snapshots.map(|it| it.1).chain(self.segments.values()).map(|it| it.len() as u64).sum()
+        let snapshots = self.snapshot_files().map(|(.., bytes)| bytes);
+        snapshots.chain(self.segments.values().map(Vec::len)).sum::<usize>() as u64
+    }
+
+    /// The group, the index and the size of each snapshot that the engine has not dropped.
+    pub fn snapshot_files(&self) -> impl Iterator<Item = (GroupId, Index, usize)> {
+        let files = self.snapshots.iter().chain(&self.saving);
+        let kept = files.filter(|(id, _)| !self.replaced.contains(id));
+        kept.map(|(&(group, index), file)| (group, index, file.len()))
     }
 
     /// The size of a group's snapshots and pages.
     pub fn bytes_of_group(&self, group: GroupId) -> u64 {
-        let snapshots = self.snapshots.iter().chain(&self.saving).filter(|it| it.0.0 == group);
-        let pages = self.pages.files.iter().filter(|it| it.0.0 == group);
-        snapshots.map(|it| it.1).chain(pages.map(|it| it.1)).map(|it| it.len() as u64).sum()
+        let snapshots = self.snapshot_files().filter(|it| it.0 == group).map(|it| it.2);
+        let pages = self.pages.files.iter().filter(|(id, _)| id.0 == group);
+        snapshots.chain(pages.map(|(_, file)| file.len())).sum::<usize>() as u64
     }
 
     /// Removes the snapshots that a newly opened engine has not loaded, as the server does.

@@ -1,12 +1,13 @@
 //! The events that the scheduler orders, and the inputs that wait in an engine's inbox.
 
+use super::slow_readers::Backpressure;
 use crate::checkers::outbox::Outgoing;
 use crate::layout::EngineId;
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::{EngineUpdate, PieceRead, SnapshotRead};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
-use engine::time::Time;
+use engine::time::{Duration, Time};
 use wire::auth::Credential;
 
 /// A scheduled event.
@@ -33,6 +34,10 @@ pub(super) enum Event {
     Stall { engine_id: EngineId, until: Time },
     /// An engine's link to a peer breaks and reconnects.
     Relink { engine: u32, nodes: [u32; 2] },
+    /// The clients stop reading their replies.
+    SlowReaders { kind: Backpressure, lasts: Duration },
+    /// An engine learns that its output has room again.
+    ReadersResume { to: EngineId, incarnation: u64, input: Box<Incoming> },
     /// A node loses its power.
     Crash { node: u32 },
     /// A node starts.
@@ -83,6 +88,10 @@ pub(super) enum Incoming {
     Opened(ConnId),
     OpenedAs { conn: ConnId, request: u64, credential: Credential },
     Closed(ConnId),
+    Filled(ConnId),
+    Drained(ConnId),
+    Crowded,
+    Eased,
     Request(ConnId, Vec<u8>),
     Peer(u32, Vec<u8>),
     PeerUp(u32),

@@ -4,10 +4,10 @@
 use super::World;
 use super::events::{Event, Incoming};
 use crate::layout::{EngineId, Layout};
-use crate::{Feature, Options};
+use crate::{Feature, Options, event_log};
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::SnapshotRead;
-use engine::ids::GroupId;
+use engine::ids::{GroupId, Index};
 use engine::time::{Duration, Time};
 use wire::random::Random;
 
@@ -90,6 +90,11 @@ impl World {
         self.layout.engine_ids(node).map(|at| self.slot(at).disk.bytes_of_group(group)).sum()
     }
 
+    /// The group, the index and the size of each snapshot on a node.
+    pub(super) fn snapshot_files(&self, node: u32) -> Vec<(GroupId, Index, usize)> {
+        self.layout.engine_ids(node).flat_map(|at| self.slot(at).disk.snapshot_files()).collect()
+    }
+
     /// The size of a node's state at its last measurement.
     pub(super) fn measured_state(&self, node: u32) -> Option<u64> {
         let (host, _) = self.nodes[node as usize].measured?;
@@ -109,19 +114,22 @@ impl World {
         let files = self.disk_use(node);
         let disk_free = if self.filled == Some(node) { 0 } else { disk.saturating_sub(files.all) };
         let memory_free = memory.saturating_sub(used.state());
+        let resident = if self.swollen == Some(node) { memory / 8 * 7 } else { 0 };
         let host =
-            Measurement { memory, resident: 0, memory_free, disk, disk_free, disk_own: files.own };
+            Measurement { memory, resident, memory_free, disk, disk_free, disk_own: files.own };
 
         let has_moved = |before: u64, now: u64| before.abs_diff(now) > before / 32;
         let is_outdated = |(last, at): (Measurement, Time)| {
             has_moved(last.memory_free, memory_free)
                 || has_moved(last.disk_free, disk_free)
+                || last.resident != resident
                 || self.now >= at + MEASURE_EVERY
         };
         if !self.nodes[node as usize].measured.is_none_or(is_outdated) {
             return;
         }
 
+        event_log::line(self.now, format_args!("node {} measures {host:?}: {used:?}", node + 1));
         self.nodes[node as usize].measured = Some((host, self.now));
         for at in self.layout.engine_ids(node) {
             self.deliver(at, Incoming::Measured(Box::new((host, used))));

@@ -23,6 +23,7 @@ mod pages;
 mod regroup;
 mod run;
 mod scheduler;
+mod slow_readers;
 mod splits;
 mod trace;
 mod upgrades;
@@ -104,6 +105,8 @@ struct World {
     host: Option<Host>,
     /// The node whose disk something else has filled.
     filled: Option<u32>,
+    /// The node whose resident memory is close to its budget.
+    swollen: Option<u32>,
     /// The coverage of the world's own events.
     cells: Coverage,
     /// The network links that drop all messages. Each pair blocks one direction.
@@ -210,6 +213,7 @@ impl World {
             connections: BTreeMap::new(),
             host,
             filled: None,
+            swollen: None,
             cells: Coverage::default(),
             blocked: BTreeSet::new(),
             buffers: false,

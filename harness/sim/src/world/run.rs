@@ -27,6 +27,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.schedule_faults();
     world.schedule_faults_of_engines();
     world.schedule_floods();
+    world.schedule_slow_readers();
     world.schedule_outage();
     world.until(Time::ZERO + options.faulty())?;
 
@@ -41,6 +42,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.compare_states()?;
     world.check_splits(&mut report.cells)?;
     world.check_empty()?;
+    world.check_forgetting()?;
 
     // These slow checks are unrelated to splits, to the cluster's size, and to the features that the model does not follow.
     if options.features.are_modelled() && !options.has(Feature::Splits) && world.layout.is_small() {

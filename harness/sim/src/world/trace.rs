@@ -38,6 +38,8 @@ impl Event {
             Event::Across { to, frame, .. } => (25, number_of(*to), size(frame.len())),
             Event::Stall { engine_id, .. } => (22, number_of(*engine_id), 0),
             Event::Relink { engine, .. } => (23, *engine, 0),
+            Event::SlowReaders { kind, .. } => (31, *kind as u32, 0),
+            Event::ReadersResume { to, .. } => (32, number_of(*to), 0),
             Event::Crash { node } => (6, *node, 0),
             Event::Start { node } => (7, *node, 0),
             Event::Cut { blocked, .. } => (8, 0, size(blocked.len())),

@@ -1,6 +1,7 @@
 //! Transactions on accounts whose sum is always zero. Each also increments a counter, as pipelines do.
 //!
 //! A large transaction changes all accounts under a hold. A small one changes two, if neither has changed since it read them.
+//! Some small ones come from a gateway of 0.3.0, which knows neither epochs nor holds, and always uses the spread layout.
 
 use super::tasks::{Client, Runner};
 use super::wires::{CALLER_CONNECTIONS, Network};
@@ -15,7 +16,7 @@ use wire::bytes::Reader;
 use wire::cache::ops::{Keyed, from_receipt, parse_integer};
 use wire::cache::redis::Epoch;
 use wire::cache::{Fetched, put_key};
-use wire::message::{CacheExecute, CacheFetchIn, CacheRequest};
+use wire::message::{CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheRequest};
 use wire::queues::{Receipt, Row};
 
 pub(super) const COUNTER: &str = "{bank}count";
@@ -102,14 +103,12 @@ impl Teller {
         let (client, epoch, accounts, rng) =
             (self.runner.client.clone(), self.view.epoch, self.accounts, &mut shared.rng);
         self.floor = shared.counter.floor();
-        match rng.u32(..6) {
+        let pair = [rng.usize(..2), accounts - 1 - rng.usize(..2)];
+        match rng.u32(..7) {
             0 => self.runner.start(audit(client, epoch, accounts)),
             1 => self.runner.start(pay_all(client, epoch, accounts, rng.usize(..accounts))),
-            _ => self.runner.start(pay_one(
-                client,
-                epoch,
-                [rng.usize(..2), accounts - 1 - rng.usize(..2)],
-            )),
+            2 => self.runner.start(pay_one(client, None, pair)),
+            _ => self.runner.start(pay_one(client, Some(epoch), pair)),
         }
     }
 }
@@ -168,12 +167,24 @@ async fn pay_all(
     group.transact(parts.iter().map(name), run).await
 }
 
-async fn pay_one(client: Client, epoch: Epoch, accounts: [usize; 2]) -> Result<Done, Reply> {
-    let (parts, mut more, mut ops) =
-        (payments(epoch, accounts.into_iter().zip([7, -7])), Vec::new(), Vec::new());
+/// `epoch` is `None` for a gateway of 0.3.0.
+async fn pay_one(
+    client: Client,
+    epoch: Option<Epoch>,
+    accounts: [usize; 2],
+) -> Result<Done, Reply> {
+    let parts = payments(epoch.unwrap_or(Epoch::FIRST), accounts.into_iter().zip([7, -7]));
+    let key = &name(&parts[0])[..];
+    let mut more = Vec::new();
     parts[1..].iter().for_each(|it| put_key(&mut more, name(it)));
-    let fetch = CacheFetchIn { epoch: epoch.0, hold: 0, key: name(&parts[0]), more: &more };
-    let (mark, rows) = client.request(None, CacheRequest::CacheFetchIn(fetch)).await?;
+    let fetch = match epoch {
+        Some(Epoch(epoch)) => {
+            CacheRequest::CacheFetchIn(CacheFetchIn { epoch, hold: 0, key, more: &more })
+        }
+        None => CacheRequest::CacheFetch(CacheFetch { key, more: &more }),
+    };
+    let (mark, rows) = client.request(None, fetch).await?;
+
     let mut from = Reader::new(&rows);
     let mut overlay = Overlay::from_iter(parts.iter().map(|part| {
         let Fetched { version, left_ms, value } =
@@ -181,20 +192,27 @@ async fn pay_one(client: Client, epoch: Epoch, accounts: [usize; 2]) -> Result<D
         (name(part).clone(), Stored { version, left_ms, value: rows.slice_ref(value) })
     }));
     let numbers = Vec::from_iter(parts.iter().map(|it| number(&it.run(&mut overlay))));
+
+    let mut ops = Vec::new();
     overlay
         .commit(mark)
         .into_iter()
         .enumerate()
         .for_each(|(at, (key, op))| Keyed { joins: at > 0, key, op }.write(&mut ops));
-    let commit = CacheExecute {
-        call: Call::NONE,
-        epoch: epoch.0,
-        after: 0,
-        name: name(&parts[0]),
-        ops: &ops,
-        conditions: &[],
+    let (call, ops) = (Call::NONE, &ops[..]);
+    let commit = match epoch {
+        Some(Epoch(epoch)) => CacheRequest::CacheExecute(CacheExecute {
+            call,
+            epoch,
+            after: 0,
+            name: key,
+            ops,
+            conditions: &[],
+        }),
+        None => CacheRequest::CacheApply(CacheApply { call, name: key, ops }),
     };
-    let (_, rows) = client.request(None, CacheRequest::CacheExecute(commit)).await?;
+    let (_, rows) = client.request(None, commit).await?;
+
     let is_applied = Receipt::each(&rows).flatten().filter_map(from_receipt).all(|it| it.is_ok());
     Ok(if is_applied { Done::Small(numbers[2]) } else { Done::Conflict })
 }

@@ -7,7 +7,7 @@ use wire::queues::{Fill, Halt, MessageState, SubQueue, Transition};
 
 impl Partition {
     /// The deliverable messages, by priority and then in round-robin order.
-    fn heads(&self, sub_queue: SubQueue) -> Vec<&Message> {
+    pub fn heads(&self, sub_queue: SubQueue) -> Vec<&Message> {
         let is_ungrouped = |it: &&Message| sub_queue == SubQueue::Dead || it.group.is_empty();
         let rank = |it: &Message| self.ungrouped_ranks.get(&it.priority).copied().unwrap_or(0);
         let mut heads: Vec<_> =

@@ -14,6 +14,7 @@ pub(crate) mod control;
 pub(crate) mod delivery_order;
 pub(crate) mod partition;
 pub(crate) mod replies;
+mod reports;
 pub(crate) mod requests;
 mod splits;
 mod subscriptions;
@@ -42,6 +43,9 @@ use wire::queues::{
     Event, MessageState, Policy, QueueReport, QueueState, Quota, Receipt, Row, SubQueue, Transition,
 };
 use wire::{Code, Request, batch};
+
+/// The reports on a partition are compared after one in this many log entries.
+const REPORTS_EVERY: u64 = 4;
 
 /// The topic model of one shard.
 pub struct TopicModel {
@@ -274,6 +278,9 @@ impl TopicModel {
             return Ok(());
         }
         compare_labels(&self.shadow, it)?;
+        if index.0.is_multiple_of(REPORTS_EVERY) {
+            reports::compare_reports(&self.shadow, it)?;
+        }
         let row = place.subscription().map_or("a message", |_| "a subscription's message");
         self.cells.extend(rest.iter().map(|claim| (row, format!("{:?}", claim.event))));
         self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));

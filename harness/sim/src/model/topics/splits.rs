@@ -10,12 +10,10 @@ use wire::layout::Range;
 /// transitions. Each partition's `cursor` into that list is therefore reset.
 impl Clone for TopicModel {
     fn clone(&self) -> TopicModel {
-        let mut bytes = Vec::new();
-        self.shadow.snapshot(&mut bytes);
         let mut partitions = self.partitions.clone();
         partitions.values_mut().for_each(|it| it.cursor = 0);
         TopicModel {
-            shadow: Machine::restore(self.config, &bytes).expect("a machine wrote it"),
+            shadow: self.copy_of_shadow(),
             pages: self.pages.clone(),
             partitions,
             outcomes: self.outcomes.clone(),
@@ -29,6 +27,13 @@ impl Clone for TopicModel {
 }
 
 impl TopicModel {
+    /// Copies the shadow through a snapshot.
+    pub fn copy_of_shadow(&self) -> Machine {
+        let mut bytes = Vec::new();
+        self.shadow.snapshot(&mut bytes);
+        Machine::restore(self.config, &bytes).expect("a machine wrote it")
+    }
+
     /// Narrows the model to `range` after a split, and drops the partitions outside that range.
     pub fn retain_range(&mut self, range: Range) {
         self.range = range;

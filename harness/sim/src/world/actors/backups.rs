@@ -26,12 +26,13 @@ use wire::{Call, Header, Kind};
 pub(in crate::world) const BACKUP_CLIENT: u32 = 901;
 /// One seed in this many takes backups.
 const BACKUPS_ONE_IN: u64 = 4;
-const BACKUP: [u8; 16] = [0xbb; 16];
 
 /// The state of the backup actor.
 pub(in crate::world) struct Backups {
     rng: Random,
     asked: Option<Asked>,
+    /// The id of the current backup, which reads one group after another until a request fails.
+    id: u128,
     generation: u32,
     pub(in crate::world) taken: u64,
 }
@@ -51,7 +52,7 @@ struct Asked {
 impl Backups {
     pub(in crate::world) fn new(seed: u64) -> Backups {
         let rng = Random::new(seed ^ 0x6261_636b_7570_7300);
-        Backups { rng, asked: None, generation: 0, taken: 0 }
+        Backups { rng, asked: None, id: 1, generation: 0, taken: 0 }
     }
 
     /// True if backups are taken with this seed.
@@ -104,7 +105,7 @@ impl World {
         let (total, bytes) = (0, Vec::new());
         self.backups.asked = Some(Asked { at, incarnation, conn, group, least, total, bytes });
         self.deliver(at, Incoming::Opened(conn));
-        let begin = BackupBegin { backup: BACKUP, group: group.0 };
+        let begin = BackupBegin { backup: self.backups.id.to_le_bytes(), group: group.0 };
         self.ask_for_backup(BackupBegin::KIND, |b| begin.encode(b));
     }
 
@@ -152,6 +153,8 @@ impl World {
                     asked.bytes.extend_from_slice(piece.bytes);
                 }
                 wire::message::Error::KIND => {
+                    // A node would answer a repeated id with the snapshot that it has kept.
+                    self.backups.id += 1;
                     self.end_backup();
                     break;
                 }
@@ -164,7 +167,7 @@ impl World {
                 self.restore_backup(group, &whole)?;
                 break;
             }
-            let read = BackupRead { backup: BACKUP, group: group.0, offset };
+            let read = BackupRead { backup: self.backups.id.to_le_bytes(), group: group.0, offset };
             self.ask_for_backup(BackupRead::KIND, |b| read.encode(b));
         }
         Ok(())

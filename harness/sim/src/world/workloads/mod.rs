@@ -6,6 +6,7 @@
 
 mod gateways;
 mod native;
+mod node_limits;
 mod redis;
 mod tenants;
 mod tight;

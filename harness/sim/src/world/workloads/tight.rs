@@ -9,21 +9,24 @@
 //! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's budget before their
 //!    first refusal, although another name has just borrowed it.
 
+use super::node_limits::NodeLimits;
 use super::{Signal, Workload};
+use crate::Report;
 use crate::checkers::budgets::BudgetChecker;
 use crate::clients::sends::frames;
 use crate::clients::tight::{Aim, Ask, Service, Worker};
 use crate::layout::EngineId;
+use crate::model::Model;
 use crate::world::World;
 use crate::world::hosts::Host;
-use crate::{KnownFault, Report};
-use engine::budget::node::{Shortage, state_max};
+use engine::budget::CACHE;
+use engine::budget::node::Shortage;
 use engine::ids::{ConnId, GroupId};
 use engine::level::Level;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+
 use std::ops::Range;
 use std::rc::Rc;
 use wire::message::SplitPause;
@@ -74,8 +77,7 @@ pub(super) struct Tight {
     operate_at: Time,
     /// The part of the cache's budget that the other features keep to the end of the run, in bytes.
     kept_bytes: u64,
-    /// The nodes whose state has exceeded their memory ever since a known fault.
-    overgrown: BTreeSet<u32>,
+    node_limits: NodeLimits,
     checker: Rc<RefCell<BudgetChecker>>,
     rng: Random,
     wake_at: Time,
@@ -98,7 +100,7 @@ impl Tight {
             resume_at: Time::ZERO,
             operate_at: Time::ZERO,
             kept_bytes: 0,
-            overgrown: BTreeSet::new(),
+            node_limits: NodeLimits::default(),
             checker,
             rng,
             wake_at: Time::ZERO,
@@ -114,13 +116,16 @@ impl Tight {
         }
     }
 
-    /// Sometimes pauses or resumes splits during the faults. Afterwards, it resumes them.
+    /// During the faults, sometimes raises a node's resident memory, and pauses or resumes splits. Afterwards, it resumes them.
     fn operate(&mut self, world: &mut World) {
         if world.now < self.operate_at {
             return;
         }
 
         self.operate_at = world.now + Duration::from_millis(self.rng.u64(100..900));
+        let swells = world.is_faulty() && self.rng.u32(..8) == 0;
+        world.swollen = swells.then(|| self.rng.u32(world.all()));
+
         if world.is_faulty() && self.rng.u32(..8) == 0 {
             world.ask_meta_leader(SplitPause { pauses: self.rng.u32(..2) });
         } else if !world.is_faulty()
@@ -212,62 +217,16 @@ impl Tight {
         }
         Ok(())
     }
-
-    /// Checks that a node's state fits its memory.
-    fn check_memory(&mut self, world: &World, node: u32) -> Result<(), String> {
-        let host = world.host.expect("a tight run measures its nodes");
-        let footprint = world.footprint(node);
-        let bytes = footprint.state();
-        if bytes <= host.memory {
-            self.overgrown.remove(&node);
-            return Ok(());
-        }
-
-        // Each shard's replica may be outdated by a different time, so a node that lags can exceed any sum that existed.
-        let is_current = |replica: &Shard| {
-            world.replicas(replica.group()).all(|(_, other)| other.applied() <= replica.applied())
-        };
-        if self.overgrown.contains(&node) || !replicas_on(world, node).all(is_current) {
-            return Ok(());
-        }
-
-        let limit = state_max(host.memory, u64::MAX);
-        let was_within_limit = world.measured_state(node).is_some_and(|it| it <= limit);
-        hold!(was_within_limit, "node {} has {bytes} bytes of state: {footprint:?}", node + 1);
-        self.overgrown.insert(node);
-        self.checker.borrow_mut().known_faults.insert(KnownFault::UnreservedMemory);
-        Ok(())
-    }
-
-    /// Checks that a node's files fit its disk.
-    fn check_disk(&self, world: &World, node: u32) -> Result<(), String> {
-        let host = world.host.expect("a tight run measures its nodes");
-        let bytes = world.disk_use(node).all;
-        if bytes <= host.disk {
-            return Ok(());
-        }
-
-        let copies = replicas_on(world, node).filter(|it| it.is_split_copy());
-        let of_split: u64 = copies.map(|it| world.disk_use_of_group(node, it.group())).sum();
-        hold!(
-            bytes - of_split <= host.disk,
-            "node {} has {bytes} bytes of files: {:?}",
-            node + 1,
-            world.footprint(node)
-        );
-        self.checker.borrow_mut().known_faults.insert(KnownFault::UnreservedSplit);
-        Ok(())
-    }
-}
-
-fn replicas_on(world: &World, node: u32) -> impl Iterator<Item = &Shard> {
-    let engines = world.engines().filter(move |(at, _)| at.node == node);
-    engines.flat_map(|(_, engine)| engine.shards())
 }
 
 /// The cluster's budget for the cache, which equals that for message bodies, in bytes.
 fn budget(world: &World) -> u64 {
     world.paging.memory.disk_bytes
+}
+
+/// The part of the cache that a shard does not lend: what it holds, and the room for that to grow if it cannot be evicted.
+fn kept_cache_bytes(model: &Model) -> u64 {
+    model.cache_claims().max(model.shadow().demands([0; 3])[CACHE].need)
 }
 
 fn items_max(world: &World) -> usize {
@@ -289,10 +248,7 @@ impl Workload for Tight {
 
     fn step(&mut self, world: &mut World) -> Result<(), String> {
         self.wake_at = world.now + STEP_EVERY;
-        for node in world.all() {
-            self.check_memory(world, node)?;
-            self.check_disk(world, node)?;
-        }
+        self.node_limits.check(world)?;
         self.count_pressure(world);
 
         // A namespace's policy and the budgets need the newest feature level.
@@ -333,14 +289,14 @@ impl Workload for Tight {
         match signal {
             Signal::FaultsEnded => {
                 world.host = Some(Host::roomy(world.layout));
+                world.swollen = None;
                 self.stage = Stage::Yielding;
                 self.aim(0..SERVICES.len(), Aim::Empty, 0);
             }
             Signal::Converged => {
                 // These tests make thousands of calls, one at a time.
                 world.conditions.speed_up();
-                self.kept_bytes =
-                    world.invariants.models.iter().map(|model| model.cache_claims()).sum();
+                self.kept_bytes = world.invariants.models.iter().map(kept_cache_bytes).sum();
                 self.stage = Stage::Stocking;
                 self.aim(0..SERVICES.len(), Aim::Fill, ITEMS_BEFORE_FULL_DISK);
             }
@@ -362,6 +318,7 @@ impl Workload for Tight {
         report.operations += self.workers.iter().map(|worker| worker.calls).sum::<u64>();
         report.cells.join(&self.checker.borrow().cells);
         report.known_faults.extend(&self.checker.borrow().known_faults);
+        report.known_faults.extend(&self.node_limits.known_faults);
         Ok(())
     }
 }
