@@ -14,10 +14,11 @@ use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::events::{Event, Incoming};
 use engine::engine::{Engine, OpenError};
-use engine::ids::{ConnId, GroupId, Incarnation, NodeId};
+use engine::ids::{ConnId, GroupId, Incarnation, Index, NodeId};
 use engine::machine::meta::Standing as Place;
 use engine::raft::{Configuration, Member, MemberChange, Suffrage};
 use engine::time::Duration;
+use std::collections::BTreeSet;
 use wire::Header;
 use wire::message::{NodeAdd, NodeDrain, NodeForget};
 
@@ -72,7 +73,10 @@ impl World {
                 send(&mut frame, NodeAdd::KIND, |b| add(1).encode(b));
             }
             Some(known) if known.standing == Place::In => {
-                if node_count <= INITIAL_MEMBERS as usize {
+                // Two nodes need each other, so a second drain must not leave one whose disk was lost.
+                let may_leave_two = self.staying_nodes() <= INITIAL_MEMBERS as usize;
+                if node_count <= INITIAL_MEMBERS as usize || may_leave_two && self.has_lost_member()
+                {
                     return;
                 }
                 send(&mut frame, NodeDrain::KIND, |b| NodeDrain { node }.encode(b));
@@ -84,6 +88,29 @@ impl World {
         }
         let to = self.membership.u32(..self.nodes.len() as u32);
         self.send_as_operator(to, frame);
+    }
+
+    /// The number of voting nodes that are left if every drain takes effect that is in some log of the meta shard.
+    fn staying_nodes(&self) -> usize {
+        let mut staying = BTreeSet::from_iter(self.voting_nodes());
+        for (_, replica) in self.replicas(GroupId::META) {
+            let log = replica.raft().log();
+            let unapplied = (replica.applied().0 + 1..=log.last_index().0)
+                .filter_map(|it| log.entry(Index(it)));
+            let drains = unapplied.filter(|entry| entry.header.kind == NodeDrain::KIND);
+            for drain in drains.filter_map(|entry| NodeDrain::decode(entry.payload).ok()) {
+                staying.remove(&NodeId(drain.node));
+            }
+        }
+        staying.len()
+    }
+
+    /// True if some group still has a member whose disk was lost.
+    fn has_lost_member(&self) -> bool {
+        self.dead.iter().any(|(group, incarnation)| {
+            let members = self.invariants.members(*group);
+            members.is_some_and(|all| all.members().iter().any(|it| it.incarnation == *incarnation))
+        })
     }
 
     /// Sends a request for the meta shard to a node, and does not wait for the reply.
@@ -173,7 +200,7 @@ impl World {
         let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
         // Concurrent drains can leave two nodes. Every group then shrinks to two voters, and needs both.
         let is_needed =
-            self.voting_nodes().count() <= 2 && self.voting_nodes().any(|it| it == NodeId(id + 1));
+            self.staying_nodes() <= 2 && self.voting_nodes().any(|it| it == NodeId(id + 1));
         if asked
             || is_needed
             || down

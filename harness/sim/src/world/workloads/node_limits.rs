@@ -124,10 +124,10 @@ fn replicas_on(world: &World, node: u32) -> impl Iterator<Item = &Shard> {
     engines.flat_map(|(_, engine)| engine.shards())
 }
 
-/// A node's replica of the new shard of a split, while it still has rows of the old one.
+/// A node's replica of the new shard of a split, while it copies the old one or still has its rows.
 fn splitting_child(world: &World, node: u32) -> Option<(GroupId, &Machine)> {
     let splitting = replicas_on(world, node).filter_map(|replica| match replica.state() {
-        State::Data(machine) if machine.phase() != Phase::Serving => {
+        State::Data(machine) if replica.is_forming() || machine.phase() != Phase::Serving => {
             Some((replica.group(), &**machine))
         }
         _ => None,
