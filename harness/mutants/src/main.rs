@@ -83,7 +83,7 @@ fn run(args: &Args) -> Result<()> {
     }
 
     let (next, missed) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let found = Mutex::new(BTreeMap::new());
+    let catalog_files = Mutex::new(());
     let work = || {
         while let Some(&(number, name, bug, detector)) = jobs.get(next.fetch_add(1, Relaxed)) {
             let program = &programs[&detector.invocation().0];
@@ -100,7 +100,11 @@ fn run(args: &Args) -> Result<()> {
             let outcome = match search.run() {
                 Ok(Failure { seed: Some(seed), message }) => {
                     if args.renew && detector.invocation().0 == Program::Simulator {
-                        found.lock().expect("no search panics").insert(name, seed);
+                        // Each seed is written at once, so that an interrupted run keeps what it has found.
+                        let _editing = catalog_files.lock();
+                        if let Err(error) = catalog::renew_seed(Path::new("."), name, seed) {
+                            eprintln!("error: the seed of {name} was not recorded: {error}");
+                        }
                     }
                     format!("seed {seed}: {message}")
                 }
@@ -118,9 +122,6 @@ fn run(args: &Args) -> Result<()> {
             scope.spawn(work);
         }
     });
-    for (name, seed) in found.into_inner().expect("no search panics") {
-        catalog::renew_seed(Path::new("."), name, seed)?;
-    }
 
     summarize(missed.into_inner(), jobs.len())
 }
