@@ -80,6 +80,11 @@ impl Machine {
         holdings
     }
 
+    /// The bytes that are charged for the TTLs of cache entries that are never evicted.
+    pub fn pinned_timer_bytes(&self) -> u64 {
+        self.cache.pinned_timer_bytes()
+    }
+
     /// True while a large Redis transaction holds keys, or is being applied.
     pub fn has_holds(&self) -> bool {
         !self.cache.holds.is_empty()

@@ -194,6 +194,24 @@ fn a_move_is_not_redirected_while_its_target_is_down_briefly() {
 }
 
 #[test]
+fn a_full_voter_stops_the_growth_of_a_shard_that_is_leaving_it() {
+    let (mut trio, node, spare) = three_zones();
+    trio.engines.iter_mut().for_each(|it| it.config.balance_after = Duration::from_secs(5));
+    trio.isolate(spare as usize - 1);
+    assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+    trio.pass(1_000);
+
+    let at = node as usize - 1;
+    let used = &trio.engines[at].footprint();
+    let host = &Measurement { disk: 1 << 30, disk_free: 0, ..Measurement::UNLIMITED };
+    trio.engines[at].on(trio.now, Input::Measured { host, used }, &mut trio.effects[at]);
+    trio.pass(2_000);
+
+    assert!(members(&trio, Suffrage::Voter).contains(&node), "the replica has yet to move");
+    assert_eq!(put(&mut trio, 1), Some(Code::StateFull));
+}
+
+#[test]
 fn initial_members_move_their_replicas_apart_and_the_leader_into_its_zone() {
     let mut trio = cluster(&["a", "a", "a", "b", "c"]);
     assert_eq!(members(&trio, Suffrage::Voter)[1..], [4, 5]);

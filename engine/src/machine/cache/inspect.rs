@@ -1,6 +1,7 @@
 //! The cache's invariant checks, and its snapshot rows in sorted order. The simulator and tests use both.
 
 use super::codec::{put_entry, put_namespace, put_owner};
+use super::entry::cost::TIMER_BYTES;
 use super::{Cache, EntryTable, Pool};
 use crate::level::Level;
 use crate::machine::codec::{put_sorted, row};
@@ -70,6 +71,11 @@ impl Cache {
             holdings.cache_entries += 1;
             holdings.cache_bytes += entry.cost();
         }
+    }
+
+    /// See [`Machine::pinned_timer_bytes`](crate::machine::Machine::pinned_timer_bytes).
+    pub(in crate::machine) fn pinned_timer_bytes(&self) -> u64 {
+        self.pools.iter().filter(|it| !it.evicts).map(|it| it.expiring * TIMER_BYTES).sum()
     }
 
     /// Lowers the limit on entries, because no test could reach the real one.

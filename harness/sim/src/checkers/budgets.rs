@@ -1,6 +1,6 @@
 //! Checks the loans between shards, in a run with little memory and disk space.
 //!
-//! - A shard never lends what it cannot evict, and no write takes that past the shard's limit.
+//! - A shard never lends what it cannot evict, and no write takes that past the shard's limit. Only adding a TTL may.
 //! - No increase takes the sum of the committed limits past the cluster's budget.
 
 use super::Checker;
@@ -17,6 +17,16 @@ use wire::message::{CacheConfigure, CacheHold, CacheSetPolicy};
 /// The requests that reserve room in the cache.
 const RESERVATIONS: [Kind; 3] = [CacheConfigure::KIND, CacheSetPolicy::KIND, CacheHold::KIND];
 
+/// The ways in which an entry may have taken a shard's cache past its limit.
+#[derive(Clone, Copy)]
+struct Excuses {
+    /// True if the entry may have reserved room.
+    reserves: bool,
+    /// The bytes by which new TTLs have raised the shard's floor. A TTL is never refused, because it frees its key later.
+    timer_bytes: u64,
+}
+
+#[derive(Default)]
 pub(crate) struct BudgetChecker {
     /// The cluster's budget for the cache, and for message bodies, in bytes.
     budget: u64,
@@ -32,29 +42,21 @@ pub(crate) struct BudgetChecker {
     unplanned: BTreeMap<u32, PerResource<u64>>,
     /// The shards that had a staged transaction after their last entry. Any later entry may apply a part of it.
     staging: BTreeSet<u32>,
+    /// For each shard, the bytes that were charged for the TTLs of unevictable keys after its last entry.
+    timer_bytes: BTreeMap<u32, u64>,
     pub cells: Coverage,
     pub known_faults: BTreeSet<KnownFault>,
 }
 
 impl BudgetChecker {
     pub fn new(budget: u64, is_fully_replicated: bool) -> BudgetChecker {
-        let (reports, splits, unplanned, staging, cells, known_faults) = Default::default();
-        BudgetChecker {
-            budget,
-            is_fully_replicated,
-            reports,
-            splits,
-            unplanned,
-            staging,
-            cells,
-            known_faults,
-        }
+        BudgetChecker { budget, is_fully_replicated, ..BudgetChecker::default() }
     }
 
     /// Checks how a shard's limit on one resource has changed with an entry.
     fn check_change(
         &mut self,
-        reserves: bool,
+        excuses: Excuses,
         resource: usize,
         before: &Report,
         after: &Report,
@@ -65,9 +67,10 @@ impl BudgetChecker {
             new.limit >= new.floor.min(old.limit),
             "the shard has lent what it uses of resource {resource}: {new:?}"
         );
-        if new.floor > new.limit.max(old.floor) {
+        let timer_bytes = if resource == CACHE { excuses.timer_bytes } else { 0 };
+        if new.floor > new.limit.max(old.floor) + timer_bytes {
             hold!(
-                resource == CACHE && reserves,
+                resource == CACHE && excuses.reserves,
                 "the shard grows beyond its limit of resource {resource}: {new:?}"
             );
             self.known_faults.insert(KnownFault::LentReservation);
@@ -118,6 +121,11 @@ impl Checker for BudgetChecker {
         let reserves = self.staging.remove(&shard) || RESERVATIONS.contains(&entry.header.kind);
         self.staging.extend(model.shadow().has_holds().then_some(shard));
 
+        let timers = model.shadow().pinned_timer_bytes();
+        let added = timers.saturating_sub(self.timer_bytes.insert(shard, timers).unwrap_or(timers));
+        // The floor includes the common pool's eighth.
+        let excuses = Excuses { reserves, timer_bytes: added + added.div_ceil(7) };
+
         let Some(report) = model.shadow().budget_report([0; 3]) else { return Ok(()) };
 
         let before = self.reports.insert(shard, report).unwrap_or(report);
@@ -127,7 +135,7 @@ impl Checker for BudgetChecker {
         }
 
         for resource in [CACHE, QUEUE_DISK] {
-            self.check_change(reserves, resource, &before, &report)?;
+            self.check_change(excuses, resource, &before, &report)?;
             let is_bounded = resource == CACHE || self.is_fully_replicated;
             if is_bounded && report.limits()[resource] > before.limits()[resource] {
                 self.check_sum(shard, resource)?;

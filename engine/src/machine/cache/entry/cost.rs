@@ -29,7 +29,7 @@ use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 const INDEX_BYTES: u64 = 48;
 /// The bytes charged for a TTL timer. This is twice a timer's 24 bytes, because timers are in a B-tree, whose nodes
 /// stay half full when deadlines are inserted in increasing order.
-const TIMER_BYTES: u64 = 48;
+pub(in crate::machine::cache) const TIMER_BYTES: u64 = 48;
 
 /// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged the flat overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

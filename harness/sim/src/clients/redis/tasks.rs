@@ -119,27 +119,43 @@ fn answer(outcome: &Outcome<'_>) -> Answer {
     Err(Fault { code, text: format!("{outcome:?}") })
 }
 
+impl Client {
+    fn submit(&self, shard: Option<u32>, request: CacheRequest<'_>) -> Pending {
+        let submission = Submission {
+            ask: Encoded::of(Request::Cache(request)),
+            session: SessionKey(0),
+            shard,
+            limit: CALL_LIMIT,
+            bound: None,
+            caller: Caller::Waits,
+        };
+
+        let calls = &mut *self.0.borrow_mut();
+        let call = calls.core.submit(calls.now, submission);
+        calls.awaited.push((call, None));
+        Pending(self.clone(), call)
+    }
+}
+
 impl Shards for Client {
     fn request(
         &self,
         shard: Option<u32>,
         request: CacheRequest<'_>,
     ) -> impl Future<Output = Answer> + use<> {
-        let (calls, ask) = (&mut *self.0.borrow_mut(), Encoded::of(Request::Cache(request)));
-        let call = calls.core.submit(
-            calls.now,
-            Submission {
-                ask,
-                session: SessionKey(0),
-                shard,
-                limit: CALL_LIMIT,
-                bound: None,
-                caller: Caller::Waits,
-            },
-        );
-        calls.awaited.push((call, None));
-        let pending = Pending(self.clone(), call);
-        poll_fn(move |_| pending.answer().map_or(Poll::Pending, Poll::Ready))
+        // The caller may learn of a split before this client does. The library then refuses the request too.
+        let shards = self.0.borrow().core.layout().count();
+        let pending = shard.is_none_or(|it| it < shards).then(|| self.submit(shard, request));
+
+        async move {
+            let Some(pending) = pending else {
+                return Err(Fault {
+                    code: Code::BadMessage,
+                    text: "there is no such shard".into(),
+                });
+            };
+            poll_fn(|_| pending.answer().map_or(Poll::Pending, Poll::Ready)).await
+        }
     }
 
     async fn pause(&self, duration: Duration) {
