@@ -13,6 +13,9 @@ pub enum KnownFault {
     /// A split checks the nodes' room when it is planned. Other data can take that room before the new shard does.
     #[error("the new shard of a split exceeds a node's memory or disk")]
     UnreservedSplit,
+    /// A node accepts a snapshot without checking its room, when a replica moves to it or has fallen far behind.
+    #[error("a snapshot from a leader exceeds a node's memory or disk")]
+    UnreservedSnapshot,
     /// A shard accepts a namespace's budget or a staged transaction first, and borrows the room for it afterwards.
     #[error("a shard reserves room in the cache that it has lent")]
     LentReservation,

@@ -7,10 +7,13 @@ use engine::ids::GroupId;
 use engine::machine::{Machine, Phase};
 use engine::shard::Shard;
 use engine::shard::state::State;
+use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A byte of the log can become a byte in each of two snapshots, and in a page.
 const FILE_BYTES_PER_LOG_BYTE: u64 = 3;
+/// The time in which a change of a node's room, or of a shard's demand, takes effect everywhere.
+pub(super) const SPREADS_WITHIN: Duration = Duration::from_millis(1_200);
 
 #[derive(Default)]
 pub(super) struct NodeLimits {
@@ -21,12 +24,15 @@ pub(super) struct NodeLimits {
     measured: BTreeMap<u32, u64>,
     /// For each replica of a shard that has stopped growing: the bytes of log that it had yet to apply at that moment.
     backlogs: BTreeMap<(u32, GroupId), u64>,
+    /// The replicas that have needed a snapshot, and when they last did. One is forgotten once its shard may grow after that.
+    arrivals: BTreeMap<(u32, GroupId), Time>,
 }
 
 impl NodeLimits {
     pub(super) fn check(&mut self, world: &World) -> Result<(), String> {
         for node in world.all() {
             self.note_backlogs(world, node);
+            self.note_arrivals(world, node);
             self.check_memory(world, node)?;
             self.check_disk(world, node)?;
         }
@@ -36,8 +42,7 @@ impl NodeLimits {
     fn note_backlogs(&mut self, world: &World, node: u32) {
         for replica in replicas_on(world, node) {
             let group = replica.group();
-            let model = group.shard().and_then(|it| world.invariants.models.get(it as usize));
-            if !model.is_some_and(|it| it.shadow().shortage().has(Shortage::DATA)) {
+            if !has_stopped_growing(world, group) {
                 self.backlogs.remove(&(node, group));
                 continue;
             }
@@ -47,6 +52,27 @@ impl NodeLimits {
             let backlog = || world.replicas(group).map(ahead).max().unwrap_or(0);
             self.backlogs.entry((node, group)).or_insert_with(backlog);
         }
+    }
+
+    fn note_arrivals(&mut self, world: &World, node: u32) {
+        for replica in replicas_on(world, node) {
+            let next = replica.raft().last_index().next();
+            let lacks_next = |(_, other): (u32, &Shard)| {
+                other.raft().is_leader() && other.raft().log().first_index() > next
+            };
+            if world.replicas(replica.group()).any(lacks_next) {
+                self.arrivals.insert((node, replica.group()), world.now);
+            }
+        }
+
+        self.arrivals.retain(|(_, group), at| {
+            world.now < *at + SPREADS_WITHIN || has_stopped_growing(world, *group)
+        });
+    }
+
+    /// A node's replicas that have just arrived as snapshots.
+    fn arrived<'w>(&self, world: &'w World, node: u32) -> impl Iterator<Item = &'w Shard> {
+        replicas_on(world, node).filter(move |it| self.arrivals.contains_key(&(node, it.group())))
     }
 
     fn backlog(&self, node: u32) -> u64 {
@@ -75,10 +101,14 @@ impl NodeLimits {
 
         let child = splitting_child(world, node);
         let of_split = child.map_or(0, |(_, machine)| machine.footprint().state());
+        let of_snapshots = self.arrived(world, node).filter_map(machine_of);
+        let of_snapshots: u64 = of_snapshots.map(|it| it.footprint().state()).sum();
         let limit = state_max(host.memory, u64::MAX);
         let was_within_limit = self.measured.get(&node).is_some_and(|it| *it <= limit);
         let fault = if excess <= of_split {
             KnownFault::UnreservedSplit
+        } else if excess <= of_snapshots {
+            KnownFault::UnreservedSnapshot
         } else if was_within_limit || excess <= self.backlog(node) {
             KnownFault::LateShortage
         } else {
@@ -101,8 +131,12 @@ impl NodeLimits {
 
         let child = splitting_child(world, node);
         let of_split = child.map_or(0, |(group, _)| world.disk_use_of_group(node, group));
+        let of_snapshots: u64 =
+            self.arrived(world, node).map(|it| world.disk_use_of_group(node, it.group())).sum();
         let fault = if excess <= of_split {
             KnownFault::UnreservedSplit
+        } else if excess <= of_snapshots {
+            KnownFault::UnreservedSnapshot
         } else if excess <= FILE_BYTES_PER_LOG_BYTE * self.backlog(node) {
             KnownFault::LateShortage
         } else {
@@ -124,13 +158,24 @@ fn replicas_on(world: &World, node: u32) -> impl Iterator<Item = &Shard> {
     engines.flat_map(|(_, engine)| engine.shards())
 }
 
+fn machine_of(replica: &Shard) -> Option<&Machine> {
+    match replica.state() {
+        State::Data(machine) => Some(machine),
+        _ => None,
+    }
+}
+
+fn has_stopped_growing(world: &World, group: GroupId) -> bool {
+    let model = group.shard().and_then(|it| world.invariants.models.get(it as usize));
+    model.is_some_and(|it| it.shadow().shortage().has(Shortage::DATA))
+}
+
 /// A node's replica of the new shard of a split, while it copies the old one or still has its rows.
 fn splitting_child(world: &World, node: u32) -> Option<(GroupId, &Machine)> {
-    let splitting = replicas_on(world, node).filter_map(|replica| match replica.state() {
-        State::Data(machine) if replica.is_forming() || machine.phase() != Phase::Serving => {
-            Some((replica.group(), &**machine))
-        }
-        _ => None,
+    let splitting = replicas_on(world, node).filter_map(|replica| {
+        let machine = machine_of(replica)?;
+        let is_splitting = replica.is_forming() || machine.phase() != Phase::Serving;
+        is_splitting.then_some((replica.group(), machine))
     });
     let children = splitting.filter(|(group, _)| *group >= GroupId::of_shard(world.layout.shards));
     children.max_by_key(|(group, _)| *group)

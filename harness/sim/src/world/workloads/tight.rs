@@ -9,7 +9,7 @@
 //! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's budget before their
 //!    first refusal, although another name has just borrowed it.
 
-use super::node_limits::NodeLimits;
+use super::node_limits::{NodeLimits, SPREADS_WITHIN};
 use super::{Signal, Workload};
 use crate::Report;
 use crate::checkers::budgets::BudgetChecker;
@@ -26,7 +26,6 @@ use engine::level::Level;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
 use std::cell::RefCell;
-
 use std::ops::Range;
 use std::rc::Rc;
 use wire::message::SplitPause;
@@ -37,8 +36,7 @@ const WORKERS: u32 = 20;
 /// The connection index with which a worker makes an administrator's request.
 const ADMINISTRATOR: u32 = 21;
 const STEP_EVERY: Duration = Duration::from_millis(5);
-/// The time in which a change of a node's room, or of a shard's demand, takes effect everywhere.
-const SPREADS_WITHIN: Duration = Duration::from_millis(1_200);
+
 /// A worker's items are large enough that this many bytes of the budget per item let it reach any limit.
 const BYTES_PER_ITEM: u64 = 3_200;
 /// The number of items that each worker stores before a disk is filled.
