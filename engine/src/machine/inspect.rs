@@ -85,6 +85,11 @@ impl Machine {
         self.cache.pinned_timer_bytes()
     }
 
+    /// The number of namespaces whose budget this shard may lend, because they are empty here after a split.
+    pub fn unclaimed_budgets(&self) -> usize {
+        self.cache.unclaimed_budgets()
+    }
+
     /// True while a large Redis transaction holds keys, or is being applied.
     pub fn has_holds(&self) -> bool {
         !self.cache.holds.is_empty()

@@ -14,7 +14,7 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("server/src/control/mod.rs", "run", 80),
     ("harness/load/src/load/core.rs", "new", 82),
     ("harness/sim/src/world/nodes.rs", "turn", 90),
-    ("harness/sim/src/world/mod.rs", "new", 85),
+    ("harness/sim/src/world/mod.rs", "new", 81),
     ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
 ];
 

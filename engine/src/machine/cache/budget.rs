@@ -212,7 +212,7 @@ impl Pool {
     }
 
     /// The bytes that the pool has reserved or cannot evict, after it has grown by up to `more`.
-    fn claim(&self, more: u64) -> u64 {
+    pub(super) fn claim(&self, more: u64) -> u64 {
         match (self.evicts, self.reserved) {
             // A split has left the namespace's keys in other shards, which may need this part of its budget.
             (_, Some(reserved)) if self.bytes + more == 0 && reserved < self.bytes_max => 0,

@@ -78,6 +78,11 @@ impl Cache {
         self.pools.iter().filter(|it| !it.evicts).map(|it| it.expiring * TIMER_BYTES).sum()
     }
 
+    /// See [`Machine::unclaimed_budgets`](crate::machine::Machine::unclaimed_budgets).
+    pub(in crate::machine) fn unclaimed_budgets(&self) -> usize {
+        self.pools.iter().filter(|it| it.reserved.is_some() && it.claim(0) == 0).count()
+    }
+
     /// Lowers the limit on entries, because no test could reach the real one.
     #[cfg(test)]
     pub(in crate::machine) fn limit_entries(&mut self, entries_max: usize) {

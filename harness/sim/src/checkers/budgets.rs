@@ -17,6 +17,17 @@ use wire::message::{CacheConfigure, CacheHold, CacheSetPolicy};
 /// The requests that reserve room in the cache.
 const RESERVATIONS: [Kind; 3] = [CacheConfigure::KIND, CacheSetPolicy::KIND, CacheHold::KIND];
 
+/// The parts of a shard's cache that may take it past its limit.
+#[derive(Clone, Copy)]
+struct Claims {
+    /// True if a transaction is staged. Any later entry may apply a part of it.
+    has_holds: bool,
+    /// The number of namespaces whose first key would claim their budget.
+    unclaimed_budgets: usize,
+    /// The bytes that are charged for the TTLs of unevictable keys.
+    timer_bytes: u64,
+}
+
 /// The ways in which an entry may have taken a shard's cache past its limit.
 #[derive(Clone, Copy)]
 struct Excuses {
@@ -40,10 +51,8 @@ pub(crate) struct BudgetChecker {
     /// For each shard, the bytes that splits have added to the sum of limits since its last grant. The next grant may have been
     /// planned without them.
     unplanned: BTreeMap<u32, PerResource<u64>>,
-    /// The shards that had a staged transaction after their last entry. Any later entry may apply a part of it.
-    staging: BTreeSet<u32>,
-    /// For each shard, the bytes that were charged for the TTLs of unevictable keys after its last entry.
-    timer_bytes: BTreeMap<u32, u64>,
+    /// The claims of each shard after its last entry.
+    claims: BTreeMap<u32, Claims>,
     pub cells: Coverage,
     pub known_faults: BTreeSet<KnownFault>,
 }
@@ -51,6 +60,24 @@ pub(crate) struct BudgetChecker {
 impl BudgetChecker {
     pub fn new(budget: u64, is_fully_replicated: bool) -> BudgetChecker {
         BudgetChecker { budget, is_fully_replicated, ..BudgetChecker::default() }
+    }
+
+    /// Compares a shard's claims with those before `entry`.
+    fn excuses_of(&mut self, entry: &Entry<'_>, model: &Model) -> Excuses {
+        let machine = model.shadow();
+        let after = Claims {
+            has_holds: machine.has_holds(),
+            unclaimed_budgets: machine.unclaimed_budgets(),
+            timer_bytes: machine.pinned_timer_bytes(),
+        };
+        let before = self.claims.insert(model.range.shard, after).unwrap_or(after);
+
+        let reserves = RESERVATIONS.contains(&entry.header.kind)
+            || before.has_holds
+            || after.unclaimed_budgets < before.unclaimed_budgets;
+        let added = after.timer_bytes.saturating_sub(before.timer_bytes);
+        // The floor includes the common pool's eighth.
+        Excuses { reserves, timer_bytes: added + added.div_ceil(7) }
     }
 
     /// Checks how a shard's limit on one resource has changed with an entry.
@@ -118,13 +145,7 @@ impl Checker for BudgetChecker {
     fn on_entry(&mut self, _: Time, entry: &Entry<'_>, model: &Model) -> Result<(), String> {
         let shard = model.range.shard;
         let splits = self.splits.insert(shard, model.splits_since_grant()).unwrap_or(0);
-        let reserves = self.staging.remove(&shard) || RESERVATIONS.contains(&entry.header.kind);
-        self.staging.extend(model.shadow().has_holds().then_some(shard));
-
-        let timers = model.shadow().pinned_timer_bytes();
-        let added = timers.saturating_sub(self.timer_bytes.insert(shard, timers).unwrap_or(timers));
-        // The floor includes the common pool's eighth.
-        let excuses = Excuses { reserves, timer_bytes: added + added.div_ceil(7) };
+        let excuses = self.excuses_of(entry, model);
 
         let Some(report) = model.shadow().budget_report([0; 3]) else { return Ok(()) };
 

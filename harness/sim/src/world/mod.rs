@@ -173,6 +173,21 @@ struct World {
     dead: BTreeSet<(GroupId, Incarnation)>,
 }
 
+impl Node {
+    fn new(id: u32, slots: Vec<EngineSlot>, build: Build) -> Node {
+        Node {
+            slots,
+            incarnation: 0,
+            sync_fails: false,
+            full_until: Time(0),
+            member_list: Vec::new(),
+            is_initial: id < INITIAL_MEMBERS,
+            build,
+            measured: None,
+        }
+    }
+}
+
 impl World {
     fn new(options: Options) -> World {
         let mut seeds = Random::new(options.seed);
@@ -181,15 +196,10 @@ impl World {
         let conditions = Conditions::new(&mut seeds, &options, layout, host);
         let count = if conditions.members_change { NODES_MAX } else { INITIAL_MEMBERS };
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
-        let nodes = Vec::from_iter((0..count).map(|id| Node {
-            slots: EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes),
-            incarnation: 0,
-            sync_fails: false,
-            full_until: Time(0),
-            member_list: Vec::new(),
-            is_initial: id < INITIAL_MEMBERS,
-            build: Build::first(&options),
-            measured: None,
+        let nodes = Vec::from_iter((0..count).map(|id| {
+            let slots =
+                EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes);
+            Node::new(id, slots, Build::first(&options))
         }));
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = conditions.clocks_off_millionths_max;

@@ -73,6 +73,17 @@ impl Fan {
 }
 
 impl Partition {
+    /// The position in a subscription's `transitions` at which the copies of a send or of a backfill begin.
+    fn first_copy(&self, transitions: &[Transition]) -> usize {
+        let is_copy = |claim: &Transition| {
+            let is_dead = |at: usize| self.messages[at].sub_queue == SubQueue::Dead;
+            let is_live = self.find(claim.id).is_some_and(|at| !is_dead(at));
+            claim.event == Event::Pushed
+                || claim.event == Event::Delivered && is_live && self.backfill().is_some()
+        };
+        transitions.iter().position(is_copy).unwrap_or(transitions.len())
+    }
+
     pub fn fans_out(&self) -> bool {
         self.fan.lacks_default || !self.fan.subscriptions.is_empty()
     }
@@ -255,14 +266,7 @@ impl TopicModel {
         // The timers and the subscription's own calls come before the copies of a send, and before a backfill's step.
         for (place, rest) in topic.subscriptions().filter_map(|it| Some((it, all.get(&it)?))) {
             let it = self.partitions.get_mut(&place).expect("it has transitions");
-            let is_later = |claim: &Transition| {
-                let is_dead = |at: usize| it.messages[at].sub_queue == SubQueue::Dead;
-                let is_live = it.find(claim.id).is_some_and(|at| !is_dead(at));
-                claim.event == Event::Pushed
-                    || claim.event == Event::Delivered && is_live && it.backfill().is_some()
-            };
-            let (before, copies) =
-                rest.split_at(rest.iter().position(is_later).unwrap_or(rest.len()));
+            let (before, copies) = rest.split_at(it.first_copy(rest));
             it.fan.has_made_room = step.refused() == Some(Code::Busy)
                 && it.drops_oldest()
                 && it.fan.is_crowded
