@@ -20,6 +20,9 @@ pub struct Bug {
     /// The simulator seed at which the search starts. It caught the bug when `--renew` last ran.
     #[serde(default)]
     pub seed: u64,
+    /// If true, the simulator draws no further features. A seed then runs several times faster, which suits a bug that few seeds catch.
+    #[serde(default)]
+    pub alone: bool,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
 }

@@ -82,6 +82,8 @@ pub struct Search<'a> {
     pub scope: &'a str,
     pub first_seed: u64,
     pub seeds: u64,
+    /// If true, the simulator runs only the detector's features.
+    pub alone: bool,
 }
 
 impl Search<'_> {
@@ -112,6 +114,7 @@ impl Search<'_> {
         match program {
             Program::Simulator => command
                 .args(["--fail-fast", "--jobs=1"])
+                .args(self.alone.then_some("--only"))
                 .args([format!("--from={from}"), format!("--count={count}")]),
             Program::EngineTests | Program::ClientTests => command
                 .env("SCOPE", self.scope)

@@ -96,6 +96,7 @@ fn run(args: &Args) -> Result<()> {
                 scope,
                 first_seed: bug.seed,
                 seeds: args.seeds,
+                alone: bug.alone,
             };
             let outcome = match search.run() {
                 Ok(Failure { seed: Some(seed), message }) => {
