@@ -61,6 +61,7 @@ impl Detector {
                 Program::EngineTests,
                 &[
                     "engine::tests::reserve::",
+                    "engine::tests::script::",
                     "engine::tests::splits::",
                     "engine::tests::time::",
                     "topics::subscriptions::",

@@ -24,8 +24,16 @@ pub(super) struct NodeLimits {
     measured: BTreeMap<u32, u64>,
     /// For each replica of a shard that has stopped growing: the bytes of log that it had yet to apply at that moment.
     backlogs: BTreeMap<(u32, GroupId), u64>,
-    /// The replicas that have needed a snapshot, and when they last did. One is forgotten once its shard may grow after that.
-    arrivals: BTreeMap<(u32, GroupId), Time>,
+    /// The replicas that have arrived whole, by a split or as a snapshot. One is forgotten once its shard may grow after that.
+    arrivals: BTreeMap<(u32, GroupId), Arrival>,
+}
+
+#[derive(Clone, Copy)]
+struct Arrival {
+    /// The last time at which the replica was still arriving.
+    at: Time,
+    /// The fault, if the replica turns out not to fit.
+    fault: KnownFault,
 }
 
 impl NodeLimits {
@@ -55,24 +63,37 @@ impl NodeLimits {
     }
 
     fn note_arrivals(&mut self, world: &World, node: u32) {
+        let child = splitting_child(world, node);
         for replica in replicas_on(world, node) {
-            let next = replica.raft().last_index().next();
-            let lacks_next = |(_, other): (u32, &Shard)| {
-                other.raft().is_leader() && other.raft().log().first_index() > next
+            let fault = if child == Some(replica.group()) {
+                KnownFault::UnreservedSplit
+            } else if needs_snapshot(world, replica) {
+                KnownFault::UnreservedSnapshot
+            } else {
+                continue;
             };
-            if world.replicas(replica.group()).any(lacks_next) {
-                self.arrivals.insert((node, replica.group()), world.now);
-            }
+            self.arrivals.insert((node, replica.group()), Arrival { at: world.now, fault });
         }
 
-        self.arrivals.retain(|(_, group), at| {
-            world.now < *at + SPREADS_WITHIN || has_stopped_growing(world, *group)
+        self.arrivals.retain(|(_, group), arrival| {
+            world.now < arrival.at + SPREADS_WITHIN || has_stopped_growing(world, *group)
         });
     }
 
-    /// A node's replicas that have just arrived as snapshots.
-    fn arrived<'w>(&self, world: &'w World, node: u32) -> impl Iterator<Item = &'w Shard> {
-        replicas_on(world, node).filter(move |it| self.arrivals.contains_key(&(node, it.group())))
+    /// The fault of a replica that has just arrived on a node, if the node would have no `excess` without it.
+    fn fault_of_arrival(
+        &self,
+        world: &World,
+        node: u32,
+        excess: u64,
+        bytes_of: impl Fn(&Shard) -> u64,
+    ) -> Option<KnownFault> {
+        let arrived = replicas_on(world, node)
+            .filter_map(|it| Some((bytes_of(it), self.arrivals.get(&(node, it.group()))?.fault)));
+        let arrived = Vec::from_iter(arrived);
+
+        let (_, fault) = arrived.iter().max()?;
+        (excess <= arrived.iter().map(|(bytes, _)| bytes).sum()).then_some(*fault)
     }
 
     fn backlog(&self, node: u32) -> u64 {
@@ -99,16 +120,11 @@ impl NodeLimits {
             return Ok(());
         }
 
-        let child = splitting_child(world, node);
-        let of_split = child.map_or(0, |(_, machine)| machine.footprint().state());
-        let of_snapshots = self.arrived(world, node).filter_map(machine_of);
-        let of_snapshots: u64 = of_snapshots.map(|it| it.footprint().state()).sum();
+        let bytes_of = |it: &Shard| machine_of(it).map_or(0, |machine| machine.footprint().state());
         let limit = state_max(host.memory, u64::MAX);
         let was_within_limit = self.measured.get(&node).is_some_and(|it| *it <= limit);
-        let fault = if excess <= of_split {
-            KnownFault::UnreservedSplit
-        } else if excess <= of_snapshots {
-            KnownFault::UnreservedSnapshot
+        let fault = if let Some(fault) = self.fault_of_arrival(world, node, excess, bytes_of) {
+            fault
         } else if was_within_limit || excess <= self.backlog(node) {
             KnownFault::LateShortage
         } else {
@@ -129,14 +145,9 @@ impl NodeLimits {
             return Ok(());
         }
 
-        let child = splitting_child(world, node);
-        let of_split = child.map_or(0, |(group, _)| world.disk_use_of_group(node, group));
-        let of_snapshots: u64 =
-            self.arrived(world, node).map(|it| world.disk_use_of_group(node, it.group())).sum();
-        let fault = if excess <= of_split {
-            KnownFault::UnreservedSplit
-        } else if excess <= of_snapshots {
-            KnownFault::UnreservedSnapshot
+        let bytes_of = |it: &Shard| world.disk_use_of_group(node, it.group());
+        let fault = if let Some(fault) = self.fault_of_arrival(world, node, excess, bytes_of) {
+            fault
         } else if excess <= FILE_BYTES_PER_LOG_BYTE * self.backlog(node) {
             KnownFault::LateShortage
         } else {
@@ -170,13 +181,18 @@ fn has_stopped_growing(world: &World, group: GroupId) -> bool {
     model.is_some_and(|it| it.shadow().shortage().has(Shortage::DATA))
 }
 
-/// A node's replica of the new shard of a split, while it copies the old one or still has its rows.
-fn splitting_child(world: &World, node: u32) -> Option<(GroupId, &Machine)> {
-    let splitting = replicas_on(world, node).filter_map(|replica| {
-        let machine = machine_of(replica)?;
-        let is_splitting = replica.is_forming() || machine.phase() != Phase::Serving;
-        is_splitting.then_some((replica.group(), machine))
-    });
-    let children = splitting.filter(|(group, _)| *group >= GroupId::of_shard(world.layout.shards));
-    children.max_by_key(|(group, _)| *group)
+/// True if a leader's log no longer has the entry that a replica needs next.
+fn needs_snapshot(world: &World, replica: &Shard) -> bool {
+    let next = replica.raft().last_index().next();
+    let mut others = world.replicas(replica.group()).map(|(_, other)| other.raft());
+    others.any(|other| other.is_leader() && other.log().first_index() > next)
+}
+
+/// The new shard of a split, while a node's replica of it copies the old one or still has its rows.
+fn splitting_child(world: &World, node: u32) -> Option<GroupId> {
+    let is_splitting = |replica: &&Shard| {
+        machine_of(replica).is_some_and(|it| replica.is_forming() || it.phase() != Phase::Serving)
+    };
+    let splitting = replicas_on(world, node).filter(is_splitting).map(Shard::group);
+    splitting.filter(|group| *group >= GroupId::of_shard(world.layout.shards)).max()
 }
