@@ -62,8 +62,10 @@ impl Detector {
                 &[
                     "engine::tests::reserve::",
                     "engine::tests::script::",
+                    "engine::tests::settings::",
                     "engine::tests::splits::",
                     "engine::tests::time::",
+                    "tests::cache::ops::",
                     "topics::subscriptions::",
                 ],
             ),

@@ -124,25 +124,31 @@ impl Cache {
         Demand { limit: self.limit, floor, need, want: need.max(2 * self.bytes()) }
     }
 
-    /// True if a pool never evicts, and has no room for `more` bytes.
-    fn refuses(&self, pool: &Pool, more: u64, level: Level) -> bool {
+    /// True if a pool never evicts, and has no room for `more` bytes once the other pools have claimed `beside` further bytes.
+    fn refuses(&self, pool: &Pool, more: u64, beside: u64, level: Level) -> bool {
         let after = pool.bytes + more;
         if pool.evicts || level < Level::LENDING {
             return !pool.evicts && after > pool.bytes_max;
         }
         let pinned = || self.pools.iter().filter(|it| !it.evicts).map(|it| it.bytes).sum::<u64>();
-        after > self.pinned_capacity(pool)
+        after > self.pinned_capacity(pool, beside)
             || (pool.reserved.is_some() && pinned() + more > self.limit)
     }
 
-    /// The size up to which a pool that never evicts may grow, in bytes.
-    pub(super) fn pinned_capacity(&self, pool: &Pool) -> u64 {
+    /// The size up to which a pool that never evicts may grow, once the other pools have claimed `beside` further bytes.
+    pub(super) fn pinned_capacity(&self, pool: &Pool, beside: u64) -> u64 {
         let others = self.pools.iter().map(|it| it.claim(0)).sum::<u64>() - pool.claim(0);
-        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(others);
+        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(others + beside);
         match pool.reserved {
             Some(reserved) => unclaimed.clamp(reserved, pool.bytes_max),
             None => unclaimed - unclaimed / COMMON_PART,
         }
+    }
+
+    /// The bytes that the earlier writes of a batch claim for other pools than `pool`.
+    fn claimed_beside(&self, pool: usize, earlier: &Growth) -> u64 {
+        let others = earlier.bytes.iter().filter(|(other, _)| **other != pool);
+        others.map(|(&at, &bytes)| self.pools[at].claim(bytes) - self.pools[at].claim(0)).sum()
     }
 
     /// True if writing a value of this length must be refused for lack of room. `found` is the key's current slot, if
@@ -186,7 +192,12 @@ impl Cache {
             }
         };
         let (mut entries, mut bytes) = (usize::from(found.is_none()), grown);
+        let mut beside = 0;
         if let Some(earlier) = earlier {
+            if registry.level() >= Level::JOINT_GROWTH {
+                beside = self.claimed_beside(pool, earlier);
+            }
+
             earlier.entries += entries;
             let of_pool = earlier.bytes.entry(pool).or_default();
             *of_pool += grown;
@@ -197,7 +208,7 @@ impl Cache {
         (found.is_none() && self.entries.len() + entries > self.entries_max)
             || (grown > 0
                 && (registry.shortage.has(Shortage::DATA)
-                    || self.refuses(pool, bytes, registry.level())))
+                    || self.refuses(pool, bytes, beside, registry.level())))
     }
 }
 

@@ -96,7 +96,7 @@ impl Cache {
         let found = self.namespaces.find(namespace).map(|slot| &self.namespaces[slot]);
         usage.used = found.is_some().into();
         let Some(namespace) = found.filter(|it| it.pool != COMMON) else {
-            usage.capacity = self.pinned_capacity(&Pool { evicts: false, ..Pool::new(0) });
+            usage.capacity = self.pinned_capacity(&Pool { evicts: false, ..Pool::new(0) }, 0);
             return usage;
         };
         let (pool, limit) = self.limits().nth(namespace.pool).expect("the pool exists");
@@ -104,7 +104,7 @@ impl Cache {
         (usage.keys, usage.expiring) = (pool.by_version.len() as u64, pool.expiring);
         usage.ttl_seconds = (pool.deadlines.saturating_sub(ends_ns) / 1_000_000_000) as u64;
         (usage.bytes, usage.budget) = (pool.bytes, namespace.policy.bytes_max);
-        usage.capacity = if pool.evicts { limit } else { self.pinned_capacity(pool) };
+        usage.capacity = if pool.evicts { limit } else { self.pinned_capacity(pool, 0) };
         usage.evicts_s3fifo = (pool.evicts && namespace.policy.eviction == Eviction::S3Fifo).into();
         usage.evicts_lru = (pool.evicts && namespace.policy.eviction == Eviction::Lru).into();
         (usage.hits, usage.misses) = (namespace.reads.hits.get(), namespace.reads.misses.get());

@@ -151,7 +151,9 @@ impl Model {
 
         let (pool, grown) = (self.pool_of(key), self.growth_by(key, bytes));
         let pool = pool.as_deref();
-        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.pinned_max(pool)
+        self.never_evicts(key)
+            && grown > 0
+            && self.taken_of(pool) + grown > self.pinned_max(pool, 0)
     }
 
     /// Returns the number of bytes by which writing `bytes` would increase the memory charged for `key`.

@@ -2,6 +2,8 @@
 
 use super::Model;
 use engine::budget::{CACHE, Grant};
+use engine::level::Level;
+use std::collections::BTreeMap;
 
 pub(super) const LENDING: u32 = 20;
 
@@ -26,28 +28,46 @@ impl Model {
         self.cache_bytes_max * limit * (1 + usize::from(self.growth.is_splitting)) / share
     }
 
-    /// The bytes that a namespace has reserved or cannot evict, after it has grown by `halves` halves of its size.
-    fn claim(&self, name: &[u8], halves: usize) -> usize {
+    /// The bytes that a namespace has reserved or cannot evict, after it has grown by `more` bytes.
+    fn claim(&self, name: &[u8], more: usize) -> usize {
         let (taken, reserved, most) =
             (self.taken_of(Some(name)), self.reserved(name), self.budget(Some(name)));
-        let grown = taken + taken * halves / 2;
+        let grown = taken + more;
         match (self.budgets.never_evicting.contains(name), self.policies[name].bytes_max) {
-            _ if taken == 0 && reserved < most => 0,
+            _ if grown == 0 && reserved < most => 0,
             (false, _) => reserved,
             (true, 0) => grown,
             (true, _) => grown.clamp(reserved, most).max(taken),
         }
     }
 
+    /// The claims of all namespaces, after each has grown by `halves` halves of its size.
     fn claims(&self, halves: usize) -> usize {
-        self.budgets.divisors.keys().map(|name| self.claim(name, halves)).sum()
+        let claim = |name: &Vec<u8>| self.claim(name, self.taken_of(Some(name)) * halves / 2);
+        self.budgets.divisors.keys().map(claim).sum()
     }
 
-    /// The size to which a namespace that never evicts may grow now.
-    pub(super) fn pinned_max(&self, pool: Option<&[u8]>) -> usize {
+    /// The bytes that a batch claims for other namespaces than `pool`, if it adds `grown` bytes to each.
+    pub(super) fn claimed_beside(
+        &self,
+        pool: Option<&[u8]>,
+        grown: &BTreeMap<Option<Vec<u8>>, usize>,
+    ) -> usize {
+        if self.level < Level::JOINT_GROWTH.0 {
+            return 0;
+        }
+
+        let named = grown.iter().filter_map(|(name, bytes)| Some((name.as_deref()?, *bytes)));
+        let others = named.filter(|(name, _)| Some(*name) != pool);
+        others.map(|(name, bytes)| self.claim(name, bytes) - self.claim(name, 0)).sum()
+    }
+
+    /// The size to which a namespace that never evicts may grow, once the others have claimed `beside` further bytes.
+    pub(super) fn pinned_max(&self, pool: Option<&[u8]>, beside: usize) -> usize {
         let (Some(name), LENDING..) = (pool, self.level) else { return self.budget(pool) };
         let limit = self.cache_limit();
-        let unclaimed = (limit - limit / 8).saturating_sub(self.claims(0) - self.claim(name, 0));
+        let claimed = self.claims(0) - self.claim(name, 0) + beside;
+        let unclaimed = (limit - limit / 8).saturating_sub(claimed);
         if self.policies[name].bytes_max == 0 {
             return unclaimed - unclaimed / 8;
         }

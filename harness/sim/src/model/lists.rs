@@ -185,10 +185,11 @@ impl Model {
                 self.reserve_database(key)?;
             }
             let (pool, growth) = (self.pool_of(key), self.growth_by(key, value));
+            let pinned_max =
+                self.pinned_max(pool.as_deref(), self.claimed_beside(pool.as_deref(), &grown));
             let together = grown.entry(pool.clone()).or_default();
             *together += growth;
-            let is_over =
-                self.taken_of(pool.as_deref()) + *together > self.pinned_max(pool.as_deref());
+            let is_over = self.taken_of(pool.as_deref()) + *together > pinned_max;
             if self.exceeds_budget_alone(key, value)
                 || self.never_evicts(key) && growth > 0 && is_over
             {

@@ -352,6 +352,18 @@ fn a_database_keeps_an_operators_policy_and_refuses_writes_if_no_budget_is_left(
 }
 
 #[test]
+fn the_writes_of_a_group_to_several_databases_must_fit_together() {
+    let large = &[0; 300_000][..];
+    let both: Group<'_> = &[("redis0/k", set(large)), ("redis1/k", set(large))];
+
+    let mut kit = shard_at(Level::JOINT_GROWTH, 1, MIB / 3 * 2);
+    assert_eq!(apply(&mut kit, &[both, &both[1..]]), [FULL, FULL, Ok(1)]);
+
+    let mut older = shard_at(Level::SUBSCRIPTIONS, 1, MIB / 3 * 2);
+    assert_eq!(apply(&mut older, &[both]), [Ok(1), Ok(1)]);
+}
+
+#[test]
 fn a_full_database_refuses_whole_groups_and_evicts_nothing() {
     let (mut kit, large) = (shard_of(1, MIB / 3 * 2), &[0; 100_000][..]);
     token(kit.put(1, "redis0/older", b"v"));
