@@ -16,6 +16,9 @@ pub enum KnownFault {
     /// A node accepts a snapshot without checking its room, when a replica moves to it or has fallen far behind.
     #[error("a snapshot from a leader exceeds a node's memory or disk")]
     UnreservedSnapshot,
+    /// A shortage only slows the opening of sessions, in each shard, so that a client can still connect and delete data.
+    #[error("sessions that open during a shortage exceed a node's memory")]
+    SlowedSessions,
     /// A shard accepts a namespace's budget or a staged transaction first, and borrows the room for it afterwards. After a
     /// split, it also lends the budget of a namespace that is empty in this shard, and claims it again with the first key.
     #[error("a shard reserves room in the cache that it has lent")]

@@ -9,11 +9,12 @@ use crate::model::compare::Answered;
 use crate::workload::calls::{Action, Seen, WATCHED};
 use crate::workload::names::is_modelled;
 use engine::limits::CACHE_SCANNED_MAX;
+use engine::machine::View;
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::Code;
 use wire::cache::read_changes;
-use wire::message::CacheChanges;
+use wire::message::{CacheChanges, CacheWatch};
 
 /// In runs that test watches, one in this many clients watches keys.
 const WATCHES_ONE_IN: u32 = 2;
@@ -100,8 +101,9 @@ impl Client {
             watching.places = model.check_change(change, is_watched, &watching.places)?;
         }
 
-        // The changes of other features may have filled the reply, or ended the shard's scan.
+        // The changes of other features may have filled the reply, been too large for it, or ended the shard's scan.
         let may_be_cut = changes.iter().any(|change| !is_modelled(change.key))
+            || !changes.is_empty() && is_next_change_foreign(model, reply.cursor, WATCHED[watched])
             || model.is_room_shared() && model.shadow().mark() >= cursor + CACHE_SCANNED_MAX as u64;
         if cursor > 0 && !may_be_cut {
             let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
@@ -113,4 +115,17 @@ impl Client {
         watching.paused_until = call.replied + Duration::from_millis(pause_ms);
         Ok(())
     }
+}
+
+/// True if the first change under `prefix` from `cursor` on belongs to a feature that the model ignores.
+fn is_next_change_foreign(model: &Model, cursor: u64, prefix: &[u8]) -> bool {
+    let mut watch = Vec::new();
+    CacheWatch { cursor, wait_ms: 0, prefix }.encode(&mut watch);
+    let View::Answer { body, .. } = model.shadow().ask(CacheWatch::KIND, &watch) else {
+        return false;
+    };
+
+    let reply = CacheChanges::decode(&body).expect("the shadow wrote it");
+    let changes = read_changes(reply.rows).expect("the shadow wrote them");
+    changes.first().is_some_and(|change| !is_modelled(change.key))
 }

@@ -58,6 +58,7 @@ fn body_of(message: &Message) -> Body<'_> {
 impl TopicModel {
     /// Takes the copies that the shadow has made. The model must not have replayed the current log entry yet.
     pub(super) fn take_copies(&mut self) -> Result<Vec<Copied>, String> {
+        let copies = self.shadow.take_backfill_copies();
         let with_original = |BackfillCopy { partition, id, original }| {
             let place = Place::of(&partition);
             let topic = self.partitions.get(&place.topic());
@@ -66,7 +67,9 @@ impl TopicModel {
                 message.ok_or(format!("message {id} copies {original}, which is not there"))?;
             Ok(Copied { place, id, original: message.clone() })
         };
-        self.shadow.take_backfill_copies().into_iter().map(with_original).collect()
+        // After a split, timers also run in the other shard's partitions, until those are dropped.
+        let own = copies.into_iter().filter(|it| self.range.contains(&it.partition));
+        own.map(with_original).collect()
     }
 
     /// Adds the copies that the timers have made, before the model replays any transition of the log entry.

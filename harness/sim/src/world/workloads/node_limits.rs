@@ -22,6 +22,8 @@ pub(super) struct NodeLimits {
     overgrown: BTreeSet<u32>,
     /// The size of each node's state at its last measurement that was within its memory.
     measured: BTreeMap<u32, u64>,
+    /// The size of each node's sessions when its state was last within its limit.
+    sessions: BTreeMap<u32, u64>,
     /// For each replica of a shard that has stopped growing: the bytes of log that it had yet to apply at that moment.
     backlogs: BTreeMap<(u32, GroupId), u64>,
     /// The replicas that have arrived whole, by a split or as a snapshot. One is forgotten once its shard may grow after that.
@@ -103,6 +105,11 @@ impl NodeLimits {
     fn check_memory(&mut self, world: &World, node: u32) -> Result<(), String> {
         let host = world.host.expect("a tight run measures its nodes");
         let footprint = world.footprint(node);
+        let limit = state_max(host.memory, u64::MAX);
+        if footprint.state() <= limit {
+            self.sessions.insert(node, footprint.sessions);
+        }
+
         let excess = footprint.state().saturating_sub(host.memory);
         if excess == 0 {
             self.overgrown.remove(&node);
@@ -121,12 +128,14 @@ impl NodeLimits {
         }
 
         let bytes_of = |it: &Shard| machine_of(it).map_or(0, |machine| machine.footprint().state());
-        let limit = state_max(host.memory, u64::MAX);
+        let of_sessions = self.sessions.get(&node).map(|it| footprint.sessions.saturating_sub(*it));
         let was_within_limit = self.measured.get(&node).is_some_and(|it| *it <= limit);
         let fault = if let Some(fault) = self.fault_of_arrival(world, node, excess, bytes_of) {
             fault
         } else if was_within_limit || excess <= self.backlog(node) {
             KnownFault::LateShortage
+        } else if of_sessions.is_some_and(|bytes| excess <= bytes) {
+            KnownFault::SlowedSessions
         } else {
             let bytes = footprint.state();
             return Err(format!("node {} has {bytes} bytes of state: {footprint:?}", node + 1));
