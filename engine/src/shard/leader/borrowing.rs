@@ -30,6 +30,8 @@ const CREDIT_BYTES_MAX: u64 = 64 << 10;
 const GROWTH_PER_BYTE: u64 = 8;
 /// The longest time for which writes wait for a loan.
 const WAIT_MAX: Duration = Duration::from_millis(250);
+/// The interval at which the report is repeated while writes wait. It may have been lost, or overtaken by an older one.
+const REPEAT_EVERY: Duration = Duration::from_millis(50);
 /// The interval between new sessions while they are short of room.
 const OPEN_EVERY: Duration = Duration::from_millis(100);
 /// The value of `Borrowing::proposed` while no grant is unapplied.
@@ -46,8 +48,10 @@ pub struct Borrowing {
     reported: PerResource<Demand>,
     /// The bytes that unapplied and waiting writes may add.
     incoming: PerResource<u64>,
-    /// The end of the current wait, or [`Time::MAX`] if no write waits.
+    /// The time to repeat the report or to end the current wait, or [`Time::MAX`] if no write waits.
     pub wake_at: Time,
+    /// The end of the current wait.
+    waits_until: Time,
     /// The limits at which a wait has timed out. Writes do not wait again until the limit changes or has room.
     denied: PerResource<Option<u64>>,
 }
@@ -67,6 +71,7 @@ impl Borrowing {
             reported,
             incoming,
             wake_at: Time::MAX,
+            waits_until: Time::MAX,
             denied,
         }
     }
@@ -180,7 +185,9 @@ impl Borrowing {
             has_risen |= exceeds(demand.need, last.need) || exceeds(demand.want, last.want);
         }
         if self.wake_at == Time::MAX && self.awaits_loan(machine) {
-            (self.wake_at, has_risen) = (step.now + WAIT_MAX, true);
+            self.wake_at = step.now + REPEAT_EVERY;
+            self.waits_until = step.now + WAIT_MAX;
+            has_risen = true;
         }
         if has_risen {
             self.reported = report.demands;
@@ -200,12 +207,19 @@ impl Borrowing {
             .any(|it| self.incoming[it] > 0 && self.denied[it].is_none() && is_tight(&demands[it]))
     }
 
-    /// Ends the wait, whose time has come. The caller must propose the writes that waited.
+    /// Repeats the report, or ends the wait. Returns true if it has ended: the caller must then propose the writes that waited.
     #[cold]
-    pub fn end_wait(&mut self, replica: &Replica) {
+    pub fn on_timer(&mut self, replica: &Replica, step: &mut Step<'_>) -> bool {
+        if step.now < self.waits_until {
+            self.report(replica, &mut step.shared.envelopes);
+            self.wake_at = self.waits_until.min(step.now + REPEAT_EVERY);
+            return false;
+        }
+
         let demands = replica.state.machine().demands(self.incoming);
         self.denied = demands.map(|it| is_tight(&it).then_some(it.limit));
         (self.wake_at, self.incoming) = (Time::MAX, [0; 3]);
+        true
     }
 
     /// Sends the shard's report to the meta shard's leader.
@@ -239,6 +253,7 @@ impl Borrowing {
         self.report(replica, &mut step.shared.envelopes);
         if self.wake_at < Time::MAX && !self.awaits_loan(replica.state.machine()) {
             self.wake_at = step.now;
+            self.waits_until = step.now;
         }
     }
 }

@@ -99,8 +99,7 @@ impl Leader {
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }
-        if self.borrowing.wake_at <= step.now {
-            self.borrowing.end_wait(replica);
+        if self.borrowing.wake_at <= step.now && self.borrowing.on_timer(replica, step) {
             self.propose_staged(replica, step, Awaited::Loan);
         }
         self.maintain_stage(replica, step);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod load;
+mod loans;
 mod memory;
 mod pages;
 

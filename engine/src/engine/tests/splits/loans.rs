@@ -1,0 +1,51 @@
+//! Loans of budget between shards.
+
+use super::*;
+use wire::cache::namespaces::Policy;
+use wire::message::{CacheSetPolicy, OnFull};
+
+/// The shard that borrows. It runs on another engine than the meta shard.
+const BORROWER: u32 = 1;
+
+/// Sends a request to the borrower, and returns its id.
+fn send(cluster: &mut Cluster, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> u64 {
+    cluster.send(GroupId::of_shard(BORROWER), kind, body).expect("the shard has a leader")
+}
+
+/// Runs the cluster for `ms`, and returns true if a request has succeeded by then. The request must not fail.
+#[track_caller]
+fn succeeds_within(cluster: &mut Cluster, request: u64, ms: u32) -> bool {
+    (0..ms).for_each(|_| cluster.step());
+
+    let Some(answer) = cluster.answers.remove(&request) else { return false };
+    assert_eq!(answer.code, None, "request {request}: {}", answer.body.escape_ascii());
+    true
+}
+
+#[test]
+fn a_write_gets_its_loan_although_the_first_report_is_lost() {
+    let mut cluster = Cluster::new(1, 2, 2);
+    (0..2_000).for_each(|_| cluster.step());
+    let open = SessionOpen { session: SESSION, ttl_ms: 60_000 };
+    let opened = send(&mut cluster, SessionOpen::KIND, |b| open.encode(b));
+    assert!(succeeds_within(&mut cluster, opened, 20));
+
+    let call = Call { session: SESSION, sequence: 1, answered_below: 1 };
+    let pin = Policy::DEFAULT.request_with(OnFull::Refuse, call, b"filler");
+    let pinned = send(&mut cluster, CacheSetPolicy::KIND, |b| pin.encode(b));
+    assert!(succeeds_within(&mut cluster, pinned, 20));
+
+    cluster.across_loss = 1;
+    let value = vec![0; 100_000];
+    let keys = (0..).map(|number| name("filler", number));
+    let keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == BORROWER);
+    let waiting = (2..1_000).zip(keys).find_map(|(sequence, key)| {
+        let put = put_of(SESSION, sequence, key.as_bytes(), &value);
+        let request = send(&mut cluster, CachePut::KIND, |b| put.encode(b));
+        (!succeeds_within(&mut cluster, request, 20)).then_some(request)
+    });
+
+    cluster.across_loss = 0;
+    let waiting = waiting.expect("a write waits for a loan");
+    assert!(succeeds_within(&mut cluster, waiting, 100), "the write still waits");
+}
