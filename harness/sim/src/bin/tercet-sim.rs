@@ -155,8 +155,8 @@ impl Args {
 
 /// In a run of at least this many seeds, each pair of features must act on the same shard.
 const PAIRS_AFTER: u64 = 500;
-/// A run of at least this many seeds must reach every cell of the coverage table.
-const CELLS_AFTER: u64 = 5_000;
+/// A run of at least this many seeds must reach every cell of the coverage table. The rarest occur once in about 2,000.
+const CELLS_AFTER: u64 = 10_000;
 
 thread_local! {
     /// The options of the seed that this thread runs.
