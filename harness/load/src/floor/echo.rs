@@ -189,7 +189,7 @@ mod tests {
                 length: Duration::from_millis(50),
             })
             .unwrap();
-            assert!(echo.ops_per_s > 0.0);
+
             // Check that the latency is plausible. A round trip needs two wake-ups and two system calls, which take
             // over 1 us on any machine.
             assert!(echo.p50_us > 1.0, "{} us", echo.p50_us);

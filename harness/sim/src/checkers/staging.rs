@@ -41,7 +41,7 @@ struct Unstaged {
     logged: Vec<CallId>,
 }
 
-/// What a request that waits for a loan writes.
+/// The kind of data that a request writes, if it waits for a loan.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Written {
     Keys,

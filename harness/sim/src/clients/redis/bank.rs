@@ -199,7 +199,9 @@ async fn pay_one(
         .into_iter()
         .enumerate()
         .for_each(|(at, (key, op))| Keyed { joins: at > 0, key, op }.write(&mut ops));
-    let (call, ops) = (Call::NONE, &ops[..]);
+
+    let call = Call::NONE;
+    let ops = &ops[..];
     let commit = match epoch {
         Some(Epoch(epoch)) => CacheRequest::CacheExecute(CacheExecute {
             call,

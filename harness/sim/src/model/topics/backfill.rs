@@ -42,7 +42,7 @@ pub(super) struct Copied {
     original: Message,
 }
 
-/// What a topic's partition has, after the current log entry.
+/// The contents of a topic's partition after the current log entry.
 #[derive(Default)]
 pub(super) struct Source {
     /// The bodies of the retained messages, and then those of the live ones.

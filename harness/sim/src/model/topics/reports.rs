@@ -12,7 +12,9 @@ type Tallies = BTreeMap<(u64, Vec<u8>), u64>;
 
 /// Checks the reports on priorities, consumers and groups.
 pub(super) fn compare_reports(machine: &Machine, it: &Partition) -> Result<(), String> {
-    let (mut priorities, mut consumers, mut groups) = <(Tallies, Tallies, Tallies)>::default();
+    let mut priorities = Tallies::new();
+    let mut consumers = Tallies::new();
+    let mut groups = Tallies::new();
     for message in it.on(SubQueue::Live) {
         match message.state {
             State::Ready => {
