@@ -137,6 +137,13 @@ impl Node {
 
     /// Ends one event loop iteration. If the engine writes to the WAL, reports the sync immediately and returns true.
     fn half_turn(&mut self) -> bool {
+        let Some(synced) = self.end_turn() else { return false };
+        self.engine.on(self.now, synced, &mut self.effects);
+        true
+    }
+
+    /// Ends one event loop iteration. If the engine writes to the WAL, returns the input that reports the sync.
+    fn end_turn(&mut self) -> Option<Input<'static>> {
         self.engine.end_turn(self.now, &mut self.effects);
         self.notes.append(&mut self.effects.notes);
         if core::mem::take(&mut self.effects.wants_footprint) {
@@ -146,10 +153,8 @@ impl Node {
         for slot in core::mem::take(&mut self.effects.segments) {
             self.engine.on(self.now, Input::SegmentReady { slot }, &mut self.effects);
         }
-        let Some(write) = self.effects.write.take() else { return false };
-        let synced = Input::Synced { position: write.position };
-        self.engine.on(self.now, synced, &mut self.effects);
-        true
+        let write = self.effects.write.take()?;
+        Some(Input::Synced { position: write.position })
     }
 
     fn pass(&mut self, span: Duration) {

@@ -60,6 +60,7 @@ impl Detector {
             Detector::Engine => (
                 Program::EngineTests,
                 &[
+                    "engine::tests::access::quotas::",
                     "engine::tests::reserve::",
                     "engine::tests::script::",
                     "engine::tests::settings::",

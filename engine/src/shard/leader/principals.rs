@@ -154,21 +154,14 @@ impl Principals {
     }
 
     /// Records an authenticated write that was proposed at `index`, so that checks of later writes can take it into
-    /// account before it is applied. Cache requests need not be recorded, because they claim no session id and use no
-    /// lock or waiter quota.
-    #[inline]
-    pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
-        if is_limited(sender) || claim_of(request).is_some() {
-            self.note_proposed(index, sender, request);
-        }
-    }
-
+    /// account before it is applied. A sender without a quota is counted too, because it may get one before then.
+    /// Cache requests need not be recorded, because they claim no session id and use no lock or waiter quota.
     #[inline(never)]
-    fn note_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
+    pub fn on_proposed(&mut self, index: Index, principal: PrincipalId, request: &Request<'_>) {
         let claim = claim_of(request);
-        let usage = if is_limited(sender) { usage_of(request) } else { Usage::default() };
+        let usage = usage_of(request);
         if claim.is_some() || usage != Usage::default() {
-            self.note(Pending { index, principal: sender.principal, claim, usage });
+            self.note(Pending { index, principal, claim, usage });
         }
     }
 

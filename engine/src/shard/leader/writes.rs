@@ -135,7 +135,7 @@ impl Leader {
         assert!(index > replica.applied, "what is proposed is still to be applied");
         self.services.on_proposed(request, index);
         if proposal.sender.is_authenticated() && !matches!(request, Request::Cache(_)) {
-            self.principals.on_proposed(index, &proposal.sender, request);
+            self.principals.on_proposed(index, proposal.sender.principal, request);
         }
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
         self.base.calls.propose(index, caller, proposal.call);

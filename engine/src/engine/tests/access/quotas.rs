@@ -92,6 +92,27 @@ fn a_pipelined_burst_of_acquires_stops_at_the_quota_of_locks() {
 }
 
 #[test]
+fn a_new_quota_counts_acquires_that_are_not_applied_yet() {
+    let mut site = Site::new();
+    let mut policy = site.policy();
+    policy.named_mut("a").unwrap().quota = Quota { locks: 3, ..Quota::default() };
+    site.send(ADMIN, AuthWrite { policy: &policy.to_bytes() });
+    let policy_written = site.node.end_turn().unwrap();
+
+    (0..3).for_each(|n| site.send(A, acquire(&[b'a', b'/', n], 0)));
+    site.input(policy_written);
+    let acquires_written = site.node.end_turn().unwrap();
+    assert_eq!(site.policy().version, policy.version + 1);
+    assert_eq!(site.machine().usage(PrincipalId(2)).locks, 0);
+
+    site.send(A, acquire(b"a/more", 0));
+    site.input(acquires_written);
+    site.node.turn();
+    assert_eq!(site.machine().usage(PrincipalId(2)).locks, 3);
+    assert_eq!(site.status().quota_refusals.locks, 1);
+}
+
+#[test]
 fn the_acquire_that_filled_the_quota_can_be_retried_and_repeated() {
     let mut site = Site::new();
     site.limit("a", Quota { locks: 2, ..Quota::default() });
