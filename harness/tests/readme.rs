@@ -1,6 +1,6 @@
 //! Runs the examples of README, the getting-started page and the guides exactly as they are printed.
 
-use fixture::{TestDir, program};
+use fixture::{Elections, TestDir, program};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -120,8 +120,9 @@ fn assert_example_prints(guide: &str, text: &str) {
 fn beside_nodes(lines: &[String]) -> String {
     let _serialized = serialize_tests();
     let clone = clone();
-    let mut nodes =
-        shell(&clone, None, "make run").process_group(0).spawn().expect("a shell starts");
+    let mut run = shell(&clone, None, "make run");
+    run.envs(Elections::Never.environment()).process_group(0);
+    let mut nodes = run.spawn().expect("a shell starts");
     let output_text =
         BufReader::new(nodes.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     let mut output_text = output_text.inspect(|line| println!("{line}"));
@@ -151,7 +152,8 @@ fn the_getting_started_commands_work_verbatim() {
     std::fs::write(clone.join("script"), script).expect("the script is written");
     let limited =
         format!("exec timeout --foreground {} bash -euo pipefail script", TIMEOUT.as_secs());
-    let tried = shell(&clone, None, &limited).output().expect("a shell starts");
+    let mut run = shell(&clone, None, &limited);
+    let tried = run.envs(Elections::Failover.environment()).output().expect("a shell starts");
     let (out, err) =
         (String::from_utf8_lossy(&tried.stdout), String::from_utf8_lossy(&tried.stderr));
     let logs = std::fs::read_dir(clone.join("data")).into_iter().flatten().flatten();
