@@ -27,14 +27,14 @@ pub(super) fn is_reserved(facts: &Facts) -> bool {
         || renewals.contains(&facts.kind())
 }
 
-/// The number of requests that `request` is charged as: one for each operation or key in a list.
+/// The number of requests that `request` is charged as: one for each operation or key in a list, and at least one.
 pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     match request {
         Request::Cache(
             CacheRequest::CacheApply(CacheApply { ops, .. })
             | CacheRequest::CacheExecute(CacheExecute { ops, .. })
             | CacheRequest::CacheHold(CacheHold { ops, .. }),
-        ) => operations(ops).count() as u32,
+        ) => operations(ops).count().max(1) as u32,
         Request::Cache(
             CacheRequest::CacheFetch(CacheFetch { more, .. })
             | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
@@ -127,6 +127,13 @@ impl Rates {
         self.bytes.least -= bytes as f64;
     }
 
+    /// Subtracts a reply from the lower bound. The refill comes first, because a bucket that was full gained nothing
+    /// while the request waited.
+    pub(super) fn on_reply(&mut self, now: Time, bytes: usize) {
+        self.advance(now, self.quota);
+        self.on_traffic(0, bytes);
+    }
+
     /// Checks that a request which the engine admitted was within the quota.
     pub(super) fn on_admitted(&mut self, requests: u32, bytes: usize) -> Result<(), String> {
         hold!(
@@ -148,6 +155,19 @@ impl Rates {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_reply_is_not_paid_for_by_the_time_before_it() {
+        let quota = Quota { bytes_per_second: 1_000, ..Quota::default() };
+        let second = Time(1_000_000_000);
+        let mut rates = Rates::new(Time(0));
+        rates.advance(Time(0), quota);
+
+        rates.on_reply(second, 1_000);
+        rates.advance(second, quota);
+
+        assert_eq!(rates.exhausted(), Some("bytes"));
+    }
 
     #[test]
     fn a_burst_beyond_one_second_is_caught_and_a_pause_restores_the_quota() {

@@ -221,7 +221,7 @@ impl Scope<'_> {
     pub(super) fn on_reply(&mut self, index: u32, frame: &Frame<'_>) -> Result<(), String> {
         let principal = self.engine.connections.get(&index).and_then(|it| it.principal);
         if let Some(rates) = principal.and_then(|it| self.engine.rates.get_mut(&it)) {
-            rates.on_traffic(0, frame.used);
+            rates.on_reply(self.now, frame.used);
         }
         let Some(asked) = self.engine.asked.remove(&(index, frame.header.request)) else {
             return Ok(());
