@@ -118,6 +118,16 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
+    /// Counts a pause before the next attempt as part of the call's wait. Otherwise a call that was refused for long would
+    /// still be waiting at its deadline, and its outcome would be unknown. A wait never becomes 0, which has other results.
+    pub fn shorten_wait(&mut self, pause: Duration) {
+        let wait_ms = self.ask.wait_ms();
+        if wait_ms > 0 {
+            let left = Duration::from_millis(wait_ms.into()).saturating_sub(pause);
+            self.ask.set_wait_ms(crate::core::millis(left).max(1));
+        }
+    }
+
     /// Assigns a sequence number to the call.
     #[inline]
     pub fn assign_slot(&mut self, incarnation: u32, sequence: u64, class: CallClass) {

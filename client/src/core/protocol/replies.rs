@@ -259,7 +259,12 @@ impl<A: ShardRequest> Core<A> {
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
-            Code::Busy => self.back_off(now, id, asked_pause, why()),
+            Code::Busy => {
+                let pause = self.pause(id).max(asked_pause);
+                let call = self.calls.get_mut(id.0).expect("the caller found it");
+                call.shorten_wait(pause);
+                self.retry(now, id, pause, why());
+            }
             // Retry for a while: the feature level rises shortly after bootstrap, or after the last node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());

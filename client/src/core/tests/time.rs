@@ -3,6 +3,30 @@
 use super::*;
 
 #[test]
+fn the_time_for_which_a_call_is_refused_as_busy_counts_towards_its_wait() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let begun = world.now;
+    world.ask(ONE, 0, acquire(1_000));
+
+    let mut attempt = world.only(LockAcquire::KIND);
+    while world.now < begun + ms(1_500) {
+        world.refuse(&attempt, Code::Busy, 0);
+        attempt = loop {
+            world.pass(world.core.wake_at().since(world.now));
+            let mut sent = world.sent().into_iter();
+            if let Some(frame) = sent.find(|it| it.header.kind == LockAcquire::KIND) {
+                break frame;
+            }
+        };
+
+        let wait = ms(LockAcquire::decode(&attempt.body).unwrap().wait_ms.into());
+        let left = ms(1_000).saturating_sub(world.now.since(begun));
+        assert!(!wait.is_zero() && (left..left + ms(20)).contains(&wait), "{wait:?} of {left:?}");
+    }
+}
+
+#[test]
 fn a_session_without_replies_ends_5_percent_before_its_ttl() {
     let mut world = World::new(1);
     world.open(ONE, 0);
