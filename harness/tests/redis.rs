@@ -1,5 +1,6 @@
 //! Tests of the Redis port that need a real node's memory budget.
 
+use client::namespaces::OnFull;
 use fixture::Setup;
 use harness::cluster::resp::{Reply, Resp};
 use std::io::{Read, Write};
@@ -28,4 +29,17 @@ fn a_small_node_serves_redis_requests_that_exceed_their_shares() {
     write!(socket, "MGET {0}\r\nMGET {0}\r\nQUIT\r\n", keys.join(" ")).unwrap();
     socket.read_to_string(&mut reply).unwrap();
     assert_eq!(reply.lines().filter(|it| *it == value).count(), 2 * keys.len(), "{reply:.100}");
+}
+
+#[test]
+fn shards_without_a_key_of_a_database_do_not_differ_in_its_policy() {
+    let cluster = Setup::one_node().shards(3).redis().start();
+    let address = cluster.nodes()[0].resp.unwrap();
+    let mut redis = Resp::connect(address, cluster.credentials(), TIMEOUT).unwrap();
+    assert_eq!(redis.call(&["SET", "key", "value"]).unwrap(), Reply::Text("OK".into()));
+
+    let listed = cluster.client().cache().namespaces().list_with_on_full().wait().unwrap();
+
+    let [(database, OnFull::Refuse)] = &listed[..] else { panic!("{listed:?}") };
+    assert_eq!((&database.name[..], database.shards_apart), (&b"redis0"[..], 0));
 }

@@ -16,6 +16,7 @@ pub use wire::message::{Eviction, NearCacheMode, OnFull};
 #[doc(hidden)]
 pub use NearCacheMode as Sharing;
 use wire::cache::namespaces::{Row, read_rows};
+use wire::cache::redis;
 use wire::{Call, Code};
 
 /// A handle for setting and listing namespace policies. Created by
@@ -42,7 +43,8 @@ pub struct Namespace {
     /// The namespace's policy, as reported by the first shard that has a policy for it.
     pub policy: Policy,
     /// The number of shards with a different policy or none. If it is not 0, an update is
-    /// incomplete; set the policy again.
+    /// incomplete; set the policy again. [`Namespaces::list_with_on_full`] does not count the shards that will give a
+    /// Redis database the same policy at its first write.
     pub shards_apart: u32,
     /// The number of bytes that the namespace's entries use of its own memory budget, summed over all shards.
     pub bytes: u64,
@@ -120,7 +122,10 @@ impl Namespaces {
     /// Lists the namespaces that have a policy, sorted by name.
     pub fn list(&self) -> Operation<Vec<Namespace>> {
         let op = Op::new(CacheNamespaces { reserved: 0 });
-        Operation::new(list(Arc::clone(&self.handle), op))
+        let listed = list(Arc::clone(&self.handle), op);
+        Operation::new(async {
+            Ok(listed.await?.into_iter().map(Listed::into_namespace).collect())
+        })
     }
 
     /// Like `list`, but includes each namespace's behaviour when its budget is full. If the shards disagree, the result
@@ -135,46 +140,73 @@ impl Namespaces {
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
                 never => never?,
             };
-            let with_on_full =
-                |it: Namespace| match never.iter().find(|never| never.name == it.name) {
-                    Some(never) => {
-                        let shards_apart = it.shards_apart.max(never.shards_apart);
-                        (Namespace { shards_apart, ..it }, OnFull::Refuse)
-                    }
-                    None => (it, OnFull::Evict),
-                };
+            let with_on_full = |it: Listed| match never
+                .iter()
+                .find(|never| never.namespace.name == it.namespace.name)
+            {
+                Some(never) => (it.into_never_evicting(never), OnFull::Refuse),
+                None => (it.into_namespace(), OnFull::Evict),
+            };
             Ok(all.into_iter().map(with_on_full).collect())
         })
     }
 }
 
 /// Lists the namespaces of every shard, and sums each namespace's statistics.
-async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
-    let (mut all, mut shards) = (BTreeMap::<_, Namespace>::new(), 0);
+async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Listed>, Error> {
+    let (mut all, mut shards) = (BTreeMap::<_, Listed>::new(), 0);
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {
         shards += 1;
-        all.values_mut().for_each(|namespace| namespace.shards_apart += 1);
+        all.values_mut().for_each(|listed| listed.shards_without += 1);
         let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.reply));
         let OwnedReply::Rows { rows, .. } = given.await? else {
             unreachable!("a list is answered with rows")
         };
         for row in read_rows(&rows).expect("the core has read them") {
-            all.entry(row.name.to_vec()).or_insert_with(|| Namespace::of(&row, shards)).add(&row);
+            all.entry(row.name.to_vec()).or_insert_with(|| Listed::of(&row, shards)).add(&row);
         }
     }
     Ok(all.into_values().collect())
 }
 
-impl Namespace {
-    fn of(row: &Row<'_>, shards_apart: u32) -> Namespace {
+/// The sum of a namespace's rows.
+struct Listed {
+    /// Its `shards_apart` counts only the shards that have another policy.
+    namespace: Namespace,
+    /// The number of shards that did not list the namespace.
+    shards_without: u32,
+}
+
+impl Listed {
+    fn of(row: &Row<'_>, shards_without: u32) -> Listed {
         let (name, policy) = (row.name.to_vec(), row.policy);
-        Namespace { name, policy, shards_apart, bytes: 0, hits: 0, misses: 0 }
+        let namespace = Namespace { name, policy, shards_apart: 0, bytes: 0, hits: 0, misses: 0 };
+        Listed { namespace, shards_without }
     }
 
     fn add(&mut self, row: &Row<'_>) {
-        self.shards_apart -= u32::from(row.policy == self.policy);
-        self.bytes += row.bytes;
-        self.hits += row.hits;
-        self.misses += row.misses;
+        self.shards_without -= 1;
+        self.namespace.shards_apart += u32::from(row.policy != self.namespace.policy);
+        self.namespace.bytes += row.bytes;
+        self.namespace.hits += row.hits;
+        self.namespace.misses += row.misses;
+    }
+
+    fn shards_apart(&self) -> u32 {
+        self.namespace.shards_apart + self.shards_without
+    }
+
+    fn into_namespace(self) -> Namespace {
+        Namespace { shards_apart: self.shards_apart(), ..self.namespace }
+    }
+
+    /// Returns a namespace that never evicts. `never` is the sum of the shards that say so.
+    fn into_never_evicting(self, never: &Listed) -> Namespace {
+        let mut shards_apart = self.shards_apart().max(never.shards_apart());
+        // A shard has no policy for a Redis database before its first write, which then sets this one.
+        if redis::is_database(&self.namespace.name) && self.namespace.policy == Policy::DEFAULT {
+            shards_apart -= self.shards_without;
+        }
+        Namespace { shards_apart, ..self.namespace }
     }
 }
