@@ -6,12 +6,14 @@
 use client::Client;
 use fixture::{Nodes, Setup, program};
 use harness::cluster::ClusterError;
+use harness::cluster::ask::http_get;
 use node::storage::wal::segments;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use wait::TIMEOUT;
 use wire::Code;
 
 /// The node whose disk is small.
@@ -301,6 +303,11 @@ fn a_nearly_full_disk_refuses_new_data_and_serves_the_rest() {
     let put = |key: usize| client.cache().put(key.to_string(), vec![1; VALUE_BYTES]).wait();
     let refused = (0..1_000).find_map(|key| put(key).err()).expect("the disk is too small");
     assert!(refused.to_string().contains("node 2 has only its reserve of disk space"), "{refused}");
+    wait::until("the console names the node", || {
+        let (_, page) = http_get(cluster.nodes()[2].http, "/console/cluster", TIMEOUT).unwrap();
+        String::from_utf8_lossy(&page)
+            .contains("Node 2: the node has only its reserve of disk space")
+    });
     disk.run(&["fallocate", "--length", "105MiB"], &disk.at.join("engine-00/ballast"));
     client.lock("cleanup").acquire().wait().unwrap().release().wait().unwrap();
     // Overwrites go through the whole WAL, and so need snapshots.

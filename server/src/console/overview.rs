@@ -46,6 +46,8 @@ pub struct NodeDetails {
     pub version: String,
     pub uptime: Duration,
     pub unready: Option<String>,
+    /// The writes that the node refuses for lack of memory or disk space, and the remedy.
+    shortage: Option<String>,
     /// The address of the node's console.
     pub http: String,
     /// The URL scheme of the node's console.
@@ -143,7 +145,7 @@ impl Poller {
             self.changes.truncate(CHANGES_MAX);
         }
         let (history, changes) = (self.history.clone(), self.changes.clone());
-        let health = Health::of(&view, &growth);
+        let health = Health::of(&view, &growth, &nodes);
         let event = events::event("health", &health.to_string());
         let (facts, layout, meta) =
             (Arc::clone(&self.facts), gathered.layout(&self.facts), &gathered.nodes);
@@ -205,7 +207,7 @@ impl Overview {
 }
 
 impl Health {
-    fn of(view: &View, growth: &Growth) -> Health {
+    fn of(view: &View, growth: &Growth, nodes: &BTreeMap<u32, NodeDetails>) -> Health {
         let silent = view.nodes.iter().filter(|node| node.error.is_some());
         let silent =
             silent.map(|it| format!("Node {} at {} is not responding.", it.id, it.address));
@@ -221,6 +223,9 @@ impl Health {
         for (group, nodes) in &growth.diverged {
             let (nodes, shard) = (format_ranges(nodes), groups(&[*group]));
             troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
+        }
+        for (node, details) in nodes {
+            troubles.extend(details.shortage.iter().map(|it| format!("Node {node}: {it}.")));
         }
         let (tone, word) = match view.state() {
             State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
@@ -332,6 +337,7 @@ impl NodeDetails {
                 None | Some("open") => "http",
                 Some(_) => "https",
             },
+            shortage: status["resources"]["shortage"].as_str().map(String::from),
             connections: sum("cores", "/connections"),
             wal_bytes: rows(status, "journals").map(wal).sum(),
             queue_file_bytes: sum("groups", "/pages/file_bytes"),
