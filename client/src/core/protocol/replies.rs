@@ -259,12 +259,7 @@ impl<A: ShardRequest> Core<A> {
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
-            Code::Busy => {
-                let pause = self.pause(id).max(asked_pause);
-                let call = self.calls.get_mut(id.0).expect("the caller found it");
-                call.shorten_wait(pause);
-                self.retry(now, id, pause, why());
-            }
+            Code::Busy => self.on_busy(now, id, asked_pause, why()),
             // Retry for a while: the feature level rises shortly after bootstrap, or after the last node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
@@ -307,6 +302,13 @@ impl<A: ShardRequest> Core<A> {
     /// Retries a call after its backoff, but no sooner than `at_least`.
     fn back_off(&mut self, now: Moment, id: CallId, at_least: Duration, why: Obstacle) {
         let pause = self.pause(id).max(at_least);
+        self.retry(now, id, pause, why);
+    }
+
+    /// Like `back_off`, but the pause counts towards the call's wait.
+    fn on_busy(&mut self, now: Moment, id: CallId, at_least: Duration, why: Obstacle) {
+        let pause = self.pause(id).max(at_least);
+        self.calls.get_mut(id.0).expect("the caller found it").shorten_wait(pause);
         self.retry(now, id, pause, why);
     }
 
