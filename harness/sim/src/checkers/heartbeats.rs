@@ -7,7 +7,7 @@
 //! Also checks that a leader confirms no session before it has committed an entry in its own term.
 
 use engine::engine::Engine;
-use engine::entry::{is_internal, kind};
+use engine::entry::{Entry, is_internal, kind};
 use engine::ids::{GroupId, Index, SessionId, Term};
 use engine::shard::Shard;
 use engine::shard::state::State;
@@ -109,7 +109,19 @@ impl Heartbeats {
 
 /// True if the replica is the leader, and its shard is not paused for a split.
 pub(crate) fn serves(shard: &Shard) -> bool {
-    shard.raft().is_leader() && !matches!(shard.state(), State::Data(it) if it.is_paused())
+    let is_paused = matches!(shard.state(), State::Data(it) if it.is_paused());
+    shard.raft().is_leader() && !is_paused && !inherits_cut(shard)
+}
+
+/// True if an earlier leader's `SPLIT` entry is not applied yet. Until then, the leader must assume that it pauses the shard.
+fn inherits_cut(shard: &Shard) -> bool {
+    let mut inherited = unapplied(shard).take_while(|it| it.header.term < shard.raft().term());
+    inherited.any(|entry| entry.header.kind == kind::SPLIT)
+}
+
+fn unapplied(shard: &Shard) -> impl Iterator<Item = Entry<'_>> {
+    let log = shard.raft().log();
+    (shard.applied().0 + 1..=log.last_index().0).filter_map(|at| log.entry(Index(at)))
 }
 
 /// True if the last applied entry is a client request with a timestamp at or after `since`.
@@ -120,8 +132,6 @@ fn overtaken(shard: &Shard, since: Elapsed) -> bool {
 
 /// Whether the session's renewal is in the log, and not applied yet.
 fn is_under_way(shard: &Shard, session: SessionId) -> bool {
-    let log = shard.raft().log();
-    let ahead = (shard.applied().0 + 1..=log.last_index().0).filter_map(|at| log.entry(Index(at)));
-    let mut renewals = ahead.filter(|entry| entry.header.kind == kind::RENEW);
+    let mut renewals = unapplied(shard).filter(|entry| entry.header.kind == kind::RENEW);
     renewals.any(|entry| entry.payload.as_chunks::<16>().0.contains(&session.0))
 }
