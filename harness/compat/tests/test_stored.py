@@ -279,7 +279,10 @@ class Opened:
         for copy, facts in self.each("namespaces"):
             found = {it["namespace"]: it for it in self.build.rows("cache namespace ls")}
             for policy in facts["policies"]:
-                self.assert_contains(found[policy["namespace"]], policy)
+                # Up to 0.4.0, the tool wrongly counted the shards that have no key of a Redis database.
+                is_implicit = policy["namespace"].startswith("redis") and policy["budget_bytes"] == 0
+                corrected = {"shards_apart": 0} if is_implicit else {}
+                self.assert_contains(found[policy["namespace"]], policy | corrected)
             self.assert_left(self.visitor.ask("CacheShow", f"{copy}-lru/key")["left_ms"])
             self.assertEqual(self.visitor.token("CacheIncrement", f"{copy}/counter", by=1), 42)
             self.build.rows(f"cache put {copy}-owned/key --if-absent mine")
