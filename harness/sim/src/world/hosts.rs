@@ -5,7 +5,7 @@ use super::World;
 use super::events::{Event, Incoming};
 use crate::layout::{EngineId, Layout};
 use crate::{Feature, Options, event_log};
-use engine::budget::node::{Footprint, Measurement};
+use engine::budget::node::{Footprint, Measurement, Room, Shortage};
 use engine::effects::SnapshotRead;
 use engine::ids::{GroupId, Index};
 use engine::time::{Duration, Time};
@@ -99,6 +99,12 @@ impl World {
     pub(super) fn measured_state(&self, node: u32) -> Option<u64> {
         let (host, _) = self.nodes[node as usize].measured?;
         Some(host.memory - host.memory_free)
+    }
+
+    /// True if a node has less than its reserve of disk space, by its last measurement.
+    pub(super) fn lacks_disk(&self, node: u32) -> bool {
+        let Some((host, _)) = self.nodes[node as usize].measured else { return false };
+        Room::assess(host, self.footprint(node), 0, Shortage::NONE).disk_lacking() > 0
     }
 
     /// Polls every node's memory and disk, and schedules the next poll.

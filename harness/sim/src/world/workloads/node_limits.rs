@@ -53,7 +53,10 @@ impl NodeLimits {
         for replica in replicas_on(world, node) {
             let group = replica.group();
             if !has_stopped_growing(world, group) {
-                self.backlogs.remove(&(node, group));
+                // A shard grows again while its leader cannot reach this node, but the node still has what it took.
+                if self.backlogs.contains_key(&(node, group)) && !world.lacks_disk(node) {
+                    self.backlogs.remove(&(node, group));
+                }
                 continue;
             }
 
