@@ -6,7 +6,7 @@ use super::high_water_mark::HighWaterMark;
 use super::record::RecordKind;
 use super::replay::Replayed;
 use super::room::{Room, SEGMENTS_MIN};
-use super::segments::{Live, Segments};
+use super::segments::{Live, Segments, count};
 use super::{Replay, Torn, Wal, WalConfig, WalError};
 use crate::ids::Position;
 use alloc::vec::Vec;
@@ -63,7 +63,7 @@ pub(super) fn recover(
     let first_live = live.first().map_or(1, Head::number);
     let gap = 2 + rng.draw() % GAP_MAX;
     let mut wal = Wal {
-        segments_max: config.segments_max,
+        segments_max: slots.max,
         reclaim_above: super::size::reclaim_above(config.segments_max),
         room,
         id,
@@ -270,6 +270,11 @@ fn place_slots(
         } else {
             slots.idle.push(*slot);
         }
+    }
+
+    // The last run may have had a higher limit, and so have used this one's reserve. Freeing a segment needs room for a batch.
+    if slots.is_in_last_reserve() {
+        slots.max = count(slots.live.len()) + 1;
     }
     slots
 }

@@ -68,6 +68,7 @@ impl Detector {
                     "engine::tests::time::",
                     "tests::cache::ops::",
                     "topics::subscriptions::",
+                    "wal::tests::growth::",
                 ],
             ),
             Detector::Client => {

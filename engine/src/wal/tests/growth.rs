@@ -1,4 +1,4 @@
-//! Tests of a WAL that starts with sparse segment files, and of when it requests that segments be zero-filled.
+//! Tests of a WAL that starts with sparse segment files, of when it requests that segments be zero-filled, and of its limit.
 
 use super::world::{SEGMENT, World, config};
 use crate::wal::batch::PAGE_BYTES;
@@ -68,4 +68,28 @@ fn under_load_each_slot_is_zero_filled_once_and_then_reused_as_it_is() {
     }
     world.filled.sort_unstable();
     assert_eq!(world.filled, world.disk.keys().copied().collect::<Vec<_>>());
+}
+
+#[test]
+fn a_wal_that_is_full_by_the_lower_limit_of_its_next_start_still_frees_a_segment() {
+    let mut world = World::new();
+    for _ in 0..u64::from(SEGMENTS_MIN) * PAGES {
+        assert!(world.entries(0, 1, 100));
+        world.prepare();
+        world.seal();
+        world.sync();
+    }
+    assert_eq!(world.wal.status().segments_live, SEGMENTS_MIN);
+
+    // The segments that were prepared ahead are not there yet.
+    world.disk.retain(|slot, _| *slot < SEGMENTS_MIN);
+    world.config.segments_max = SEGMENTS_MIN;
+    world.crash(0);
+    world.commit(0, u64::MAX);
+    world.snapshot(0, 0);
+
+    world.config.segments_max += 1; // The fixture checks the number of files against this.
+    (0..4).for_each(|_| world.turn());
+
+    assert_eq!(world.wal.status().segments_live, 2, "the one that was full, and the next");
 }

@@ -64,7 +64,8 @@ pub fn fresh() -> Oracle {
 
 /// A disk, the WAL on it, and the WAL's expected contents.
 pub struct World {
-    config: WalConfig,
+    /// The configuration of the next start.
+    pub config: WalConfig,
     pub wal: Wal,
     /// Maps each slot to the contents of its segment file.
     pub disk: BTreeMap<u32, Vec<u8>>,
