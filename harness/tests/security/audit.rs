@@ -90,7 +90,8 @@ fn no_secret_is_shown() {
     secure.is(303, &tenant.with_token(""), login, &format!("token={}", secure.admin().token()));
     let rotated = secure.add_token("app", 0);
     secure.revoke(&tenant);
-    secure.is(401, &tenant, "GET /v1/cache/app/key", "");
+    let status = || secure.ask(&tenant, "GET /v1/cache/app/key", "").status;
+    wait::until_eq("the revocation reaches the node", status, 401);
     await_record(secure, ["admin", "change policy", "app", "done"]);
 
     let (admin, unknown) = (secure.admin(), secure.admin().with_token(&tls::new_token()));
