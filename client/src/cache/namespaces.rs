@@ -154,7 +154,8 @@ impl Namespaces {
 
 /// Lists the namespaces of every shard, and sums each namespace's statistics.
 async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Listed>, Error> {
-    let (mut all, mut shards) = (BTreeMap::<_, Listed>::new(), 0);
+    let mut all = BTreeMap::<_, Listed>::new();
+    let mut shards = 0;
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {
         shards += 1;
         all.values_mut().for_each(|listed| listed.shards_without += 1);
