@@ -155,16 +155,14 @@ impl Namespaces {
 /// Lists the namespaces of every shard, and sums each namespace's statistics.
 async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Listed>, Error> {
     let mut all = BTreeMap::<_, Listed>::new();
-    let mut shards = 0;
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {
-        shards += 1;
         all.values_mut().for_each(|listed| listed.shards_without += 1);
         let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.reply));
         let OwnedReply::Rows { rows, .. } = given.await? else {
             unreachable!("a list is answered with rows")
         };
         for row in read_rows(&rows).expect("the core has read them") {
-            all.entry(row.name.to_vec()).or_insert_with(|| Listed::of(&row, shards)).add(&row);
+            all.entry(row.name.to_vec()).or_insert_with(|| Listed::of(&row, shard + 1)).add(&row);
         }
     }
     Ok(all.into_values().collect())
