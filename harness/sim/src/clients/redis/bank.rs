@@ -56,6 +56,11 @@ impl Teller {
         }
     }
 
+    /// True if no transaction is running.
+    pub fn is_idle(&self) -> bool {
+        self.runner.is_idle()
+    }
+
     pub fn step(&mut self, network: &mut Network, shared: &mut Shared) -> Result<(), String> {
         self.view.follow(network.now, shared);
         if network.is_faulty && shared.rng.u32(..1_000) == 0 && self.runner.kill() {

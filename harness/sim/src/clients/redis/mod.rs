@@ -110,6 +110,11 @@ impl RedisPorts {
             && self.tellers.iter().any(|teller| teller.audited_at > since)
     }
 
+    /// True if a teller's transaction has not ended, and so may still add data.
+    pub fn has_open_transaction(&self) -> bool {
+        !self.tellers.iter().all(Teller::is_idle)
+    }
+
     /// Describes the result of a converter's last step.
     pub fn describe_conversion(&self) -> String {
         format!("{:?}", self.converters[0].last)

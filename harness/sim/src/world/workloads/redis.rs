@@ -152,7 +152,10 @@ impl Workload for Redis {
                 self.ports.describe_conversion()
             ));
         }
-        (!self.ports.shared.rests).then(|| "some callers are not served".into())
+        if !self.ports.shared.rests {
+            return Some("some callers are not served".into());
+        }
+        self.ports.has_open_transaction().then(|| "a transaction has not ended".into())
     }
 
     fn finish(&mut self, _: &mut World, report: &mut Report) -> Result<(), String> {
