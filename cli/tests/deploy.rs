@@ -57,7 +57,9 @@ const KUBECTL: &str = r#"kubectl() {
     case "$1 $2" in
     "get configmap") [ "$BEFORE" != error ] && printf %s "$BEFORE" ;;
     "get secret" | "get pods" | "get persistentvolumeclaims") [[ $EXISTING != *$2* ]] || echo tercet ;;
+    "get statefulset") [[ $EXISTING != *$2* ]] || echo 5 ;;
     "get serviceaccount") echo prod ;;
+    kustomize*) cat "$2/tercet.yaml" ;;
     "create secret") echo "created $(cat "${5#--from-file=}/admin.tercet" | sed 's/.*@//')" ;;
     "apply -f") cat ;;
     *) echo "$*" ;;
@@ -97,6 +99,15 @@ fn kubernetes_gets_a_secret_when_it_is_new_or_when_security_is_asked_for() {
         );
         assert_eq!(text.contains("rollout restart"), restarts, "{text}");
     }
+}
+
+#[test]
+fn an_update_of_kubernetes_keeps_the_number_of_pods() {
+    let text = printed(&install("required", "pods secret statefulset", ""));
+
+    let counts = Vec::from_iter(text.lines().filter(|line| line.contains(" replicas:")));
+    assert_eq!(counts, ["  replicas: 5"], "{text}");
+    assert!(!text.contains("apply -k"), "{text}");
 }
 
 #[test]

@@ -2,7 +2,8 @@
 # Installs or updates the manifests: [SECURITY=open|optional|required] install.sh [KUBECTL OPTIONS]. It needs the tool `tercet`.
 #
 # A new cluster requires TLS and tokens. An existing cluster keeps its mode unless SECURITY names another; run rollout.sh
-# afterwards. The ConfigMap tercet-security records the mode, and the Secret of that name contains the files of `tercet init`.
+# afterwards. It also keeps its number of pods.
+# The ConfigMap tercet-security records the mode, and the Secret of that name contains the files of `tercet init`.
 set -euo pipefail
 options=("$@") mount=/etc/tercet-security
 
@@ -14,6 +15,7 @@ before=$(kube get configmap tercet-security --ignore-not-found -o jsonpath='{.da
 secret=$(kube get secret tercet-security --ignore-not-found -o name)
 claims=$(kube get persistentvolumeclaims -l app.kubernetes.io/name=tercet -o name)
 running=$(kube get pods -l app.kubernetes.io/name=tercet --field-selector status.phase=Running -o name)
+pods=$(kube get statefulset tercet --ignore-not-found -o jsonpath='{.spec.replicas}')
 namespace=$(kube get serviceaccount default -o jsonpath='{.metadata.namespace}')
 
 # Running pods without either object are from a release without security.
@@ -45,7 +47,14 @@ names=$(echo {tercet,tercet-nodes}{,."$namespace"{,.svc{,.cluster.local}}} | tr 
 # For `kubectl exec`. In optional mode the tool uses plain text, because some pods may still be open.
 [ "$mode" != required ] || settings+=(TERCET_SERVERS=@$mount/admin.tercet)
 kube create configmap tercet-security "${settings[@]/#/--from-literal=}" --dry-run=client -o yaml | kube apply -f -
-kube apply -k "$(dirname "$0")"
+if [ -z "$pods" ]; then
+    kube apply -k "$(dirname "$0")"
+else
+    # The manifest's count would delete the nodes that were added since, and with them the majority of some shards.
+    manifests=$(kubectl kustomize "$(dirname "$0")")
+    sed "s/^  replicas: [0-9]*$/  replicas: $pods/" <<<"$manifests" | kube apply -f -
+    echo "the StatefulSet keeps its $pods pods; change that with kubectl scale"
+fi
 # A changed template makes rollout.sh replace the pods.
 [ "${before:-$mode}" = "$mode" ] || kube rollout restart statefulset tercet
 echo "security is $mode"
